@@ -44,6 +44,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         advertise: None,
         storage: Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"memory-server")),
         priority_and_fairness: true,
+        runtime_config: Default::default(),
         audit: None,
         shutdown_delay: Duration::ZERO,
     };

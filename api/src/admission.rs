@@ -52,7 +52,7 @@ fn name_of(object: &Value) -> &str {
 /// The error of the first plugin that rejects the object.
 pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<(), Status> {
     namespace_lifecycle::create(registry, kind, cx, object).await?;
-    match (kind.info.group, kind.info.resource) {
+    match kind.key() {
         ("", "pods") => {
             limit_ranger::set_defaults(registry, cx, object).await?;
             service_account::create(registry, kind, cx, object).await?;
@@ -110,7 +110,7 @@ pub async fn update(
     old: &Value,
 ) -> Result<(), Status> {
     node_restriction::update(kind, cx, new, old)?;
-    match (kind.info.group, kind.info.resource, part) {
+    match (&*kind.info.group, &*kind.info.resource, part) {
         ("", "pods", Part::Main) => {
             priority::keep(new, old);
             default_tolerations::set(new);
@@ -142,7 +142,7 @@ pub async fn check(
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
     let is_deleting = old.is_some_and(|old| meta::deletion_timestamp(old).is_some());
-    let is_limited = match (kind.info.group, kind.info.resource) {
+    let is_limited = match kind.key() {
         ("", "pods") => old.is_none() || cx.subresource == Some("resize"),
         ("", "persistentvolumeclaims") => cx.subresource.is_none(),
         _ => false,
@@ -150,13 +150,11 @@ pub async fn check(
     if is_limited && !is_deleting {
         limit_ranger::check(registry, kind, cx, new).await?;
     }
-    if (kind.info.group, kind.info.resource, cx.subresource) == ("", "pods", Some("ephemeralcontainers")) {
+    if kind.key() == ("", "pods") && cx.subresource == Some("ephemeralcontainers") {
         service_account::check_ephemeral(registry, kind, cx, new).await?;
     }
     let warnings = pod_security::check(registry, kind, cx, new, old).await?;
-    if let (("", "persistentvolumeclaims"), Some(old), None) =
-        ((kind.info.group, kind.info.resource), old, cx.subresource)
-    {
+    if let (("", "persistentvolumeclaims"), Some(old), None) = (kind.key(), old, cx.subresource) {
         storage::check_resize(registry, kind, new, old).await?;
     }
     Ok(warnings)

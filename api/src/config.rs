@@ -2,6 +2,7 @@
 
 use crate::audit;
 use crate::http::TlsMaterial;
+use crate::runtime_config::RuntimeConfig;
 use api_storage::Storage;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -37,6 +38,8 @@ pub struct Config {
     /// Shares the capacity of the server by the stored priority levels. If false, requests in flight are limited in total and
     /// per user.
     pub priority_and_fairness: bool,
+    /// The built-in group versions and resources that are served.
+    pub runtime_config: RuntimeConfig,
     /// The audit log; `None` for none.
     pub audit: Option<AuditConfig>,
     /// Time between failing readiness and closing connections at shutdown, so that load balancers can react.

@@ -1,7 +1,7 @@
 //! Discovery documents: versions, groups, resources and their verbs, in the old format ([`legacy`]) and in the
 //! aggregated one ([`aggregated`]).
 //!
-//! All documents are generated from the table of kinds at the start and never change while the server runs. An ETag
+//! All documents are generated from the kinds of a snapshot, and are replaced with it. An ETag
 //! identifies the content of each one.
 
 mod aggregated;
@@ -9,8 +9,8 @@ mod legacy;
 
 use crate::handlers::negotiate::{self, Encoding};
 use crate::http::{Body, respond};
+use crate::registry::Info;
 use crate::registry::kind::Kinds;
-use crate::registry::strategy::KindInfo;
 use ::http::header::{ACCEPT, HeaderMap, HeaderValue, VARY};
 use ::http::{Response, StatusCode};
 use api_machinery::codec;
@@ -37,9 +37,6 @@ pub struct Discovery {
     aggregated: HashMap<&'static str, Document>,
 }
 
-/// Resources, by group and name, that are stored as another kind, with its group and version.
-type Elsewhere = HashMap<(&'static str, &'static str), (&'static str, &'static str)>;
-
 /// Paths in the index at `/` besides those of resources and health checks.
 const PATHS: &[&str] = &[
     "/.well-known/openid-configuration",
@@ -53,34 +50,24 @@ const PATHS: &[&str] = &[
 
 /// A group and its versions, in the order of preference.
 #[derive(Clone, Debug)]
-pub struct Group {
+pub struct Group<'a> {
     /// Name; empty for the core group.
-    pub name: &'static str,
-    /// Versions and their kinds, in the order of the table.
-    pub versions: Vec<(&'static str, Vec<&'static KindInfo>)>,
+    pub name: &'a str,
+    /// Versions and their kinds.
+    pub versions: Vec<(&'a str, Vec<&'a Info>)>,
 }
 
 impl Discovery {
     /// Generates the documents for these kinds. `health` lists the paths of health checks, `advertise` is the address
     /// of this server for external clients.
     pub fn new(kinds: &Kinds, health: &[String], advertise: Option<SocketAddr>) -> Self {
-        let elsewhere = kinds.iter().filter_map(|kind| {
-            let form = kind.strategy.form()?;
-            let stored = kinds.stored(form.group, form.resource)?.info;
-            Some(((kind.info.group, kind.info.resource), (stored.group, stored.version)))
-        });
-        Self::of(kinds.iter().map(|kind| kind.info), &elsewhere.collect(), health, advertise)
+        Self::of(kinds.iter().map(|kind| &*kind.info), health, advertise)
     }
 
-    fn of(
-        kinds: impl Iterator<Item = &'static KindInfo>,
-        elsewhere: &Elsewhere,
-        health: &[String],
-        advertise: Option<SocketAddr>,
-    ) -> Self {
+    fn of<'a>(kinds: impl Iterator<Item = &'a Info>, health: &[String], advertise: Option<SocketAddr>) -> Self {
         let groups = groups(kinds);
         let json = HeaderValue::from_static("application/json");
-        let mut legacy: HashMap<String, Document> = legacy::documents(&groups, elsewhere, advertise)
+        let mut legacy: HashMap<String, Document> = legacy::documents(&groups, advertise)
             .into_iter()
             .map(|(path, bytes)| (path, Document::new(bytes, json.clone())))
             .collect();
@@ -181,24 +168,26 @@ fn wants_aggregated(headers: &HeaderMap) -> bool {
 }
 
 /// The groups of these kinds, sorted by name, their kinds sorted by resource.
-fn groups(kinds: impl Iterator<Item = &'static KindInfo>) -> Vec<Group> {
-    let mut groups: Vec<Group> = Vec::new();
-    for info in kinds {
-        let at = groups.iter().position(|group| group.name == info.group).unwrap_or_else(|| {
-            groups.push(Group { name: info.group, versions: Vec::new() });
-            groups.len() - 1
-        });
-        let versions = &mut groups[at].versions;
-        match versions.iter_mut().find(|(version, _)| *version == info.version) {
-            Some((_, kinds)) => kinds.push(info),
-            None => versions.push((info.version, vec![info])),
-        }
-    }
-    for (_, kinds) in groups.iter_mut().flat_map(|group| &mut group.versions) {
-        kinds.sort_by_key(|info| info.resource);
-    }
-    groups.sort_by_key(|group| (priority(group.name), group.name));
-    groups
+fn groups<'a>(kinds: impl Iterator<Item = &'a Info>) -> Vec<Group<'a>> {
+    let mut kinds: Vec<&Info> = kinds.collect();
+    kinds.sort_by_cached_key(|&info| (priority(&info.group), &info.group, preference(&info.version), &info.resource));
+    let group = |kinds: &[&'a Info]| {
+        let versions = kinds.chunk_by(|a, b| a.version == b.version);
+        Group { name: &kinds[0].group, versions: versions.map(|kinds| (&*kinds[0].version, kinds.to_vec())).collect() }
+    };
+    kinds.chunk_by(|a, b| a.group == b.group).map(group).collect()
+}
+
+/// A key that sorts versions by preference: `v2`, `v1`, `v2beta1`, `v1beta2`, `v1beta1`, `v1alpha1`, then all other names.
+pub(crate) fn preference(version: &str) -> impl Ord + use<'_> {
+    let numbers = || -> Option<(u8, u64, u64)> {
+        let rest = version.strip_prefix('v')?;
+        let split = |(maturity, word)| Some((maturity, rest.split_once(word)?));
+        let (maturity, (major, minor)) =
+            [(0, "alpha"), (1, "beta")].into_iter().find_map(split).unwrap_or((2, (rest, "0")));
+        Some((maturity, major.parse().ok()?, minor.parse().ok()?))
+    };
+    (std::cmp::Reverse(numbers()), version)
 }
 
 /// Position of a group in kube-apiserver's order, which clients use as the order of preference.
@@ -223,14 +212,16 @@ fn priority(group: &str) -> usize {
         "coordination.k8s.io",
         "node.k8s.io",
         "discovery.k8s.io",
+        "resource.k8s.io",
+        "flowcontrol.apiserver.k8s.io",
+        "storagemigration.k8s.io",
     ];
     ORDER.iter().position(|known| *known == group).unwrap_or(ORDER.len())
 }
 
 /// The `storageVersionHash` of kube-apiserver: a digest of group, version and kind as stored.
-fn storage_version_hash(info: &KindInfo, elsewhere: &Elsewhere) -> String {
-    let own = (info.group, info.version);
-    let (group, version) = elsewhere.get(&(info.group, info.resource)).unwrap_or(&own);
+fn storage_version_hash(info: &Info) -> String {
+    let (group, version) = &info.stored_as;
     let text = format!("{group}/{version}/{}", info.kind);
     base64::engine::general_purpose::STANDARD.encode(&Sha256::digest(text.as_bytes())[..8])
 }

@@ -32,7 +32,7 @@ mod watch_body;
 
 use self::negotiate::Output;
 use crate::auth::tokens::Tokens;
-use crate::filters::request_info::{RequestInfo, Verb};
+use crate::filters::request_info::Verb;
 use crate::http::{Body, Query, RequestBody, RequestContext, respond};
 use crate::registry::form::Form;
 use crate::registry::memory::Reserved;
@@ -62,7 +62,7 @@ pub(crate) struct Call<'a> {
     /// The kind as it is stored.
     kind: &'a Kind,
     /// The kind in the path. It differs from `kind` only if that has a form.
-    shown: &'a Kind,
+    shown: &'a Arc<Kind>,
     form: Option<&'static Form>,
     /// The media type and view of the response, from the Accept header. Not used for watches and logs.
     output: Result<Output, Status>,
@@ -89,16 +89,16 @@ impl Handlers {
     }
 
     /// True if a kind is served at the path, so that no other handler is responsible for it.
-    pub fn serves(&self, info: &RequestInfo) -> bool {
-        info.is_resource() && self.registry.kinds().find(info.group(), info.version(), info.resource()).is_some()
+    pub fn serves(&self, cx: &RequestContext) -> bool {
+        cx.kind(&self.registry).is_some()
     }
 
     /// Responds to a request for a resource. It has been authenticated and authorized.
     pub async fn serve(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
         let info = &cx.info;
         let (head, body) = request.into_parts();
-        let Some(kind) = self.registry.kinds().find(info.group(), info.version(), info.resource()) else {
-            let known = self.registry.kinds().iter().any(|kind| kind.info.group == info.group());
+        let Some(kind) = cx.kind(&self.registry) else {
+            let known = cx.snapshot(&self.registry).kinds().iter().any(|kind| kind.info.group == info.group());
             return if known {
                 refuse(info.query(), &head.headers, &Status::unknown_resource())
             } else {
@@ -175,7 +175,7 @@ impl Call<'_> {
             Verb::Get => self.get().await,
             Verb::List => self.list().await,
             Verb::Watch => self.watch().await,
-            Verb::Create if self.kind.info.kind == "Binding" => self.bind_named(body).await,
+            Verb::Create if self.kind.key() == ("", "bindings") => self.bind_named(body).await,
             Verb::Create if !self.kind.info.stored => self.review(body).await,
             Verb::Create if self.kind.info.namespaced && info.namespace().is_empty() => {
                 Err(Status::method_not_allowed())

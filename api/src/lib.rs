@@ -20,5 +20,7 @@ pub mod metrics;
 pub mod openapi;
 pub mod registry;
 pub mod resources;
+pub mod runtime_config;
 pub mod server;
+pub mod snapshot;
 pub mod version;

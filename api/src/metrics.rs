@@ -35,13 +35,13 @@ struct Metrics {
 
 /// The labels that describe the target of a request. They are empty if the target is not served.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Labels {
-    pub group: &'static str,
-    pub version: &'static str,
+pub struct Labels<'a> {
+    pub group: &'a str,
+    pub version: &'a str,
     /// The plural, such as `pods`.
-    pub resource: &'static str,
+    pub resource: &'a str,
     /// The subresource or, for paths that are not resources, the first segment.
-    pub subresource: &'static str,
+    pub subresource: &'a str,
 }
 
 fn metrics() -> &'static Metrics {
@@ -165,7 +165,7 @@ fn scope_label(info: &RequestInfo) -> &'static str {
 }
 
 /// Counts a request that got a response.
-pub fn request(info: &RequestInfo, labels: Labels, code: u16, duration: Duration) {
+pub fn request(info: &RequestInfo, labels: Labels<'_>, code: u16, duration: Duration) {
     let (verb, scope) = (verb_label(info.verb()), scope_label(info));
     let Labels { group, version, resource, subresource } = labels;
     let mut digits = itoa::Buffer::new();
@@ -178,7 +178,7 @@ pub fn request(info: &RequestInfo, labels: Labels, code: u16, duration: Duration
 }
 
 /// The gauge of long-running requests with these labels.
-pub fn long_running(info: &RequestInfo, labels: Labels) -> IntGauge {
+pub fn long_running(info: &RequestInfo, labels: Labels<'_>) -> IntGauge {
     let Labels { group, version, resource, subresource } = labels;
     let all = [verb_label(info.verb()), group, version, resource, subresource, scope_label(info), "apiserver"];
     metrics().long_running.with_label_values(&all)

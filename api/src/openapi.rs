@@ -4,13 +4,14 @@
 //!
 //! Documents are generated at the first request and kept compressed: few clients request them, and most only once.
 
+mod descriptions;
 mod operations;
 mod paths;
 
 use crate::filters::compress;
 use crate::http::{Body, Query, respond};
+use crate::registry::Info;
 use crate::registry::kind::Kinds;
-use crate::registry::strategy::KindInfo;
 use ::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, EXPIRES, HeaderMap, HeaderValue, LOCATION, VARY};
 use ::http::{Response, StatusCode};
 use api_machinery::schema::{Schema, openapi_v2};
@@ -42,7 +43,7 @@ pub struct OpenApi {
 struct Group {
     /// `api/v1`, `apis/apps/v1`.
     path: String,
-    kinds: Vec<&'static KindInfo>,
+    kinds: Vec<Arc<Info>>,
     document: OnceLock<Document>,
 }
 
@@ -56,14 +57,14 @@ struct Document {
 
 impl OpenApi {
     /// Documents for these kinds, generated on demand.
-    pub fn new(schema: &Arc<Schema>, kinds: &Kinds) -> Self {
-        Self::of(schema, kinds.iter().map(|kind| kind.info))
+    pub fn new(kinds: &Kinds) -> Self {
+        Self::of(Schema::built_in(), kinds.iter().map(|kind| Arc::clone(&kind.info)))
     }
 
-    fn of(schema: &Arc<Schema>, kinds: impl Iterator<Item = &'static KindInfo>) -> Self {
+    fn of(schema: &Arc<Schema>, kinds: impl Iterator<Item = Arc<Info>>) -> Self {
         let mut groups: Vec<Group> = Vec::new();
         for info in kinds {
-            let path = match info.group {
+            let path = match info.group.as_str() {
                 "" => format!("api/{}", info.version),
                 group => format!("apis/{group}/{}", info.version),
             };

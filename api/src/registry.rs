@@ -12,6 +12,7 @@ mod delete;
 mod delete_collection;
 mod evict;
 pub mod form;
+mod info;
 pub mod kind;
 pub(crate) mod memory;
 pub mod metadata;
@@ -23,14 +24,18 @@ mod update;
 
 use crate::admission::Quotas;
 use crate::auth::authz::Authorizer;
+use crate::runtime_config::RuntimeConfig;
+use crate::snapshot::Snapshot;
 use alloc::{Addresses, NodePorts};
 use api_storage::{Storage, StorageError, Stored};
 use bytes::Bytes;
 use memory::Memory;
 use serde_json::Value;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 pub use delete::Deleted;
+pub use info::Info;
 pub use kind::{Kind, Kinds};
 pub use strategy::{Column, Cx, FieldManager, Hooks, KindInfo, Strategy};
 pub use update::Part;
@@ -47,6 +52,7 @@ pub struct Settings {
 #[derive(Debug)]
 pub struct Registry {
     kinds: Kinds,
+    snapshot: watch::Sender<Arc<Snapshot>>,
     authorizer: Arc<Authorizer>,
     addresses: Addresses,
     node_ports: NodePorts,
@@ -65,8 +71,10 @@ impl Registry {
         authorizer: Arc<Authorizer>,
         settings: &Settings,
     ) -> Self {
+        let kinds = Kinds::new(table, storage);
         Self {
-            kinds: Kinds::new(table, storage),
+            snapshot: watch::Sender::new(Arc::new(Snapshot::new(&kinds, &RuntimeConfig::default()))),
+            kinds,
             authorizer,
             addresses: Addresses::new(storage, settings.service_cidr),
             node_ports: NodePorts::new(storage, settings.node_ports.clone()),
@@ -82,8 +90,30 @@ impl Registry {
         Self { name_generator, ..self }
     }
 
+    /// Serves the built-in kinds that `config` switches on, instead of the default ones.
+    pub fn serving(self, config: &RuntimeConfig) -> Self {
+        self.replace_snapshot(|_| Snapshot::new(&self.kinds, config));
+        self
+    }
+
+    /// All built-in kinds, also those that are not served. They never change.
     pub fn kinds(&self) -> &Kinds {
         &self.kinds
+    }
+
+    /// The kinds that are served now.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshot.borrow())
+    }
+
+    /// A receiver that is notified when the snapshot has been replaced.
+    pub fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshot.subscribe()
+    }
+
+    /// Replaces the snapshot. New requests wait for `next`, running ones keep the old snapshot.
+    pub(crate) fn replace_snapshot(&self, next: impl FnOnce(&Snapshot) -> Snapshot) {
+        self.snapshot.send_modify(|snapshot| *snapshot = Arc::new(next(snapshot)));
     }
 
     /// Used for escalation checks and access reviews.

@@ -17,7 +17,6 @@ use crate::bootstrap::hooks::{Hook, Hooks};
 use crate::bootstrap::identity::Identity;
 use crate::bootstrap::{self, ClientCa, Keeper};
 use crate::config::{AuditConfig, Config, KubeletClient};
-use crate::discovery::Discovery;
 use crate::fairness::Fairness;
 use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::Blocked;
@@ -28,10 +27,8 @@ use crate::health::{Health, Root};
 use crate::http::accept::Acceptor;
 use crate::http::connections::Connections;
 use crate::http::tls::{self, ServerTls, TlsError, TlsMaterial};
-use crate::openapi::OpenApi;
 use crate::registry::{Registry, Settings};
 use crate::resources;
-use api_machinery::schema::Schema;
 use api_machinery::status::Status;
 use api_storage::{Reencrypted, StorageError};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -118,7 +115,9 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let nodes = NodeAuthorizer::new(storage, bootstrap::node_rules());
     let authorizer = Arc::new(Authorizer::default().with_nodes(nodes));
     let settings = Settings { service_cidr: config.service_cidr, node_ports: config.node_port_range.clone() };
-    let registry = Arc::new(Registry::new(resources::TABLE, storage, Arc::clone(&authorizer), &settings));
+    let registry = Arc::new(
+        Registry::new(resources::TABLE, storage, Arc::clone(&authorizer), &settings).serving(&config.runtime_config),
+    );
     let tokens = Arc::new(Tokens::new(
         config.service_account_issuer.clone(),
         config.service_account_audiences.clone(),
@@ -164,8 +163,8 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         authorizer,
         capacity: fairness.clone().map_or_else(|| Capacity::InFlight(InFlight::default()), Capacity::Fair),
         blocked: Arc::clone(&blocked),
-        discovery: Discovery::new(registry.kinds(), &health.paths(), advertise),
-        openapi: OpenApi::new(Schema::built_in(), registry.kinds()),
+        advertise,
+        openapi_turn: Arc::default(),
         handlers: Handlers::new(Arc::clone(&registry), Arc::clone(&tokens), Some(kubelets.clone()), streams.clone()),
         registry,
         tokens,

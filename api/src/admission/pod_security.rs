@@ -32,7 +32,7 @@ pub(super) async fn check(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
-    let resource = (kind.info.group, kind.info.resource);
+    let resource = kind.key();
     if resource == ("", "namespaces") {
         return if cx.subresource.is_none() { check_namespace(registry, kind, new, old).await } else { Ok(Vec::new()) };
     }

@@ -20,7 +20,7 @@ struct Class {
 /// Rejects the deletion of system priority classes.
 pub(super) fn delete_class(kind: &Kind, name: &str) -> Result<(), Status> {
     const SYSTEM: &[&str] = &["system-cluster-critical", "system-node-critical"];
-    if (kind.info.group, kind.info.resource) == ("scheduling.k8s.io", "priorityclasses") && SYSTEM.contains(&name) {
+    if kind.key() == ("scheduling.k8s.io", "priorityclasses") && SYSTEM.contains(&name) {
         let why = "this is a system priority class and cannot be deleted";
         return Err(Status::forbidden(kind.resource(), name, why));
     }

@@ -94,7 +94,7 @@ pub(crate) async fn charge(
 ) -> Result<Charges, Status> {
     let request = Request { resource: kind.resource(), subresource: cx.subresource, new, old, now: cx.now };
     // Events have never been counted.
-    if !kind.info.namespaced || !kind.info.stored || kind.info.resource == "events" || !request.can_use_more() {
+    if !kind.info.namespaced || !kind.info.stored || kind.key() == ("", "events") || !request.can_use_more() {
         return Ok(Charges::default());
     }
     let cached = super::stored_in(registry, "resourcequotas", cx.namespace).await?;

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// Adds the finalizer of this kind to a new object. The controller removes it when the object is deleted and not used.
 pub(super) fn protect(kind: &Kind, object: &mut Value) {
-    let finalizer = match kind.info.resource {
+    let finalizer = match kind.info.resource.as_str() {
         "persistentvolumeclaims" => "kubernetes.io/pvc-protection",
         "persistentvolumes" => "kubernetes.io/pv-protection",
         _ => "kubernetes.io/vac-protection",

@@ -113,6 +113,7 @@ fn config(audit: AuditConfig) -> Config {
         advertise: None,
         storage: Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test")),
         priority_and_fairness: true,
+        runtime_config: Default::default(),
         audit: Some(audit),
         shutdown_delay: Duration::ZERO,
     }

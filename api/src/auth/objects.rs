@@ -3,7 +3,7 @@
 use crate::auth::tokens::legacy::{INVALID_SINCE, LAST_USED};
 use crate::auth::tokens::{Bound, Objects, Presence};
 use crate::registry::Kinds;
-use crate::registry::strategy::Strategy;
+use crate::registry::kind::SharedStrategy;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_storage::{Change, Preconditions, ReadRevision, ResourceStore, StorageError, Stored};
@@ -30,7 +30,7 @@ pub struct LiveObjects {
     accounts: ResourceStore,
     pods: ResourceStore,
     secrets: ResourceStore,
-    secret_strategy: &'static dyn Strategy,
+    secret_strategy: SharedStrategy,
     nodes: ResourceStore,
     /// Uids of deleted objects.
     gone: Mutex<HashSet<Box<str>>>,
@@ -57,7 +57,7 @@ impl LiveObjects {
             accounts: kind("serviceaccounts")?.store()?.clone(),
             pods: kind("pods")?.store()?.clone(),
             secrets: kind("secrets")?.store()?.clone(),
-            secret_strategy: kind("secrets")?.strategy,
+            secret_strategy: kind("secrets")?.strategy.clone(),
             nodes: kind("nodes")?.store()?.clone(),
             gone: Mutex::default(),
             reads: Semaphore::new(READS_MAX),

@@ -1,7 +1,7 @@
 //! `apidiscovery.k8s.io/v2` APIGroupDiscoveryList: everything below `/api` or `/apis` in one document.
 
 use super::Group;
-use crate::registry::strategy::KindInfo;
+use crate::registry::Info;
 use serde_json::{Value, json};
 
 pub(super) const MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -25,7 +25,7 @@ fn item(group: &Group) -> Value {
     json!({"metadata": metadata, "versions": versions})
 }
 
-fn resource(info: &'static KindInfo) -> Value {
+fn resource(info: &Info) -> Value {
     let mut value = json!({
         "resource": info.resource,
         // kube-apiserver leaves group and version empty if they are those of the enclosing document.
@@ -44,8 +44,8 @@ fn resource(info: &'static KindInfo) -> Value {
         .subresources
         .iter()
         .map(|subresource| {
-            let (group, version, kind) = subresource.body.unwrap_or((info.group, info.version, info.kind));
-            let own = (group, version) == (info.group, info.version);
+            let (group, version, kind) = subresource.body.unwrap_or(info.gvk());
+            let own = (group, version) == (&*info.group, &*info.version);
             let (group, version) = if own { ("", "") } else { (group, version) };
             json!({
                 "subresource": subresource.name,

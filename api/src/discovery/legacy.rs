@@ -1,8 +1,9 @@
 //! `/api`, `/apis`, `/api/V`, `/apis/G`, `/apis/G/V`. Fields have the order of kube-apiserver's types, since people
 //! compare the output of `kubectl get --raw`.
 
-use super::{Elsewhere, Group, storage_version_hash};
-use crate::registry::strategy::{KindInfo, Subresource};
+use super::{Group, storage_version_hash};
+use crate::registry::Info;
+use crate::registry::strategy::Subresource;
 use bytes::Bytes;
 use serde::Serialize;
 use std::net::SocketAddr;
@@ -53,40 +54,36 @@ struct GroupVersion<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ApiResourceList {
+struct ApiResourceList<'a> {
     kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     api_version: Option<&'static str>,
     group_version: String,
-    resources: Vec<ApiResource>,
+    resources: Vec<ApiResource<'a>>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct ApiResource {
+struct ApiResource<'a> {
     name: String,
-    singular_name: &'static str,
+    singular_name: &'a str,
     namespaced: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
-    group: &'static str,
+    group: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
-    version: &'static str,
-    kind: &'static str,
+    version: &'a str,
+    kind: &'a str,
     verbs: &'static [&'static str],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    short_names: &'static [&'static str],
+    short_names: &'a [String],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    categories: &'static [&'static str],
+    categories: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     storage_version_hash: Option<String>,
 }
 
 /// All documents by path. `advertise` is the address of this server for external clients.
-pub(super) fn documents(
-    groups: &[Group],
-    elsewhere: &Elsewhere,
-    advertise: Option<SocketAddr>,
-) -> Vec<(String, Bytes)> {
+pub(super) fn documents(groups: &[Group], advertise: Option<SocketAddr>) -> Vec<(String, Bytes)> {
     let named: Vec<&Group> = groups.iter().filter(|group| !group.name.is_empty()).collect();
     let core = groups.iter().find(|group| group.name.is_empty());
     let versions: Vec<&str> = core.into_iter().flat_map(|group| &group.versions).map(|(version, _)| *version).collect();
@@ -111,7 +108,7 @@ pub(super) fn documents(
                 // kube-apiserver sends no apiVersion for the core group, and clients rely on it.
                 api_version: (!group.name.is_empty()).then_some("v1"),
                 group_version,
-                resources: kinds.iter().flat_map(|info| resources(info, elsewhere)).collect(),
+                resources: kinds.iter().flat_map(|info| resources(info)).collect(),
             };
             documents.push((path, encode(&document)));
         }
@@ -139,25 +136,25 @@ impl<'a> ApiGroup<'a> {
     }
 }
 
-fn resources(info: &'static KindInfo, elsewhere: &Elsewhere) -> impl Iterator<Item = ApiResource> {
+fn resources(info: &Info) -> impl Iterator<Item = ApiResource<'_>> {
     let resource = ApiResource {
         name: info.resource.to_owned(),
-        singular_name: info.singular,
+        singular_name: &info.singular,
         namespaced: info.namespaced,
         group: "",
         version: "",
-        kind: info.kind,
+        kind: &info.kind,
         verbs: info.verbs,
-        short_names: info.short_names,
-        categories: info.categories,
-        storage_version_hash: info.stored.then(|| storage_version_hash(info, elsewhere)),
+        short_names: &info.short_names,
+        categories: &info.categories,
+        storage_version_hash: info.stored.then(|| storage_version_hash(info)),
     };
     std::iter::once(resource).chain(info.subresources.iter().map(move |subresource| subresource_of(info, subresource)))
 }
 
-fn subresource_of(info: &'static KindInfo, subresource: &'static Subresource) -> ApiResource {
-    let (group, version, kind) = subresource.body.unwrap_or((info.group, info.version, info.kind));
-    let is_foreign = (group, version) != (info.group, info.version);
+fn subresource_of<'a>(info: &'a Info, subresource: &Subresource) -> ApiResource<'a> {
+    let (group, version, kind) = subresource.body.unwrap_or(info.gvk());
+    let is_foreign = (group, version) != (&*info.group, &*info.version);
     ApiResource {
         name: format!("{}/{}", info.resource, subresource.name),
         singular_name: "",

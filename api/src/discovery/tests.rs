@@ -1,5 +1,5 @@
 use super::*;
-use crate::registry::strategy::{ALL_VERBS, CREATE_ONLY, NameRule, Subresource};
+use crate::registry::strategy::{ALL_VERBS, CREATE_ONLY, KindInfo, NameRule, Subresource};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
@@ -49,8 +49,8 @@ static REVIEWS: KindInfo = KindInfo {
 };
 
 fn discovery() -> Discovery {
-    let kinds = [&REVIEWS, &DEPLOYMENTS, &PODS].into_iter();
-    Discovery::of(kinds, &Elsewhere::new(), &["/livez".to_owned()], Some(([192, 0, 2, 1], 6443).into()))
+    let kinds = [&REVIEWS, &DEPLOYMENTS, &PODS].map(Info::from);
+    Discovery::of(kinds.iter(), &["/livez".to_owned()], Some(([192, 0, 2, 1], 6443).into()))
 }
 
 fn accept(value: &'static str) -> HeaderMap {
@@ -175,6 +175,12 @@ async fn a_document_comes_as_json_or_yaml_and_paths_of_the_router_know_no_wildca
 
 #[test]
 fn objects_that_are_stored_as_those_of_another_group_have_its_hash() {
-    let elsewhere = [(("apps", "deployments"), ("", "v1"))].into_iter().collect();
-    assert_ne!(storage_version_hash(&DEPLOYMENTS, &elsewhere), storage_version_hash(&DEPLOYMENTS, &Elsewhere::new()));
+    let elsewhere = Info { stored_as: (String::new(), "v1".into()), ..Info::from(&DEPLOYMENTS) };
+    assert_ne!(storage_version_hash(&elsewhere), storage_version_hash(&Info::from(&DEPLOYMENTS)));
+}
+
+#[test]
+fn stable_and_new_versions_are_preferred() {
+    let versions = ["v10", "v2", "v1", "v11beta2", "v3beta2", "v3beta1", "v12alpha1", "foo1", "foo10"];
+    assert!(versions.map(preference).is_sorted());
 }

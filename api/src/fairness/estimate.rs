@@ -33,7 +33,8 @@ fn objects(info: &RequestInfo, registry: &Registry) -> u64 {
     if !info.authorized_name().is_empty() {
         return 1;
     }
-    let kind = registry.kinds().stored(info.group(), info.resource());
+    let snapshot = registry.snapshot();
+    let kind = snapshot.kinds().stored(info.group(), info.resource());
     let stored = kind.and_then(|kind| kind.store().ok()).and_then(|store| store.cached_objects()).unwrap_or_default();
     let query = info.query();
     let is_filtered = ["labelSelector", "fieldSelector"].iter().any(|name| !query.text(name).is_empty());

@@ -27,7 +27,7 @@ pub(crate) enum Capacity {
 pub(crate) struct Claim<'a> {
     capacity: &'a Capacity,
     cx: &'a Arc<RequestContext>,
-    labels: Labels,
+    labels: Labels<'a>,
     flow: Option<Arc<Flow>>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct LongRunning {
 }
 
 impl Capacity {
-    pub(crate) fn claim<'a>(&'a self, cx: &'a Arc<RequestContext>, labels: Labels) -> Claim<'a> {
+    pub(crate) fn claim<'a>(&'a self, cx: &'a Arc<RequestContext>, labels: Labels<'a>) -> Claim<'a> {
         let is_classified = !cx.info.is_long_running() || cx.info.verb() == Verb::Watch;
         let flow = match self {
             Self::Fair(fairness) if is_classified => Some(fairness.classify(cx)),

@@ -60,9 +60,9 @@ impl Call<'_> {
 
     /// Group, version and kind of the request body.
     pub(super) fn body_kind(&self) -> GroupVersionKind {
-        let info = self.shown.info;
+        let info = &*self.shown.info;
         let subresource = info.subresource(self.cx.info.subresource()).and_then(|subresource| subresource.body);
-        let (group, version, kind) = subresource.unwrap_or((info.group, info.version, info.kind));
+        let (group, version, kind) = subresource.unwrap_or(info.gvk());
         GroupVersionKind::new(group, version, kind)
     }
 

@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 impl Call<'_> {
     /// One object, or a list of those that the selectors match.
     pub(super) async fn computed(&self, kind: &dyn Computed) -> Result<Response<Body>, Status> {
-        let info = self.kind.info;
+        let info = &*self.kind.info;
         let objects = kind.objects(&self.registry_cx(false), self.registry()).await;
         if !self.name().is_empty() {
             return match objects.into_iter().find(|object| meta::name(object) == self.name()) {
                 Some(object) => self.object(StatusCode::OK, &Object::Imagined(object)),
                 // kube-apiserver uses the singular here.
                 None => {
-                    Err(Status::not_found(GroupResource { group: info.group, resource: info.singular }, self.name()))
+                    Err(Status::not_found(GroupResource { group: &info.group, resource: &info.singular }, self.name()))
                 }
             };
         }
@@ -46,7 +46,7 @@ impl Call<'_> {
                     object
                 };
                 let items = objects.into_iter().map(without_type).collect();
-                (format!("{}List", info.kind), &*self.kind.api_version, items)
+                (info.list_kind.clone(), &*self.kind.api_version, items)
             }
             View::Partial(version) | View::PartialList(version) => {
                 let items: Vec<Value> = objects.iter().map(|object| partial::from_value(version, object)).collect();

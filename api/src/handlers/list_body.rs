@@ -58,8 +58,7 @@ pub(super) fn whole(kind: &Kind, page: &ListPage) -> BytesMut {
 }
 
 fn head(kind: &Kind, page: &ListPage, out: &mut BytesMut) {
-    let list_kind = format!("{}List", kind.info.kind);
-    list::write_head(&kind.api_version, &list_kind, &meta(page), out);
+    list::write_head(&kind.api_version, &kind.info.list_kind, &meta(page), out);
 }
 
 pub(super) fn meta(page: &ListPage) -> ListMeta<'_> {

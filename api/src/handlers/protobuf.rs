@@ -47,7 +47,7 @@ pub(super) fn response(code: StatusCode, bytes: Bytes) -> Response<Body> {
 /// 500 if the stored JSON does not fit the schema.
 pub(super) fn object(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
     let message = message(shown, stored)?;
-    Ok(protobuf::envelope(&shown.api_version, shown.info.kind, &message).into())
+    Ok(protobuf::envelope(&shown.api_version, &shown.info.kind, &message).into())
 }
 
 /// The message of a stored object without its kind, as it is in lists.
@@ -86,7 +86,7 @@ pub(super) async fn list(shown: &Kind, meta: ListMeta<'_>, page: &ListPage) -> R
         items.push(message(shown, item)?);
         consume_budget().await;
     }
-    let head = protobuf::list_head(&shown.api_version, &format!("{}List", shown.info.kind), &meta, &items);
+    let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &meta, &items);
     let bytes = head.len() + items.iter().map(|item| protobuf::item_bytes(item)).sum::<usize>();
     let occupied_bytes = FRAME_BYTES + items.capacity() * (size_of::<Bytes>() + size_of::<Arc<Stored>>());
     let items = Arc::new(Items(Mutex::new((items.into_iter(), page.items.clone().into_iter()))));

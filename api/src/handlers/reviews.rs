@@ -18,17 +18,17 @@ impl Call<'_> {
     pub(super) async fn review(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "CreateOptions")?;
         let mut object = self.object_body(body, options.field_validation).await?;
-        let strategy = self.kind.strategy;
+        let strategy = &*self.kind.strategy;
         set_scope(self.kind, self.namespace(), &mut object)?;
         strategy.default(&mut object);
         let errors = strategy.validate(&object);
         if !errors.is_empty() {
-            return Err(Status::invalid(GroupKind { group: self.kind.info.group, kind: "" }, "", &errors));
+            return Err(Status::invalid(GroupKind { group: &self.kind.info.group, kind: "" }, "", &errors));
         }
         let status = self.evaluate(&object).await?;
         object["status"] = status;
         let metadata = value::map_mut(&mut object, &["metadata"]);
-        match self.kind.info.kind {
+        match self.kind.info.kind.as_str() {
             "SelfSubjectReview" => {
                 metadata.insert("creationTimestamp".into(), format_seconds(jiff::Timestamp::now()).into());
             }
@@ -43,7 +43,7 @@ impl Call<'_> {
         let none = Value::Null;
         let spec = object.get("spec").unwrap_or(&none);
         let authorizer = self.registry().authorizer();
-        match self.kind.info.kind {
+        match self.kind.info.kind.as_str() {
             "TokenReview" => self.review_token(spec).await,
             "SelfSubjectReview" => Ok(json!({"userInfo": review::user_info(&self.cx.user)})),
             "SelfSubjectAccessReview" => Ok(review::access(authorizer, &self.cx.user, spec).await),

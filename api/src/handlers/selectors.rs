@@ -30,7 +30,7 @@ impl Call<'_> {
         };
         check_length("labelSelector", labels.requirements().len())?;
         check_length("fieldSelector", fields.requirements().len())?;
-        let strategy = self.kind.strategy;
+        let strategy = &*self.kind.strategy;
         let fields = match self.form {
             Some(form) => {
                 form.select(&fields).map_err(|label| Status::bad_request(strategy.field_label_error(&label)))?

@@ -104,7 +104,7 @@ impl Rows<'_> {
         table::write_head(self.version, columns.then(|| self.columns()), &meta, &mut out);
         match item.object() {
             Some(object) => self.row(&Object::Stored(object.clone()), &mut out).ok()?,
-            None => table::write_row(&[], &bookmark(&self.kind.api_version, self.kind.info.kind, item), &mut out),
+            None => table::write_row(&[], &bookmark(&self.kind.api_version, &self.kind.info.kind, item), &mut out),
         }
         table::write_tail(&mut out);
         Some(out.freeze())

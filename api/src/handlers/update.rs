@@ -51,8 +51,8 @@ impl Call<'_> {
 
     /// Checks that the user may create objects, for an update that creates one.
     pub(super) fn may_create(&self) -> Result<(), Status> {
-        let info = self.shown.info;
-        let attributes = Attributes::on_object(&self.cx.user, "create", info.group, info.resource, self.name())
+        let info = &*self.shown.info;
+        let attributes = Attributes::on_object(&self.cx.user, "create", &info.group, &info.resource, self.name())
             .in_namespace(self.namespace());
         if self.registry().authorizer().allows(&attributes) {
             return Ok(());

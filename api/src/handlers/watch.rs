@@ -10,6 +10,7 @@ use ::http::{HeaderValue, Response, StatusCode};
 use api_machinery::status::Status;
 use api_storage::{WatchOptions, WatchStart};
 use rand::Rng;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Watches without `timeoutSeconds` end after a random time between this and its double, so that clients do not all
@@ -52,9 +53,9 @@ impl Call<'_> {
                 ));
             }
         };
-        let (registry, info) = (&self.handlers.registry, self.shown.info);
+
         let is_wire = output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
-        let encoder = (!is_wire).then(|| Encoder { registry: registry.clone(), info, encoding: output.encoding, view });
+        let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
         let selector_bytes = options.predicate.memory_bytes();
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
         let body = WatchBody::new(watch, encoder, self.handlers.closing.clone());

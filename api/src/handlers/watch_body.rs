@@ -5,8 +5,8 @@
 use super::negotiate::Encoding;
 use super::{partial, protobuf, table};
 use crate::http::BoxError;
+use crate::registry::Kind;
 use crate::registry::form::Form;
-use crate::registry::{KindInfo, Registry};
 use api_machinery::partial::MetaVersion;
 use api_machinery::schema;
 use api_machinery::status::Status;
@@ -34,9 +34,8 @@ const PROTOBUF_FORM: EncodingKey = EncodingKey("protobuf.Form");
 
 /// Encodes events that are not sent as they are stored.
 pub(super) struct Encoder {
-    /// Used to find the kind.
-    pub(super) registry: Arc<Registry>,
-    pub(super) info: &'static KindInfo,
+    /// The kind in the path.
+    pub(super) kind: Arc<Kind>,
     pub(super) encoding: Encoding,
     pub(super) view: EncodedView,
 }
@@ -150,19 +149,18 @@ impl http_body::Body for WatchBody {
 impl Encoder {
     fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {
         let encoding = self.encoding;
-        let kind = self.registry.kinds().find(self.info.group, self.info.version, self.info.resource);
+        let kind = &*self.kind;
         let is_protobuf = encoding == Encoding::Protobuf;
-        let (Some(kind), None) = (kind, item.status()) else {
-            let status = item.status().filter(|_| is_protobuf);
-            return status.map_or_else(|| item.wire(), failure);
-        };
+        if let Some(status) = item.status() {
+            return if is_protobuf { failure(status) } else { item.wire() };
+        }
         match &mut self.view {
             view @ (EncodedView::Object | EncodedView::Form(_)) if is_protobuf => {
                 let key = if matches!(view, EncodedView::Form(_)) { PROTOBUF_FORM } else { PROTOBUF };
                 item.encoded(key, |item| match item.object().map(|object| protobuf::object(kind, object)) {
                     Some(Ok(object)) => schema::protobuf::event(item.kind().as_str(), &object).into(),
                     Some(Err(status)) => failure(&status),
-                    None => frame(encoding, item, &table::bookmark(&kind.api_version, kind.info.kind, item)),
+                    None => frame(encoding, item, &table::bookmark(&kind.api_version, &kind.info.kind, item)),
                 })
             }
             EncodedView::Object => item.wire(),
@@ -173,7 +171,7 @@ impl Encoder {
                         form.write(&object.to_json(), &kind.api_version, &mut out);
                         out.freeze()
                     }
-                    None => table::bookmark(&kind.api_version, kind.info.kind, item),
+                    None => table::bookmark(&kind.api_version, &kind.info.kind, item),
                 };
                 frame(encoding, item, &object)
             }),

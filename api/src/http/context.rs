@@ -3,8 +3,10 @@
 use crate::audit::Record;
 use crate::auth::UserInfo;
 use crate::filters::request_info::RequestInfo;
+use crate::registry::{Kind, Registry};
+use crate::snapshot::Snapshot;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Warnings that are kept for one response; further ones are dropped. The headers can hold fewer.
 const WARNINGS_MAX: usize = 1_000;
@@ -19,11 +21,23 @@ pub struct RequestContext {
     /// `None` if the request is not audited.
     pub(crate) audit: Option<Arc<Record>>,
     warnings: Mutex<Vec<String>>,
+    snapshot: OnceLock<Arc<Snapshot>>,
 }
 
 impl RequestContext {
     pub fn new(info: RequestInfo, user: Arc<UserInfo>) -> Self {
-        Self { info, user, audit: None, warnings: Mutex::new(Vec::new()) }
+        Self { info, user, audit: None, warnings: Mutex::new(Vec::new()), snapshot: OnceLock::new() }
+    }
+
+    /// The served kinds. All steps of a request see the same ones.
+    pub fn snapshot(&self, registry: &Registry) -> &Arc<Snapshot> {
+        self.snapshot.get_or_init(|| registry.snapshot())
+    }
+
+    /// The kind that is served at the path of the request.
+    pub fn kind(&self, registry: &Registry) -> Option<&Arc<Kind>> {
+        let info = Some(&self.info).filter(|info| info.is_resource())?;
+        self.snapshot(registry).kinds().shared(info.group(), info.version(), info.resource())
     }
 
     /// Adds the audit record of the request.

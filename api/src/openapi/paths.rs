@@ -1,17 +1,18 @@
 //! The document of a group and version: a path item for each collection, object and subresource that is served.
 
 use super::operations::{DELETE, LIST, LOG, Operation, PATCH, WRITE, parameter, path_parameter};
-use crate::registry::strategy::KindInfo;
+use crate::registry::Info;
 use api_machinery::schema::{Schema, openapi};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const PATCH_BODY: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 /// The document; `root` is `api/v1` or `apis/GROUP/VERSION`.
-pub(super) fn document(schema: &Schema, root: &str, kinds: &[&'static KindInfo]) -> Value {
+pub(super) fn document(schema: &Schema, root: &str, kinds: &[Arc<Info>]) -> Value {
     let schemas = BTreeSet::from([STATUS, DELETE_OPTIONS]);
     let mut builder = Builder { schema, root, paths: Map::new(), schemas };
     for info in kinds {
@@ -19,6 +20,7 @@ pub(super) fn document(schema: &Schema, root: &str, kinds: &[&'static KindInfo])
     }
     let roots: Vec<&str> = builder.schemas.iter().copied().collect();
     let mut document = openapi::document(schema, "Kubernetes", "1.37", builder.paths, &roots);
+    super::descriptions::add(&mut document["components"]["schemas"]);
     document["components"]["schemas"][PATCH_BODY] = json!({"description": "A patch to an object.", "type": "object"});
     document
 }
@@ -36,14 +38,14 @@ impl<'a> Builder<'a> {
         self.schema.kind(group, version, kind).map(|definition| &*definition.name)
     }
 
-    fn kind(&mut self, info: &'static KindInfo) {
-        let Some(own) = self.definition(info.group, info.version, info.kind) else { return };
-        let list = self.definition(info.group, info.version, &format!("{}List", info.kind));
+    fn kind(&mut self, info: &Info) {
+        let Some(own) = self.definition(&info.group, &info.version, &info.kind) else { return };
+        let list = self.definition(&info.group, &info.version, &info.list_kind);
         self.schemas.insert(own);
         self.schemas.extend(list);
         let namespaced = if info.namespaced { "/namespaces/{namespace}" } else { "" };
         let collection = format!("/{}{namespaced}/{}", self.root, info.resource);
-        let gvk = (info.group, info.version, info.kind);
+        let gvk = info.gvk();
         let scope = if info.namespaced { "Namespaced" } else { "" };
         let tag = tag(info);
         let id = |verb: &str, suffix: &str| operation_id(verb, info, scope, suffix);
@@ -113,7 +115,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn path(&mut self, path: &str, info: &KindInfo, named: bool, operations: Map<String, Value>) {
+    fn path(&mut self, path: &str, info: &Info, named: bool, operations: Map<String, Value>) {
         if operations.is_empty() {
             return;
         }
@@ -136,13 +138,13 @@ fn with_common(mut item: Map<String, Value>, names: &[&str]) -> Value {
 }
 
 /// `core_v1`, `rbacAuthorization_v1`.
-fn tag(info: &KindInfo) -> String {
-    format!("{}_{}", group_word(info.group), info.version)
+fn tag(info: &Info) -> String {
+    format!("{}_{}", group_word(&info.group), info.version)
 }
 
 /// `CoreV1`, `RbacAuthorizationV1`.
-fn camel_tag(info: &KindInfo) -> String {
-    format!("{}{}", capitalized(&group_word(info.group)), capitalized(info.version))
+fn camel_tag(info: &Info) -> String {
+    format!("{}{}", capitalized(&group_word(&info.group)), capitalized(&info.version))
 }
 
 fn group_word(group: &str) -> String {
@@ -154,7 +156,7 @@ fn group_word(group: &str) -> String {
     words.fold(first, |word, next| word + &capitalized(next))
 }
 
-fn operation_id(verb: &str, info: &KindInfo, scope: &str, suffix: &str) -> String {
+fn operation_id(verb: &str, info: &Info, scope: &str, suffix: &str) -> String {
     let scope = if verb == "deleteCollection" { format!("Collection{scope}") } else { scope.to_owned() };
     let verb = if verb == "deleteCollection" { "delete" } else { verb };
     format!("{verb}{}{scope}{}{suffix}", camel_tag(info), info.kind)

@@ -5,7 +5,7 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 
 fn openapi() -> OpenApi {
-    OpenApi::of(Schema::built_in(), [TOKEN_REVIEW.info(), Pod.info()].into_iter())
+    OpenApi::of(Schema::built_in(), [TOKEN_REVIEW.info(), Pod.info()].into_iter().map(|info| Arc::new(info.into())))
 }
 
 async fn json(response: Response<Body>) -> Value {
@@ -56,6 +56,7 @@ async fn a_document_has_what_kubectl_looks_for() {
     let all = &document["paths"]["/api/v1/pods"];
     assert!(all["get"].is_object() && all["post"].is_null());
     assert!(document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}/log"]["get"].is_object());
+    assert!(spec["description"].as_str().expect("a description").contains("containers"));
     assert!(paths::all_parameters().count() > 20);
 }
 
@@ -96,7 +97,7 @@ fn compressed_and_plain_are_the_same_document() {
     let mut headers = HeaderMap::new();
     headers.insert(::http::header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     assert_eq!(get(&openapi, "/openapi/v3/api/v1", &headers).headers()[CONTENT_ENCODING], "gzip");
-    assert!(document.content().len() > 5 * document.gzip.len());
+    assert!(document.content().len() > 3 * document.gzip.len());
     headers.insert(ACCEPT, HeaderValue::from_static("application/com.github.proto-openapi.spec.v3@v1.0+protobuf"));
     assert_eq!(get(&openapi, "/openapi/v3/api/v1", &headers).status(), 406);
 }

@@ -101,7 +101,7 @@ impl Registry {
         cx: &Cx<'_>,
         object: &mut Value,
     ) -> Result<(Reservation, Vec<String>), Status> {
-        let strategy = kind.strategy;
+        let strategy = &*kind.strategy;
         strategy.prepare_for_create(cx, object);
         metadata::drop_empty_metadata(object);
         let claims = match strategy.hooks() {
@@ -124,7 +124,7 @@ impl Registry {
             return Err(kind.invalid(meta::name(object), &errors));
         }
         kind.strategy.canonicalize(object);
-        meta::set_gvk(object, &kind.api_version, kind.info.kind);
+        meta::set_gvk(object, &kind.api_version, &kind.info.kind);
         let admitted = admission::check(self, kind, cx, object, None).await?;
         let mut warnings = kind.strategy.warnings(object, None);
         warnings.extend(admitted);

@@ -127,7 +127,7 @@ pub(super) fn check_preconditions(
     resource_version: impl ToString,
     options: &DeleteOptions,
 ) -> Result<(), Status> {
-    let resource = GroupResource { group: kind.info.group, resource: kind.info.kind };
+    let resource = GroupResource { group: &kind.info.group, resource: &kind.info.kind };
     if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != current_uid) {
         return Err(Status::conflict(
             resource,
@@ -153,7 +153,7 @@ pub(super) fn check_preconditions(
 }
 
 fn decide(kind: &Kind, cx: &Cx<'_>, options: &DeleteOptions, mut object: Value) -> Decision {
-    let strategy = kind.strategy;
+    let strategy = &*kind.strategy;
     if meta::deletion_timestamp(&object).is_some() {
         return repeat(kind, cx, options, object);
     }

@@ -1,6 +1,6 @@
 //! Kinds that have a path of their own but are stored as another kind.
 
-use super::Kind;
+use super::{Kind, KindInfo};
 use api_machinery::codec;
 use api_machinery::field::ErrorList;
 use api_machinery::meta;
@@ -44,6 +44,10 @@ pub struct Rules {
 }
 
 impl Form {
+    pub(super) fn is_stored_as(&self, kind: &KindInfo) -> bool {
+        (self.group, self.resource) == (kind.group, kind.resource)
+    }
+
     /// Names of fields that differ: as served, and as stored.
     pub fn names(&self) -> &'static [(&'static str, &'static str)] {
         match self.conversion {
@@ -57,7 +61,7 @@ impl Form {
             Conversion::Names(names) => rename(object, names.iter().copied()),
             Conversion::Functions { store, .. } => store(object),
         }
-        meta::set_gvk(object, &stored.api_version, stored.info.kind);
+        meta::set_gvk(object, &stored.api_version, &stored.info.kind);
     }
 
     /// Converts the configuration of a server-side apply to the stored kind. `live` is the stored object, if it exists.
@@ -67,7 +71,7 @@ impl Form {
             Conversion::Names(names) => rename(&mut config, names.iter().copied()),
             Conversion::Functions { configure, .. } => configure(&mut config, live),
         }
-        meta::set_gvk(&mut config, &stored.api_version, stored.info.kind);
+        meta::set_gvk(&mut config, &stored.api_version, &stored.info.kind);
         config
     }
 
@@ -77,7 +81,7 @@ impl Form {
             Conversion::Names(names) => rename(object, names.iter().map(|(here, stored)| (*stored, *here))),
             Conversion::Functions { show, .. } => show(object),
         }
-        meta::set_gvk(object, &shown.api_version, shown.info.kind);
+        meta::set_gvk(object, &shown.api_version, &shown.info.kind);
     }
 
     /// Appends a stored object, given as encoded JSON, as the served kind. An item of a list has no `apiVersion`.

@@ -1,7 +1,7 @@
 //! The table of kinds: every strategy with its storage, indexed by path.
 
-use super::strategy::{KindInfo, NameRule, Strategy};
-use super::{Object, Written};
+use super::strategy::{NameRule, Strategy};
+use super::{Info, Object, Written};
 use api_machinery::apply::Version;
 use api_machinery::gvk::{GroupKind, GroupResource};
 use api_machinery::names::{self, NameCheck};
@@ -14,9 +14,8 @@ use std::time::Duration;
 
 /// A served kind, with its strategy and storage.
 pub struct Kind {
-    pub strategy: &'static dyn Strategy,
-    /// Facts; the same as `strategy.info()`.
-    pub info: &'static KindInfo,
+    pub strategy: SharedStrategy,
+    pub info: Arc<Info>,
     /// `v1` or `group/version`.
     pub api_version: String,
     /// The schema of the objects.
@@ -27,20 +26,58 @@ pub struct Kind {
     store: Option<ResourceStore>,
 }
 
+/// The strategy of a kind.
+#[derive(Clone)]
+pub enum SharedStrategy {
+    BuiltIn(&'static dyn Strategy),
+}
+
+impl std::ops::Deref for SharedStrategy {
+    type Target = dyn Strategy;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::BuiltIn(strategy) => *strategy,
+        }
+    }
+}
+
 impl Kind {
-    fn new(strategy: &'static dyn Strategy, storage: &Storage) -> Self {
+    /// A kind of the table.
+    fn built_in(strategy: &'static dyn Strategy, table: &[&'static dyn Strategy], storage: &Storage) -> Self {
         let info = strategy.info();
         let store = (info.stored && strategy.form().is_none()).then(|| {
             let resource = Resource::new(info.group, info.version, info.resource, info.kind, info.namespaced);
             storage.resource(resource.indexed(strategy.indexed_fields()))
         });
         let schema = Arc::clone(Schema::built_in());
-        Self { strategy, info, api_version: info.api_version(), schema, other_versions: Vec::new(), store }
+        let other_versions = table
+            .iter()
+            .filter_map(|other| {
+                let form = other.form().filter(|form| store.is_some() && form.is_stored_as(info))?;
+                Some(Version { api_version: other.info().api_version(), names: form.names() })
+            })
+            .collect();
+        let mut stored = table.iter().filter(|other| other.form().is_none()).map(|other| other.info());
+        let stored = strategy.form().and_then(|form| stored.find(|other| form.is_stored_as(other))).unwrap_or(info);
+        Self {
+            strategy: SharedStrategy::BuiltIn(strategy),
+            info: Arc::new(Info { stored_as: (stored.group.into(), stored.version.into()), ..info.into() }),
+            api_version: info.api_version(),
+            schema,
+            other_versions,
+            store,
+        }
+    }
+
+    /// Group and resource, for comparisons. A custom resource can have the plural or the kind of a built-in one.
+    pub fn key(&self) -> (&str, &str) {
+        (&self.info.group, &self.info.resource)
     }
 
     /// The type of the objects.
     pub fn definition(&self) -> Option<&Definition> {
-        self.schema.kind(self.info.group, self.info.version, self.info.kind)
+        self.schema.kind(&self.info.group, &self.info.version, &self.info.kind)
     }
 
     /// Storage of the objects.
@@ -52,13 +89,13 @@ impl Kind {
     }
 
     /// `pods`, `deployments.apps`.
-    pub fn resource(&self) -> GroupResource<'static> {
-        GroupResource { group: self.info.group, resource: self.info.resource }
+    pub fn resource(&self) -> GroupResource<'_> {
+        GroupResource { group: &self.info.group, resource: &self.info.resource }
     }
 
     /// `Pod`, `Deployment.apps`.
-    pub fn group_kind(&self) -> GroupKind<'static> {
-        GroupKind { group: self.info.group, kind: self.info.kind }
+    pub fn group_kind(&self) -> GroupKind<'_> {
+        GroupKind { group: &self.info.group, kind: &self.info.kind }
     }
 
     /// The namespace for storage requests; `None` for all namespaces and for cluster-scoped kinds.
@@ -107,48 +144,51 @@ impl std::fmt::Debug for Kind {
     }
 }
 
-/// All kinds, in the order of the table.
+/// A set of kinds, in the order in which they were added.
 #[derive(Debug)]
 pub struct Kinds {
-    kinds: Vec<Kind>,
-    by_resource: HashMap<&'static str, Vec<usize>>,
+    kinds: Vec<Arc<Kind>>,
+    by_resource: HashMap<String, Vec<usize>>,
 }
 
 impl Kinds {
     /// Opens the storage of every kind in the table.
     pub fn new(table: &[&'static dyn Strategy], storage: &Storage) -> Self {
-        let mut kinds: Vec<Kind> = table.iter().map(|strategy| Kind::new(*strategy, storage)).collect();
-        for strategy in table {
-            let Some(form) = strategy.form() else { continue };
-            let version = Version { api_version: strategy.info().api_version(), names: form.names() };
-            let stored = |kind: &&mut Kind| (kind.info.group, kind.info.resource) == (form.group, form.resource);
-            if let Some(kind) = kinds.iter_mut().filter(|kind| kind.store.is_some()).find(stored) {
-                kind.other_versions.push(version);
-            }
-        }
-        let mut by_resource: HashMap<&'static str, Vec<usize>> = HashMap::new();
+        Self::of(table.iter().map(|strategy| Arc::new(Kind::built_in(*strategy, table, storage))).collect())
+    }
+
+    pub(crate) fn of(kinds: Vec<Arc<Kind>>) -> Self {
+        let mut by_resource: HashMap<String, Vec<usize>> = HashMap::new();
         for (at, kind) in kinds.iter().enumerate() {
-            by_resource.entry(kind.info.resource).or_default().push(at);
+            by_resource.entry(kind.info.resource.clone()).or_default().push(at);
         }
         Self { kinds, by_resource }
     }
 
     /// The kind served at a path.
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Kind> {
-        let candidates = self.by_resource.get(resource)?;
-        candidates
-            .iter()
-            .map(|at| &self.kinds[*at])
-            .find(|kind| kind.info.group == group && kind.info.version == version)
+        self.shared(group, version, resource).map(Arc::as_ref)
     }
 
-    /// The kind of a group, in its stored version.
+    /// As [`Self::find`], for callers that keep the kind.
+    pub fn shared(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
+        self.named(resource).find(|kind| kind.info.group == group && kind.info.version == version)
+    }
+
+    /// The kind of a group, in a version that has a store.
     pub fn stored(&self, group: &str, resource: &str) -> Option<&Kind> {
-        let candidates = self.by_resource.get(resource)?;
-        candidates.iter().map(|at| &self.kinds[*at]).find(|kind| kind.info.group == group && kind.store.is_some())
+        self.named(resource).map(Arc::as_ref).find(|kind| kind.info.group == group && kind.store.is_some())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Kind> {
-        self.kinds.iter()
+        self.kinds.iter().map(Arc::as_ref)
+    }
+
+    pub(crate) fn all(&self) -> &[Arc<Kind>] {
+        &self.kinds
+    }
+
+    fn named(&self, resource: &str) -> impl Iterator<Item = &Arc<Kind>> + use<'_> {
+        self.by_resource.get(resource).into_iter().flatten().map(|at| &self.kinds[*at])
     }
 }

@@ -170,7 +170,7 @@ impl Registry {
         new: &mut Value,
         old: &Value,
     ) -> Result<(Vec<String>, Charges), Status> {
-        let strategy = kind.strategy;
+        let strategy = &*kind.strategy;
         metadata::keep_for_update(new, old);
         match part {
             Part::Main => strategy.prepare_for_update(cx, new, old),
@@ -178,7 +178,7 @@ impl Registry {
             Part::Exact => {}
         }
         metadata::drop_empty_metadata(new);
-        meta::set_gvk(new, &kind.api_version, kind.info.kind);
+        meta::set_gvk(new, &kind.api_version, &kind.info.kind);
         let mut errors = validate_metadata(kind, new);
         errors.append(meta::validate_update(new, old, &Path::root("metadata")));
         match part {
@@ -239,7 +239,7 @@ fn check_revision(kind: &Kind, name: &str, new: &mut Value, old: &Value) -> Resu
     if matches!(revision, "" | "0") {
         if !kind.strategy.allow_unconditional_update() {
             let errors = Error::invalid(&path, 0, "must be specified for an update").into();
-            let kind = GroupKind { group: kind.info.group, kind: kind.info.resource };
+            let kind = GroupKind { group: &kind.info.group, kind: &kind.info.resource };
             return Err(Status::invalid(kind, name, &errors));
         }
         let revision = meta::resource_version(old).to_owned();

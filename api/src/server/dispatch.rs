@@ -16,9 +16,9 @@ use crate::health::Health;
 use crate::http::connection::{Service, UNREAD_BYTES_MAX};
 use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
-use crate::openapi::OpenApi;
 use crate::registry::Registry;
 use crate::server::checks::Shutdown;
+use crate::snapshot::Snapshot;
 use crate::version;
 use ::http::header::{
     CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
@@ -42,8 +42,10 @@ pub struct App {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) capacity: Capacity,
     pub(crate) blocked: Arc<Blocked>,
-    pub(crate) discovery: Discovery,
-    pub(crate) openapi: OpenApi,
+    /// The address of this server in discovery documents.
+    pub(crate) advertise: Option<SocketAddr>,
+    /// Limits requests for OpenAPI documents to one thread.
+    pub(crate) openapi_turn: Arc<tokio::sync::Mutex<()>>,
     pub(crate) handlers: Handlers,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tokens: Arc<Tokens>,
@@ -197,7 +199,7 @@ impl App {
             return handlers::refuse(info.query(), request.headers(), &status);
         }
         let permit = self.blocked.permit(info, user, request.headers());
-        let labels = self.labels(info);
+        let labels = self.labels(&cx);
         let response = self.limited(Arc::clone(&cx), labels, request).await;
         metrics::request(info, labels, response.status().as_u16(), started.elapsed());
         response.map(|body| body.permitted(permit))
@@ -207,7 +209,7 @@ impl App {
     async fn limited(
         self: Arc<Self>,
         cx: Arc<RequestContext>,
-        labels: Labels,
+        labels: Labels<'_>,
         request: Request<RequestBody>,
     ) -> Response<Body> {
         let limit = match deadline::of(&cx.info) {
@@ -258,7 +260,7 @@ impl App {
         let end = tokio::time::Instant::now() + limit;
         let (head, mut body) = request.into_parts();
         // Other requests are rejected without reading their body.
-        if self.handlers.serves(&cx.info) && authorize::allows(&self.authorizer, &cx.user, &cx.info) {
+        if self.handlers.serves(cx) && authorize::allows(&self.authorizer, &cx.user, &cx.info) {
             let Ok(buffered) = tokio::time::timeout_at(end, body_limit::buffer(body)).await else {
                 return Ok(deadline::exceeded());
             };
@@ -288,7 +290,7 @@ impl App {
             Ok(()) if cx.info.is_resource() => Ok(self.handlers.serve(cx, request).await),
             Ok(()) => {
                 let (head, _) = request.into_parts();
-                let found = self.document(&cx.info, &head).await;
+                let found = self.document(cx.snapshot(&self.registry), &cx.info, &head).await;
                 Ok(found.unwrap_or_else(|status| handlers::refuse(cx.info.query(), &head.headers, &status)))
             }
         };
@@ -301,14 +303,21 @@ impl App {
     ///
     /// kube-apiserver serves some of them through a router that allows only GET, and the others through a mux that treats
     /// every method as GET.
-    async fn document(&self, info: &RequestInfo, head: &Parts) -> Result<Response<Body>, Status> {
+    async fn document(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        info: &RequestInfo,
+        head: &Parts,
+    ) -> Result<Response<Body>, Status> {
         let (path, headers) = (info.path().trim_end_matches('/'), &head.headers);
         let produced: Option<&[&str]> = match path {
             "/version" | "/.well-known/openid-configuration" => Some(&["application/json"]),
             "/openid/v1/jwks" => Some(&["application/jwk-set+json"]),
             _ => None,
         };
-        if (produced.is_some() || self.discovery.routes(path)) && head.method != Method::GET {
+        if (produced.is_some() || path.starts_with("/api") && self.discovery(snapshot).routes(path))
+            && head.method != Method::GET
+        {
             return Err(Status::method_not_allowed());
         }
         if let Some(produced) = produced {
@@ -334,41 +343,56 @@ impl App {
             "/openid/v1/jwks" => Some(jwks::keys(&self.tokens)),
             "/.well-known/openid-configuration" => Some(jwks::configuration(&self.tokens, self.served_at)),
             "" if info.path().len() > 1 => None,
-            _ if info.path() == "/openapi/v3/" => return self.missing_path(info.path()),
-            _ if path.starts_with("/openapi/") => self.openapi.answer(path, query, headers),
-            _ => self.discovery.answer(path, headers)?,
+            _ if info.path() == "/openapi/v3/" => return self.missing_path(snapshot, info.path()),
+            _ if path.starts_with("/openapi/") => {
+                // Generating a document takes too long for a thread that serves other requests.
+                let (snapshot, path, query, headers) =
+                    (Arc::clone(snapshot), path.to_owned(), query.clone(), headers.clone());
+                let turn = Arc::clone(&self.openapi_turn).lock_owned().await;
+                let respond = move || {
+                    let _turn = turn;
+                    snapshot.openapi().answer(&path, &query, &headers)
+                };
+                tokio::task::spawn_blocking(respond).await.map_err(Status::internal_error)?
+            }
+            _ => self.discovery(snapshot).answer(path, headers)?,
         };
-        found.map_or_else(|| self.missing_path(path), Ok)
+        found.map_or_else(|| self.missing_path(snapshot, path), Ok)
+    }
+
+    fn discovery<'a>(&self, snapshot: &'a Snapshot) -> &'a Discovery {
+        snapshot.discovery(&self.health, self.advertise)
     }
 
     /// 404 in the format of kube-apiserver: a `Status` from its router for paths below served ones, text from its mux for
     /// all others.
-    fn missing_path(&self, path: &str) -> Result<Response<Body>, Status> {
+    fn missing_path(&self, snapshot: &Snapshot, path: &str) -> Result<Response<Body>, Status> {
         if path.starts_with("/openapi/v3/") {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::NOT_FOUND;
             return Ok(response);
         }
         let (parent, _) = path.rsplit_once('/').unwrap_or_default();
-        let served = parent == "/version" || parent.starts_with("/api") && self.discovery.serves(parent);
+        let served = parent == "/version" || parent.starts_with("/api") && self.discovery(snapshot).serves(parent);
         if served && parent != "/apis" { Err(Status::unknown_resource()) } else { Ok(not_found()) }
     }
 
     /// Metric labels of the request. They are empty for resources and paths that are not served, because clients choose
     /// those names.
-    fn labels(&self, info: &RequestInfo) -> Labels {
+    fn labels<'a>(&self, cx: &'a RequestContext) -> Labels<'a> {
+        let info = &cx.info;
         if !info.is_resource() {
             let known = ["metrics", "version", "livez", "readyz", "healthz", "openapi", "apis", "api"];
             let first = info.path().trim_start_matches('/').split('/').next().unwrap_or_default();
             let subresource = known.into_iter().find(|known| *known == first).unwrap_or_default();
             return Labels { subresource, ..Labels::default() };
         }
-        let Some(kind) = self.registry.kinds().find(info.group(), info.version(), info.resource()) else {
+        let Some(kind) = cx.kind(&self.registry) else {
             return Labels::default();
         };
-        let kind = kind.info;
+        let kind = &kind.info;
         let subresource = kind.subresource(info.subresource()).map_or("", |subresource| subresource.name);
-        Labels { group: kind.group, version: kind.version, resource: kind.resource, subresource }
+        Labels { group: &kind.group, version: &kind.version, resource: &kind.resource, subresource }
     }
 }
 

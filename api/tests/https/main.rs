@@ -64,6 +64,7 @@ async fn configured(store: Arc<dyn store_client::Store>, change: impl FnOnce(&mu
         advertise: None,
         storage: Storage::new(store, ContinueKey::new(b"test")),
         priority_and_fairness: true,
+        runtime_config: Default::default(),
         audit: None,
         shutdown_delay: Duration::ZERO,
     };

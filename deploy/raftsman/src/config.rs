@@ -75,6 +75,9 @@ pub(crate) struct Settings {
     /// Share the API server's capacity by priority levels and flow schemas [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) enable_priority_and_fairness: Option<bool>,
+    /// Built-in APIs to switch on or off, comma-separated: GROUP/VERSION[/RESOURCE]=BOOL, api/beta=BOOL, api/all=BOOL
+    #[arg(long, value_name = "KEY=BOOL", value_delimiter = ',')]
+    pub(crate) runtime_config: Vec<String>,
     /// File with the keys that encrypt objects in the store, as for kube-apiserver [default: DATA_DIR/pki/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_provider_config: Option<PathBuf>,
@@ -178,6 +181,7 @@ pub(crate) struct Config {
     pub(crate) service_cidr: ipnet::IpNet,
     pub(crate) node_ports: RangeInclusive<u16>,
     pub(crate) priority_and_fairness: bool,
+    pub(crate) runtime_config: api::runtime_config::RuntimeConfig,
     pub(crate) encryption: EncryptionSettings,
     pub(crate) audit: Option<AuditSettings>,
     pub(crate) node: NodeConfig,
@@ -250,6 +254,7 @@ impl Settings {
             service_cidr: self.service_cidr.or(other.service_cidr),
             service_node_port_range: self.service_node_port_range.or(other.service_node_port_range),
             enable_priority_and_fairness: self.enable_priority_and_fairness.or(other.enable_priority_and_fairness),
+            runtime_config: if self.runtime_config.is_empty() { other.runtime_config } else { self.runtime_config },
             encryption_provider_config: self.encryption_provider_config.or(other.encryption_provider_config),
             encryption_provider_config_automatic_reload: self.encryption_provider_config_automatic_reload
                 || other.encryption_provider_config_automatic_reload,
@@ -350,6 +355,8 @@ impl Settings {
             service_cidr: self.service_cidr.unwrap_or_else(|| "10.96.0.0/16".parse().expect("a literal network")),
             node_ports: parse_ports(self.service_node_port_range.as_deref().unwrap_or("30000-32767"))?,
             priority_and_fairness: self.enable_priority_and_fairness.unwrap_or(true),
+            runtime_config: api::runtime_config::RuntimeConfig::parse(&self.runtime_config)
+                .context("--runtime-config")?,
             audit,
             encryption: EncryptionSettings {
                 file: self.encryption_provider_config,

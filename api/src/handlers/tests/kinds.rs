@@ -107,3 +107,14 @@ async fn component_statuses_are_computed() {
     let table = server.get_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
     assert_eq!(table["rows"][1]["cells"], json!(["etcd-0", "Healthy", "ok", ""]));
 }
+
+#[tokio::test]
+async fn kinds_that_are_switched_off_are_not_served() {
+    let off = ["batch/v1/cronjobs=false", "autoscaling/v2=false"].map(String::from);
+    let config = crate::runtime_config::RuntimeConfig::parse(&off).unwrap();
+    let server = Server::with(|registry| registry.serving(&config)).await;
+    server.get("/apis/batch/v1/jobs").await.expect(200);
+    server.get("/apis/batch/v1/cronjobs").await.expect(404);
+    server.get("/apis/autoscaling/v2/horizontalpodautoscalers").await.expect(404);
+    server.get("/apis/autoscaling/v1/horizontalpodautoscalers").await.expect(200);
+}

@@ -164,8 +164,9 @@ async fn binding_problem(cx: &Cx<'_>, registry: &Registry, policies: &str, spec:
 fn resource_of(registry: &Registry, kind: &Value) -> (String, String) {
     let (api_version, name) = (text(kind, "apiVersion"), text(kind, "kind"));
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    let known = registry.kinds().iter().find(|kind| kind.api_version == api_version && kind.info.kind == name);
-    (group.to_owned(), known.map_or("*", |kind| kind.info.resource).to_owned())
+    let snapshot = registry.snapshot();
+    let known = snapshot.kinds().iter().find(|kind| kind.api_version == api_version && kind.info.kind == name);
+    (group.to_owned(), known.map_or("*", |kind| &kind.info.resource).to_owned())
 }
 
 /// The user as Go prints it.
