@@ -1,0 +1,49 @@
+//! Fuzz targets for the decoders of requests. `deploy/fuzz` runs them with libFuzzer.
+//!
+//! A target panics if an input violates a property, for example that a decoded value can be encoded and decoded again. Add inputs
+//! that found a bug to the tests of the decoder.
+
+mod bodies;
+mod parameters;
+mod patches;
+
+// Included as a file, so that the fuzzer is built without the store's client and its libraries.
+#[path = "../../storage/src/continue_token.rs"]
+#[allow(unreachable_pub, reason = "api-storage exports the key")]
+mod continue_token;
+
+pub struct Target {
+    pub name: &'static str,
+    /// Checks one input. Returns true if the decoder accepted it.
+    pub check: fn(&[u8]) -> bool,
+    /// Valid inputs, with which the fuzzer begins.
+    pub examples: fn() -> Vec<Vec<u8>>,
+}
+
+pub const TARGETS: &[Target] = &[
+    bodies::JSON,
+    bodies::YAML,
+    bodies::PROTOBUF,
+    patches::PATCHES,
+    parameters::SELECTORS,
+    parameters::CONTINUE_TOKENS,
+];
+
+fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
+    texts.iter().map(|text| text.as_bytes().to_vec()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn examples_are_accepted_and_their_prefixes_violate_no_property() {
+        for target in super::TARGETS {
+            for example in (target.examples)() {
+                assert!((target.check)(&example), "{}: {}", target.name, String::from_utf8_lossy(&example));
+                for end in (0..example.len()).step_by(7) {
+                    (target.check)(&example[..end]);
+                }
+            }
+        }
+    }
+}
