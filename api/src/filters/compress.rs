@@ -16,8 +16,8 @@ use std::task::{Context, Poll};
 
 /// Smaller responses are not compressed (kube-apiserver's value).
 pub const COMPRESSED_BYTES_MIN: u64 = 128 * 1024;
-/// Compression level of zlib (kube-apiserver's value); 1 is the fastest.
-const LEVEL: u32 = 1;
+/// The fastest level at which zlib-rs adapts its codes to the data, as kube-apiserver's level 1 does.
+const LEVEL: u32 = 2;
 /// A large piece is compressed in steps of this size, so that no response occupies a thread for long.
 const STEP_BYTES: usize = 64 * 1024;
 /// Approximate memory of an encoder.
