@@ -107,12 +107,13 @@ fn blocks_bytes(blocks: i64) -> u64 {
     u64::try_from(blocks).unwrap_or(0) * BLOCK_BYTES
 }
 
-/// Removes a file, or a folder with its contents. Nothing may be mounted there. A missing path is not an error.
+/// Removes a file, or a folder with its contents. A missing path is not an error.
 ///
 /// # Errors
-/// A file cannot be removed, or new files keep appearing.
+/// Something is mounted there, a file cannot be removed, or new files keep appearing.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    if unlink(CWD, path)? {
+    // The kernel rejects the removal of a mount point, so no mounted folder is ever opened.
+    if unlink(CWD, path)? || remove_empty(CWD, path)? {
         return Ok(());
     }
     let top = open(CWD, path)?;

@@ -30,6 +30,7 @@ pub fn memory(folder: &Path, mode: u32, group: Option<u32>, bytes_max: Option<u6
 /// # Errors
 /// The kernel's list of mounts cannot be read.
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
+    let path = &as_listed(path);
     Ok(below(&fs::read(MOUNTS)?, path).iter().any(|one| one == path))
 }
 
@@ -39,6 +40,7 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// A mount remains, in which case nothing is removed, or a file cannot be removed.
 pub fn remove(folder: &Path) -> io::Result<()> {
+    let folder = &as_listed(folder);
     // Unmount the deepest first. Several mounts can cover the same folder: repeat until none is left, but not more often
     // than there were mounts.
     let mut left = below(&fs::read(MOUNTS)?, folder);
@@ -56,6 +58,12 @@ pub fn remove(folder: &Path) -> io::Result<()> {
         return Err(io::Error::other(format!("{} is still mounted", path.display())));
     }
     tree::remove(folder)
+}
+
+/// The path as the kernel's list has it, without symbolic links in its parent folders.
+fn as_listed(path: &Path) -> PathBuf {
+    let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
+    parent.zip(path.file_name()).map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name))
 }
 
 /// The mount points at and below a folder, from the kernel's list. The list need not be UTF-8: it contains the names of
@@ -120,5 +128,21 @@ mod tests {
         fs::write(&file, "").unwrap();
         remove(&file).unwrap();
         assert!(!file.exists());
+    }
+
+    #[test]
+    fn nothing_is_removed_through_a_mount_whose_path_has_a_symbolic_link() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let (data, point) = (root.path().join("volume/data"), root.path().join("link/point"));
+        std::os::unix::fs::symlink(".", root.path().join("link")).unwrap();
+        fs::create_dir_all(&data).unwrap();
+        fs::create_dir(&point).unwrap();
+        rustix::mount::mount_bind(root.path().join("volume"), &point).unwrap();
+        let found = (is_mounted(&point).unwrap(), tree::remove(&point).is_err(), remove(&point).is_ok(), data.exists());
+        let _ = unmount(&point, UnmountFlags::DETACH);
+        assert_eq!(found, (true, true, true, true));
     }
 }
