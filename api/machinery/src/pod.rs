@@ -3,4 +3,4 @@
 pub mod quality;
 mod resources;
 
-pub use resources::{Basis, is_whole_pod_limited, resources};
+pub use resources::{Basis, container_resources, is_whole_pod_limited, resources};

@@ -21,37 +21,44 @@ pub fn resources(pod: &Value, key: &str, basis: Basis) -> Amounts {
     let spec = &pod["spec"];
     let statuses = if basis == Basis::Charged { statuses(pod) } else { HashMap::new() };
     let is_infeasible = !statuses.is_empty() && is_resize_infeasible(pod);
-    let of = |container: &Value| {
-        let wanted = read(container, &["resources", key]);
-        match statuses.get(str_or_empty(container, &["name"])) {
-            Some(status) => current(wanted, status, key, is_infeasible),
-            None => wanted,
-        }
-    };
-    let mut total = Amounts::new();
-    for container in items_at(spec, &["containers"]) {
-        add(&mut total, &of(container));
-    }
-    let (mut sidecars, mut starting) = (Amounts::new(), Amounts::new());
-    for container in items_at(spec, &["initContainers"]) {
-        if str_or_empty(container, &["restartPolicy"]) == "Always" {
-            let own = of(container);
-            add(&mut total, &own);
-            add(&mut sidecars, &own);
-            raise(&mut starting, &sidecars);
-        } else {
-            let mut own = read(container, &["resources", key]);
-            add(&mut own, &sidecars);
-            raise(&mut starting, &own);
-        }
-    }
-    raise(&mut total, &starting);
+    let mut total = peak(spec, key, |container, wanted| match statuses.get(str_or_empty(container, &["name"])) {
+        Some(status) => current(wanted, status, key, is_infeasible),
+        None => wanted,
+    });
     let whole = read(spec, &["resources", key]);
     total.extend(whole.into_iter().filter(|(name, _)| is_pod_resource(name, basis)));
     if basis == Basis::Charged {
         add_overhead(&mut total, &read(spec, &["overhead"]), key);
     }
     total
+}
+
+/// The highest sum of the `requests` or `limits` of the containers of a PodSpec that run at the same time.
+pub fn container_resources(spec: &Value, key: &str) -> Amounts {
+    peak(spec, key, |_, wanted| wanted)
+}
+
+/// `resized` returns the resources of a container that can be resized, given those in its spec.
+fn peak(spec: &Value, key: &str, resized: impl Fn(&Value, Amounts) -> Amounts) -> Amounts {
+    let wanted = |container| read(container, &["resources", key]);
+    let (mut running, mut starting) = (Amounts::new(), Amounts::new());
+    for container in items_at(spec, &["initContainers"]) {
+        let mut own = wanted(container);
+        if str_or_empty(container, &["restartPolicy"]) == "Always" {
+            add(&mut running, &resized(container, own));
+            continue;
+        }
+        // The sidecars' other resources are part of `running`. Adding them here would take quadratic time.
+        for (name, amount) in &mut own {
+            *amount = running.get(name).map_or(*amount, |sidecars| amount.plus(*sidecars));
+        }
+        raise(&mut starting, &own);
+    }
+    for container in items_at(spec, &["containers"]) {
+        add(&mut running, &resized(container, wanted(container)));
+    }
+    raise(&mut running, &starting);
+    running
 }
 
 /// True if the pod has requests or limits for all of its containers together.

@@ -3,26 +3,21 @@
 use super::quantities::{is_huge_pages, may_overcommit, validate_named, validate_resource_name};
 use crate::resources::value::{child, default_absent, existing_mut, has, list, pairs, quantity, text};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::quantity::Quantity;
+use api_machinery::pod::container_resources;
 use serde_json::Value;
-use std::collections::BTreeMap;
-
-type Amounts<'a> = BTreeMap<&'a str, Quantity>;
 
 /// Sets missing requests of a pod that has limits: to the sum of its containers' requests, or to the limits.
 pub(crate) fn default_pod_requests(spec: &mut Value) {
-    let limits = spec["resources"]["limits"].clone();
-    let together: Vec<(String, Value)> = container_requests(spec)
+    let Value::Object(limits) = spec["resources"]["limits"].clone() else { return };
+    let together = container_resources(spec, "requests")
         .into_iter()
         .filter(|(name, _)| is_supported(name) && may_overcommit(name))
-        .map(|(name, amount)| (name.to_owned(), amount.to_string().into()))
-        .collect();
-    let Value::Object(limits) = limits else { return };
+        .map(|(name, amount)| (name, amount.to_string().into()));
     let Some(requests) = existing_mut(spec, "resources").and_then(|resources| child(resources, "requests")) else {
         return;
     };
     let of_limits = limits.into_iter().filter(|(name, _)| is_supported(name));
-    together.into_iter().chain(of_limits).for_each(|(name, amount)| default_absent(requests, &name, amount));
+    together.chain(of_limits).for_each(|(name, amount)| default_absent(requests, &name, amount));
 }
 
 /// Validates `resources` of a PodSpec.
@@ -41,8 +36,8 @@ pub(super) fn validate_pod_resources(spec: &Value, path: &Path, errors: &mut Err
         errors.push(Error::forbidden(&path.child("claims"), text));
     }
     validate_named(resources, validate_name, &path, errors);
-    for (name, together) in container_requests(spec) {
-        if let Some(amount) = quantity(&resources["requests"][name]).filter(|amount| together > *amount) {
+    for (name, together) in &container_resources(spec, "requests") {
+        if let Some(amount) = quantity(&resources["requests"][name]).filter(|amount| together > amount) {
             let text = format!("must be greater than or equal to aggregate container requests of {together}");
             errors.push(Error::invalid(&path.child("requests").key(name), amount.to_string(), text));
         }
@@ -69,44 +64,6 @@ fn validate_name(name: &str, path: &Path, errors: &mut ErrorList) {
 
 fn is_supported(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || is_huge_pages(name)
-}
-
-/// Highest sum of requests at any time: either all containers that run permanently, or, during initialization, one init
-/// container with the sidecars started before it.
-fn container_requests(spec: &Value) -> Amounts<'_> {
-    let of = |container| requests(container);
-    let mut running = Amounts::new();
-    list(spec, "containers").iter().for_each(|container| add(&mut running, &of(container)));
-    let (mut sidecars, mut preparing) = (Amounts::new(), Amounts::new());
-    for container in list(spec, "initContainers") {
-        let mut now = of(container);
-        if text(container, "restartPolicy") == "Always" {
-            add(&mut running, &now);
-            add(&mut sidecars, &now);
-            now.clone_from(&sidecars);
-        } else {
-            add(&mut now, &sidecars);
-        }
-        raise(&mut preparing, &now);
-    }
-    raise(&mut running, &preparing);
-    running
-}
-
-fn requests(container: &Value) -> Amounts<'_> {
-    pairs(&container["resources"], "requests").filter_map(|(name, amount)| Some((name, quantity(amount)?))).collect()
-}
-
-fn add<'a>(to: &mut Amounts<'a>, more: &Amounts<'a>) {
-    for (name, amount) in more {
-        to.entry(name).and_modify(|sum| *sum = sum.plus(*amount)).or_insert(*amount);
-    }
-}
-
-fn raise<'a>(to: &mut Amounts<'a>, others: &Amounts<'a>) {
-    for (name, amount) in others {
-        to.entry(name).and_modify(|most| *most = (*most).max(*amount)).or_insert(*amount);
-    }
 }
 
 #[cfg(test)]
@@ -167,5 +124,17 @@ mod tests {
         );
         let foreign = json!({"os": {"name": "windows"}, "resources": {"limits": {"cpu": "1"}}});
         assert_eq!(of(foreign), ["s.resources: Forbidden: may not be set for a windows pod"]);
+    }
+
+    /// Takes an hour if the resources of the sidecar are added to those of each init container.
+    #[test]
+    fn requests_of_many_init_containers_are_summed_in_linear_time() {
+        let requests: Value =
+            (0..50_000).map(|index| (format!("r{index}"), "1")).chain([("cpu".into(), "2")]).collect();
+        let mut containers = vec![json!({"restartPolicy": "Always", "resources": {"requests": requests}})];
+        containers.resize(50_000, json!({"resources": {"requests": {"cpu": "1"}}}));
+        let mut spec = json!({"resources": {"limits": {"cpu": "4"}}, "initContainers": containers});
+        default_pod_requests(&mut spec);
+        assert_eq!(spec["resources"]["requests"], json!({"cpu": "3"}));
     }
 }
