@@ -35,6 +35,8 @@ pub struct Audit {
     log: Log,
     /// Memory for objects of events that are not finished.
     budget: Arc<Budget>,
+    /// Memory for copies of responses that are being sent. It is separate, because clients decide how long they occupy it.
+    copies: Arc<Budget>,
 }
 
 /// A request as it arrived.
@@ -48,7 +50,7 @@ pub(crate) struct Arrival<'a> {
 
 impl Audit {
     pub(crate) fn new(policy: Arc<Policy>, log: Log) -> Self {
-        Self { policy, log, budget: Arc::default() }
+        Self { policy, log, budget: Arc::default(), copies: Arc::default() }
     }
 
     /// The record of a request, or `None` if the policy ignores it. `user` is `None` if the authentication failed.

@@ -124,6 +124,7 @@ impl Event {
         if user_agent.len() > USER_AGENT_BYTES_MAX {
             user_agent.truncate(user_agent.floor_char_boundary(USER_AGENT_BYTES_MAX));
             user_agent.push_str("...TRUNCATED");
+            user_agent.shrink_to_fit();
         }
         Self {
             level,

@@ -72,6 +72,11 @@ impl Record {
     /// Records the object in the request. `complete` returns it with its defaults; it is called only if the event has the object.
     pub(crate) fn request_object(&self, object: &Value, complete: impl FnOnce() -> Value) {
         self.event.lock().describe(object);
+        self.request_options(complete);
+    }
+
+    /// Records a body that does not name the target of the request, such as DeleteOptions.
+    pub(crate) fn request_options(&self, complete: impl FnOnce() -> Value) {
         if self.settings.level >= Level::Request {
             let (json, _) = codec::encode_with_splice_point(&complete());
             self.request_json(json);
@@ -142,7 +147,7 @@ impl Record {
             self.finish(Stage::ResponseComplete).await;
             return response;
         }
-        let copy = wants_object.then(|| (response.headers().clone(), Collected::new(&self.audit.budget)));
+        let copy = wants_object.then(|| (response.headers().clone(), Collected::new(&self.audit.copies)));
         response.map(|body| body.audited(Ending { record: self, copy }))
     }
 
@@ -216,7 +221,11 @@ impl Drop for Ending {
         if let Some((headers, content)) = self.copy.take()
             && let Some(json) = objects::to_json(&headers, &content.into_bytes())
         {
-            self.record.response_json(json);
+            // The copy is incomplete if the client has disconnected.
+            match serde_json::from_slice::<serde::de::IgnoredAny>(&json) {
+                Ok(_) => self.record.response_json(json),
+                Err(_) => self.record.annotate(TRUNCATED, "true"),
+            }
         }
     }
 }

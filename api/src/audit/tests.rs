@@ -78,7 +78,7 @@ async fn started(fixture: &Fixture) -> Response<Body> {
 async fn copies_of_unfinished_responses_count_towards_the_memory_for_objects() {
     let fixture = Fixture::new(Mode::Blocking);
     let object = Bytes::from(vec![b' '; OBJECT_BYTES_MAX]);
-    let hold = || fixture.audit.budget.hold(object.clone());
+    let hold = || fixture.audit.copies.hold(object.clone());
     let mut held: Vec<_> = std::iter::from_fn(hold).collect();
     let without_copy = started(&fixture).await;
     held.pop();
@@ -92,6 +92,31 @@ async fn copies_of_unfinished_responses_count_towards_the_memory_for_objects() {
     let truncated = |event: &Value| event["annotations"]["audit.k8s.io/truncated"].clone();
     assert_eq!((truncated(&events[0]), events[0].get("responseObject")), (json!("true"), None));
     assert_eq!((truncated(&events[1]), &events[1]["responseObject"]["kind"]), (Value::Null, &json!("ConfigMapList")));
+}
+
+/// A list of this length whose client has not read the end.
+async fn unfinished(fixture: &Fixture, bytes: usize) -> Response<Body> {
+    let mut head = br#"{"kind":"ConfigMapList","items":["#.to_vec();
+    head.resize(bytes, b' ');
+    let frames = [head, b"]}".to_vec()].map(|part| Ok(http_body::Frame::data(Bytes::from(part))));
+    let body = Body::boxed(http_body_util::StreamBody::new(futures::stream::iter(frames)));
+    let mut response = fixture.record().respond(false, respond::with_body(StatusCode::OK, body)).await;
+    assert!(response.frame().await.is_some());
+    response
+}
+
+#[tokio::test]
+async fn a_list_that_is_not_read_to_its_end_leaves_a_valid_event() {
+    let fixture = Fixture::new(Mode::Blocking);
+    drop(unfinished(&fixture, 100).await);
+    assert_eq!(fixture.events().await[0]["annotations"]["audit.k8s.io/truncated"], "true");
+}
+
+#[tokio::test]
+async fn unread_lists_leave_memory_for_the_objects_of_writes() {
+    let fixture = Fixture::new(Mode::Blocking);
+    let _lists = futures::future::join_all((0..8).map(|_| unfinished(&fixture, OBJECT_BYTES_MAX))).await;
+    assert!(fixture.audit.budget.hold(Bytes::from_static(b"{}")).is_some());
 }
 
 /// A server that writes an audit log.

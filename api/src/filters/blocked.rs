@@ -22,6 +22,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+/// Rules see only this many bytes of a User-Agent, because watches keep it.
+const USER_AGENT_BYTES_MAX: usize = 1024;
 /// The rules in use.
 #[derive(Debug, Default)]
 pub struct Blocked {
@@ -163,9 +165,10 @@ fn target(info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Target {
         true => [format!("{resource}{suffix}"), format!("{full}{suffix}")],
         false => [info.path().to_owned(), String::new()],
     };
-    let user_agent = headers.get(USER_AGENT).map(|agent| String::from_utf8_lossy(agent.as_bytes()).into_owned());
+    let user_agent = headers.get(USER_AGENT).map(|agent| &agent.as_bytes()[..agent.len().min(USER_AGENT_BYTES_MAX)]);
+    let user_agent = String::from_utf8_lossy(user_agent.unwrap_or_default()).into_owned();
     let (user, verb) = (user.name.clone(), info.verb().as_str());
-    Target { user, user_agent: user_agent.unwrap_or_default(), verb, resources }
+    Target { user, user_agent, verb, resources }
 }
 
 fn store(registry: &Registry) -> Result<&ResourceStore, Status> {
@@ -203,5 +206,12 @@ mod tests {
         assert!(blocked.check(&pods, &UserInfo::new("jane", [MASTERS]), &headers).is_ok());
         blocked.set(Vec::new());
         assert!(blocked.check(&pods, &jane, &headers).is_ok());
+    }
+
+    #[test]
+    fn a_watch_keeps_only_the_beginning_of_its_user_agent() {
+        let info = RequestInfo::from_parts(&Method::GET, "/api/v1/watch/pods", "").expect("a good path");
+        let headers = HeaderMap::from_iter([(USER_AGENT, vec![0xff; 100_000].try_into().expect("a header"))]);
+        assert!(target(&info, &UserInfo::new("jane", ["dev"]), &headers).user_agent.capacity() < 10_000);
     }
 }

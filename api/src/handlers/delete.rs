@@ -61,7 +61,7 @@ impl Call<'_> {
         };
         check_types(&value)?;
         if let Some(audit) = &self.cx.audit {
-            audit.request_object(&value, || {
+            audit.request_options(|| {
                 let mut value = value.clone();
                 // The version that kube-apiserver logs.
                 meta::set_gvk(&mut value, "meta.k8s.io/__internal", "DeleteOptions");

@@ -166,3 +166,15 @@ async fn rejected_and_long_running_requests_are_logged() {
     // The log is closed after the last request.
     audited.server.supervisor.wait(std::time::Duration::from_secs(10)).await;
 }
+
+#[tokio::test]
+async fn the_options_of_a_deletion_cannot_name_another_target() {
+    let audited = Audited::start("[{level: Metadata}]", Mode::Blocking).await;
+    let mut admin = audited.server.admin().await;
+    assert_eq!(
+        send(&mut admin, Method::DELETE, MAPS, &[], json!({"metadata": {"name": "harmless", "uid": "u"}})).await,
+        200
+    );
+    let target = json!({"resource": "configmaps", "namespace": "default", "apiVersion": "v1"});
+    assert_eq!(audited.wait_for(MAPS, 2).await[1]["objectRef"], target);
+}
