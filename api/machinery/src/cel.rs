@@ -1,70 +1,113 @@
-//! Checks the syntax of CEL expressions and the names that they refer to, with the messages of cel-go.
+//! The Common Expression Language with the libraries of Kubernetes and the messages of cel-go.
 //!
-//! Types are not checked, and expressions are not evaluated.
+//! [`Program::compile`] parses an expression and checks its types. [`Program::eval`] evaluates it directly on JSON values.
+//! Time and memory of an evaluation are proportional to its cost, which a [`Budget`] limits.
+//!
+//! Not here: estimates of the cost before an evaluation.
 
+mod ast;
+mod checker;
+mod collections;
+mod compare;
+mod cost;
+mod eval;
 mod lexer;
+mod library;
+mod literal;
+mod openapi;
 mod parser;
+mod types;
+mod val;
+
+pub use cost::{Budget, CONDITIONS_COST_MAX, REQUEST_COST_MAX};
+pub use library::authorizer::{Access, Decision};
+pub use types::Type;
+pub use val::Val;
 
 /// Longest expression, in characters; that of cel-go.
 const CHARACTERS_MAX: usize = 100_000;
 
-/// Names that expressions can use without a declaration: types, and prefixes of functions.
-const BUILT_IN: &[&str] = &[
-    "base64",
-    "bool",
-    "bytes",
-    "cel",
-    "cidr",
-    "double",
-    "dyn",
-    "format",
-    "google",
-    "int",
-    "ip",
-    "list",
-    "lists",
-    "map",
-    "math",
-    "null_type",
-    "optional",
-    "optional_type",
-    "sets",
-    "string",
-    "strings",
-    "type",
-    "uint",
-];
-
-/// An error at a character of the expression.
-#[derive(Debug, PartialEq)]
-struct Error {
-    at: usize,
-    message: String,
+/// A checked expression.
+#[derive(Debug)]
+pub struct Program {
+    root: ast::Expr,
+    result: Type,
+    used: Vec<String>,
 }
 
-/// Checks an expression that may refer to these variables.
+/// Failure of an evaluation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EvalError {
+    /// This evaluation alone costs too much.
+    #[error("operation cancelled: actual cost limit exceeded")]
+    CallCost,
+    /// The evaluations of a [`Budget`] together cost too much.
+    #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
+    Budget,
+    /// An error of the expression, such as a missing key.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Computes values that an expression requests during its evaluation.
+pub trait Host<'a> {
+    /// A field of [`Val::Variables`].
+    fn variable(&self, name: &str) -> Result<Val<'a>, EvalError>;
+
+    /// The result of a `check` of [`Val::authorizer`].
+    fn authorize(&self, access: &Access) -> Decision;
+}
+
+impl Program {
+    /// Compiles an expression that may refer to these variables. A name can have two parts: `authorizer.requestResource`.
+    ///
+    /// # Errors
+    /// The message of kube-apiserver, with the line and column of the first error.
+    pub fn compile(expression: &str, variables: &[(&str, Type)]) -> Result<Self, String> {
+        let size = expression.chars().count();
+        if size > CHARACTERS_MAX {
+            let message = format!("expression code point size exceeds limit: size: {size}, limit {CHARACTERS_MAX}");
+            return Err(format!("compilation failed: ERROR: <input>:-1:0: {message}"));
+        }
+        let characters: Vec<char> = expression.chars().collect();
+        lexer::tokens(&characters)
+            .and_then(parser::parse)
+            .and_then(|root| checker::check(root, variables))
+            .map_err(|error| format!("compilation failed: {}", display(&characters, &error)))
+    }
+
+    pub fn result(&self) -> &Type {
+        &self.result
+    }
+
+    /// True if the expression refers to the variable.
+    pub fn uses(&self, variable: &str) -> bool {
+        self.used.iter().any(|name| name == variable)
+    }
+
+    /// Evaluates the expression. The values are in the order in which their variables were declared.
+    pub fn eval<'a>(&'a self, values: &[Val<'a>], budget: &Budget) -> Result<Val<'a>, EvalError> {
+        eval::run(&self.root, values, budget, None)
+    }
+
+    /// As [`Self::eval`], for expressions that use `variables` or `authorizer`.
+    pub fn eval_with<'a>(
+        &'a self,
+        values: &[Val<'a>],
+        budget: &Budget,
+        host: &dyn Host<'a>,
+    ) -> Result<Val<'a>, EvalError> {
+        eval::run(&self.root, values, budget, Some(host))
+    }
+}
+
+/// Checks an expression that may refer to these variables of any type.
 ///
 /// # Errors
-/// The message of kube-apiserver, with the line and column of the first error.
+/// As [`Program::compile`].
 pub fn check(expression: &str, variables: &[&str]) -> Result<(), String> {
-    let characters: Vec<char> = expression.chars().collect();
-    if characters.len() > CHARACTERS_MAX {
-        let size = characters.len();
-        let message = format!("expression code point size exceeds limit: size: {size}, limit {CHARACTERS_MAX}");
-        return Err(format!("compilation failed: ERROR: <input>:-1:0: {message}"));
-    }
-    let parsed = lexer::tokens(&characters).and_then(parser::references);
-    let unknown = parsed.and_then(|used| {
-        let is_unknown =
-            |(name, _): &&(String, usize)| !variables.contains(&name.as_str()) && !BUILT_IN.contains(&name.as_str());
-        match used.iter().find(is_unknown) {
-            None => Ok(()),
-            Some((name, at)) => {
-                Err(Error { at: *at, message: format!("undeclared reference to '{name}' (in container '')") })
-            }
-        }
-    });
-    unknown.map_err(|error| format!("compilation failed: {}", display(&characters, &error)))
+    let variables: Vec<_> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
+    Program::compile(expression, &variables).map(drop)
 }
 
 /// True if the name can be that of a variable.
@@ -88,74 +131,22 @@ fn display(characters: &[char], error: &Error) -> String {
     format!("ERROR: <input>:{line}:{}: {}\n | {source}\n | {mark}^", column + 1, error.message)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const EXPECTED: &str = "expecting {'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, \
-                            NUM_UINT, STRING, BYTES, IDENTIFIER}";
-
-    #[test]
-    fn valid_expressions_are_accepted() {
-        for expression in [
-            "object.metadata.name == 'a' && !(object.spec.replicas > 5u || false)",
-            "object.spec.containers.all(c, c.image.startsWith(\"x/\") && c.ports.exists(p, p.containerPort == 80))",
-            "has(object.metadata.labels) ? object.metadata.labels[?'a'].orValue('b') : r'\\d' + '''multi\nline'''",
-            "[1, 2.5e3, 0x1F, -1,].map(i, i * 2)[0] in {'a': 1, 'b': b'x'}",
-            "Object{metadata: Object.metadata{labels: {'a': 'b'}}} // a comment",
-            "quantity('1Gi').isGreaterThan(quantity(\"2\")) || math.greatest(1, 2) == int('2')",
-            "object.list.transformList(i, v, i > 0, v + i) == cel.bind(x, object.a, x + x)",
-            "object.?spec.?a.optMap(v, v + 1) != null && object.`a-b` == type(1)",
-        ] {
-            assert_eq!(check(expression, &["object"]), Ok(()), "{expression}");
-        }
-    }
-
-    #[test]
-    fn errors_name_the_place() {
-        let cases = [
-            ("", "<input>:1:1: Syntax error: mismatched input '<EOF>' E\n | \n | ^"),
-            (
-                "... [] bad",
-                "<input>:1:2: Syntax error: mismatched input '.' expecting IDENTIFIER\n | ... [] bad\n | .^",
-            ),
-            ("object ==", "<input>:1:10: Syntax error: mismatched input '<EOF>' E\n | object ==\n | .........^"),
-            (
-                "object object",
-                "<input>:1:8: Syntax error: extraneous input 'object' expecting <EOF>\n | object object\n | .......^",
-            ),
-            (
-                "object.a(1",
-                "<input>:1:11: Syntax error: mismatched input '<EOF>' expecting ')'\n | object.a(1\n | ..........^",
-            ),
-            ("1 # 2", "<input>:1:3: Syntax error: token recognition error at: '#'\n | 1 # 2\n | ..^"),
-            ("true &&\n other", "<input>:2:2: undeclared reference to 'other' (in container '')\n |  other\n | .^"),
-            (
-                "[1].all(i, i > j)",
-                "<input>:1:16: undeclared reference to 'j' (in container '')\n | [1].all(i, i > j)\n | ...............^",
-            ),
-            (
-                "[1].all(i, i > 0) && i",
-                "<input>:1:22: undeclared reference to 'i' (in container '')\n | [1].all(i, i > 0) && i\n | .....................^",
-            ),
-        ];
-        for (expression, wanted) in cases {
-            let wanted = format!("compilation failed: ERROR: {}", wanted.replace(" E\n", &format!(" {EXPECTED}\n")));
-            assert_eq!(check(expression, &["object"]), Err(wanted), "{expression}");
-        }
-    }
-
-    #[test]
-    fn deep_and_long_expressions_are_rejected() {
-        let deep = format!("{}1{}", "(".repeat(10_000), ")".repeat(10_000));
-        assert!(check(&deep, &[]).is_err_and(|message| message.contains("recursion limit exceeded")));
-        assert!(check(&"!".repeat(99_999), &[]).is_err());
-        let many = format!("[1].map(x{})", ",a".repeat(CHARACTERS_MAX / 2 - 10));
-        assert!(check(&many, &[]).is_err_and(|message| message.contains("undeclared reference to 'a'")));
-        assert!(check(&" ".repeat(CHARACTERS_MAX + 1), &[]).is_err_and(|message| message.contains("exceeds limit")));
-        assert_eq!(
-            ["a1", "_", "1a", "in", "package", "a-b"].map(is_identifier),
-            [true, true, false, false, false, false]
-        );
-    }
+/// An error at a character of the expression.
+#[derive(Debug, PartialEq)]
+struct Error {
+    at: usize,
+    message: String,
 }
+
+type Outcome<T> = Result<T, EvalError>;
+
+fn failed(message: impl ToString) -> EvalError {
+    EvalError::Failed(message.to_string())
+}
+
+fn no_overload() -> EvalError {
+    failed("no such overload")
+}
+
+#[cfg(test)]
+mod tests;

@@ -77,6 +77,11 @@ impl Quantity {
         clamp(ceil_div(self.nanos, NANO / 1000))
     }
 
+    /// The nearest floating-point number.
+    pub fn approximate(self) -> f64 {
+        self.nanos as f64 / NANO as f64
+    }
+
     /// True if the amount is a whole number of units.
     pub fn is_whole(self) -> bool {
         self.nanos % NANO == 0

@@ -1,10 +1,11 @@
-//! Parses a CEL expression and returns the names of the variables that it refers to.
+//! Parses the tokens of a CEL expression to a tree.
 
-use super::Error;
+use super::ast::{Call, Entry, Expr, Loop, Macro, Node, Selection};
 use super::lexer::{Kind, RESERVED, Token};
+use super::{Error, literal};
 
-/// Greatest depth of nested expressions; that of cel-go.
-const DEPTH_MAX: usize = 250;
+/// Greatest depth of brackets and conditions. Deeper expressions are rejected, because the parser is recursive.
+const DEPTH_MAX: usize = 100;
 
 /// Tokens that can begin an expression.
 const OPERANDS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
@@ -17,29 +18,11 @@ const ARGUMENTS: &str = "{'[', '{', '(', ')', '.', '-', '!', 'true', 'false', 'n
 const OPERATORS: &[&[&str]] =
     &[&["||"], &["&&"], &["<", "<=", ">=", ">", "==", "!=", "in"], &["+", "-"], &["*", "/", "%"]];
 
-/// Functions whose first arguments declare variables for the others, and the greatest number of these variables.
-const MACROS: &[(&str, usize)] = &[
-    ("all", 2),
-    ("exists", 2),
-    ("existsOne", 2),
-    ("exists_one", 1),
-    ("map", 1),
-    ("filter", 1),
-    ("sortBy", 1),
-    ("bind", 1),
-    ("optMap", 1),
-    ("optFlatMap", 1),
-    ("transformList", 2),
-    ("transformMap", 2),
-    ("transformMapEntry", 2),
-];
-
-/// Names of variables with their positions, in the order of their use. Variables that the expression declares are omitted.
-pub(super) fn references(tokens: Vec<Token>) -> Result<Vec<(String, usize)>, Error> {
-    let mut parser = Parser { tokens, next: 0, depth: 0, used: Vec::new() };
-    parser.expression()?;
+pub(super) fn parse(tokens: Vec<Token>) -> Result<Expr, Error> {
+    let mut parser = Parser { tokens, next: 0, depth: 0 };
+    let root = parser.expression()?;
     match parser.peek() {
-        token if token.kind == Kind::End => Ok(parser.used),
+        token if token.kind == Kind::End => Ok(root),
         token => Err(Error {
             at: token.at,
             message: format!("Syntax error: extraneous input '{}' expecting <EOF>", token.text),
@@ -51,7 +34,6 @@ struct Parser {
     tokens: Vec<Token>,
     next: usize,
     depth: usize,
-    used: Vec<(String, usize)>,
 }
 
 impl Parser {
@@ -87,64 +69,101 @@ impl Parser {
         Error { at: token.at, message }
     }
 
-    fn expression(&mut self) -> Result<(), Error> {
+    fn identifier(&mut self) -> Result<String, Error> {
+        if self.peek().kind != Kind::Identifier {
+            return Err(self.mismatch("IDENTIFIER"));
+        }
+        Ok(self.take().text.trim_matches('`').to_owned())
+    }
+
+    fn expression(&mut self) -> Result<Expr, Error> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             let message = format!("expression recursion limit exceeded: {DEPTH_MAX}");
             return Err(Error { at: self.peek().at, message });
         }
-        self.binary(0)?;
+        let mut expr = self.binary(0)?;
+        let at = self.peek().at;
         if self.accept("?") {
-            self.binary(0)?;
+            let then = self.binary(0)?;
             self.expect(":")?;
-            self.expression()?;
+            expr = Expr::new(at, Node::Conditional([expr, then, self.expression()?]))?;
         }
         self.depth -= 1;
-        Ok(())
+        Ok(expr)
     }
 
-    fn binary(&mut self, level: usize) -> Result<(), Error> {
-        let Some(operators) = OPERATORS.get(level) else { return self.unary() };
-        self.binary(level + 1)?;
-        while operators.iter().any(|operator| self.is_at(operator)) {
-            self.next += 1;
-            self.binary(level + 1)?;
+    /// Operands with operators of at least this precedence.
+    fn binary(&mut self, weakest: usize) -> Result<Expr, Error> {
+        let mut left = self.unary()?;
+        while let Some(level) =
+            (weakest..OPERATORS.len()).find(|level| OPERATORS[*level].iter().any(|one| self.is_at(one)))
+        {
+            let operator = self.take();
+            let mut operands = vec![left, self.binary(level + 1)?];
+            let node = match &*operator.text {
+                "||" | "&&" => {
+                    while self.accept(&operator.text) {
+                        operands.push(self.binary(level + 1)?);
+                    }
+                    Node::Logical { decisive: operator.text == "||", operands }
+                }
+                "in" => Call::node("@in", false, operands),
+                symbol => Call::node(&format!("_{symbol}_"), false, operands),
+            };
+            left = Expr::new(operator.at, node)?;
         }
-        Ok(())
+        Ok(left)
     }
 
-    fn unary(&mut self) -> Result<(), Error> {
+    fn unary(&mut self) -> Result<Expr, Error> {
+        let at = self.peek().at;
         let operator = if self.is_at("!") { "!" } else { "-" };
-        while self.accept(operator) {}
-        self.primary()?;
-        self.members()
+        let mut applies = false;
+        while self.accept(operator) {
+            applies = !applies;
+        }
+        // The sign belongs to a number, because the least integer has no positive counterpart.
+        if applies && operator == "-" && self.peek().text.starts_with(|first: char| first.is_ascii_digit()) {
+            self.tokens[self.next].text.insert(0, '-');
+            applies = false;
+        }
+        let operand = self.primary()?;
+        let operand = self.members(operand)?;
+        if applies { Expr::new(at, Call::node(&format!("{operator}_"), false, vec![operand])) } else { Ok(operand) }
     }
 
-    fn primary(&mut self) -> Result<(), Error> {
+    fn primary(&mut self) -> Result<Expr, Error> {
+        let at = self.peek().at;
         if self.accept("(") {
-            self.expression()?;
-            return self.expect(")");
+            let inner = self.expression()?;
+            return self.expect(")").map(|()| inner);
         }
         if self.accept("[") {
-            return self.items("]", false);
+            return Expr::new(at, Node::List(self.entries("]", |_| Ok(()))?));
         }
         if self.accept("{") {
-            return self.items("}", true);
+            return Expr::new(at, Node::Map(self.entries("}", Self::expression)?));
         }
         if self.peek().kind == Kind::Literal {
-            self.next += 1;
-            return Ok(());
+            let literal = literal::parse(&self.take().text).map_err(|message| Error { at, message })?;
+            return Expr::new(at, Node::Literal(literal));
         }
-        let is_absolute = self.accept(".");
-        if self.peek().kind != Kind::Identifier {
-            return Err(self.mismatch(if is_absolute { "IDENTIFIER" } else { OPERANDS }));
+        self.named()
+    }
+
+    /// A variable, a call of a function, or a new object.
+    fn named(&mut self) -> Result<Expr, Error> {
+        if !self.accept(".") && self.peek().kind != Kind::Identifier {
+            return Err(self.mismatch(OPERANDS));
         }
-        let name = self.take();
-        if RESERVED.contains(&name.text.as_str()) {
-            return Err(Error { at: name.at, message: format!("reserved identifier: {}", name.text) });
+        let (start, at) = (self.next, self.peek().at);
+        let name = self.identifier()?;
+        if RESERVED.contains(&name.as_str()) {
+            return Err(Error { at, message: format!("reserved identifier: {name}") });
         }
-        if self.accept("(") {
-            return self.arguments(&name.text);
+        if self.is_at("(") {
+            return self.call(&name, None);
         }
         // A type name such as `Object.spec` is followed by the fields of a new object.
         let mut end = self.next;
@@ -153,97 +172,112 @@ impl Parser {
         {
             end += 2;
         }
-        if self.tokens.get(end).is_some_and(|token| token.kind == Kind::Symbol && token.text == "{") {
+        if let Some(bracket) = self.tokens.get(end).filter(|token| token.text == "{") {
+            let (at, name) = (bracket.at, self.tokens[start..end].iter().map(|token| &*token.text).collect());
             self.next = end + 1;
-            return self.fields();
+            return Expr::new(at, Node::Object(name, self.entries("}", Self::identifier)?));
         }
-        self.used.push((name.text, name.at));
-        Ok(())
+        Expr::new(at, Node::Name(name))
     }
 
     /// Fields, calls and indexes after an operand.
-    fn members(&mut self) -> Result<(), Error> {
+    fn members(&mut self, mut operand: Expr) -> Result<Expr, Error> {
         loop {
-            if self.accept(".") {
-                self.accept("?");
-                if self.peek().kind != Kind::Identifier {
-                    return Err(self.mismatch("IDENTIFIER"));
+            let at = self.peek().at;
+            let is_field = self.accept(".");
+            if !is_field && !self.accept("[") {
+                return Ok(operand);
+            }
+            let selection = if self.accept("?") { Selection::Optional } else { Selection::Required };
+            operand = if is_field {
+                let name = self.identifier()?;
+                if selection == Selection::Required && self.is_at("(") {
+                    self.call(&name, Some(operand))?
+                } else {
+                    Expr::new(at, Node::Field(operand, name, selection))?
                 }
-                let name = self.take();
-                if self.accept("(") {
-                    self.arguments(&name.text)?;
-                }
-            } else if self.accept("[") {
-                self.accept("?");
-                self.expression()?;
-                self.expect("]")?;
             } else {
-                return Ok(());
-            }
+                let index = self.expression()?;
+                self.expect("]")?;
+                Expr::new(at, Node::Index(operand, index, selection))?
+            };
         }
     }
 
-    /// Items of a list or map up to the closing bracket. A comma may follow the last one.
-    fn items(&mut self, end: &str, has_keys: bool) -> Result<(), Error> {
+    /// Entries of a list, map or object up to the closing bracket. A comma may follow the last one.
+    fn entries<K>(&mut self, end: &str, key: fn(&mut Self) -> Result<K, Error>) -> Result<Vec<Entry<K>>, Error> {
+        let mut entries = Vec::new();
         while !self.accept(end) {
-            self.accept("?");
-            self.expression()?;
-            if has_keys {
+            let is_optional = self.accept("?");
+            let key = key(self)?;
+            if end == "}" {
                 self.expect(":")?;
-                self.expression()?;
             }
+            entries.push(Entry { key, value: self.expression()?, is_optional });
             if !self.accept(",") {
-                return self.expect(end);
+                self.expect(end)?;
+                break;
             }
         }
-        Ok(())
+        Ok(entries)
     }
 
-    /// Fields of a new object up to the closing bracket.
-    fn fields(&mut self) -> Result<(), Error> {
-        while !self.accept("}") {
-            self.accept("?");
-            if self.peek().kind != Kind::Identifier {
-                return Err(self.mismatch("IDENTIFIER"));
-            }
-            self.next += 1;
-            self.expect(":")?;
-            self.expression()?;
-            if !self.accept(",") {
-                return self.expect("}");
-            }
-        }
-        Ok(())
-    }
-
-    /// Arguments of a call up to the closing bracket. Variables that a macro declares are removed from the references.
-    fn arguments(&mut self, function: &str) -> Result<(), Error> {
-        let first = self.used.len();
-        let mut names = Vec::new();
-        let mut count = 0;
+    /// A call from its opening to its closing bracket.
+    fn call(&mut self, function: &str, receiver: Option<Expr>) -> Result<Expr, Error> {
+        let at = self.take().at;
         if self.peek().kind == Kind::End {
             return Err(self.mismatch(ARGUMENTS));
         }
+        let mut arguments = Vec::new();
         while !self.accept(")") {
-            let (start, used) = (self.next, self.used.len());
-            self.expression()?;
-            count += 1;
-            // Only the first two arguments can declare variables. A list of all would be searched for each name in the others.
-            if count <= 2 && self.next == start + 1 && self.used.len() == used + 1 {
-                names.push((count, self.used[used].0.clone()));
-            }
+            arguments.push(self.expression()?);
             if !self.accept(",") {
                 self.expect(")")?;
                 break;
             }
         }
-        if let Some((_, declared)) = MACROS.iter().find(|(name, _)| *name == function) {
-            // With two arguments only the first one is a variable, with more there can be two.
-            let declared = if count > 2 { *declared } else { 1 };
-            let is_declared = |name: &str| names.iter().any(|(at, declaration)| *at <= declared && declaration == name);
-            let used = self.used.split_off(first);
-            self.used.extend(used.into_iter().filter(|(name, _)| !is_declared(name)));
-        }
-        Ok(())
+        Expr::new(at, expand(function, receiver, arguments)?)
     }
+}
+
+/// The node of a macro, or else of a call.
+fn expand(function: &str, receiver: Option<Expr>, mut arguments: Vec<Expr>) -> Result<Node, Error> {
+    let Some(mut range) = receiver else {
+        if function != "has" || arguments.len() != 1 {
+            return Ok(Call::node(function, false, arguments));
+        }
+        let argument = arguments.remove(0);
+        return match *argument.node {
+            Node::Field(operand, name, Selection::Required) => Ok(Node::Field(operand, name, Selection::Test)),
+            _ => Err(Error { at: argument.at, message: "invalid argument to has() macro".into() }),
+        };
+    };
+    let (kind, declared) = match (function, arguments.len()) {
+        ("all", count @ (2 | 3)) => (Macro::All, count - 1),
+        ("exists", count @ (2 | 3)) => (Macro::Exists, count - 1),
+        ("exists_one" | "existsOne", count @ (2 | 3)) => (Macro::ExistsOne, count - 1),
+        ("map", 2 | 3) => (Macro::List, 1),
+        ("filter", 2) => (Macro::Filter, 1),
+        ("sortBy", 2) => (Macro::SortBy, 1),
+        ("transformList", 3 | 4) => (Macro::List, 2),
+        ("transformMap", 3 | 4) => (Macro::Map, 2),
+        ("transformMapEntry", 3 | 4) => (Macro::MapEntry, 2),
+        ("optMap", 2) => (Macro::OptMap, 1),
+        ("optFlatMap", 2) => (Macro::OptFlatMap, 1),
+        ("bind", 3) if range.path().as_deref() == Some("cel") => {
+            range = arguments.remove(1);
+            (Macro::Bind, 1)
+        }
+        _ => {
+            arguments.insert(0, range);
+            return Ok(Call::node(function, true, arguments));
+        }
+    };
+    let name = |argument: Expr| match *argument.node {
+        Node::Name(name) => Ok(name),
+        _ => Err(Error { at: argument.at, message: "argument must be a simple name".into() }),
+    };
+    let names = arguments.drain(..declared).map(name).collect::<Result<_, _>>()?;
+    let body = arguments.pop().expect("every macro has more arguments than variables");
+    Ok(Node::Loop(Loop { kind, range, names, filter: arguments.pop(), body }))
 }

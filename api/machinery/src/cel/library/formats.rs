@@ -1,0 +1,65 @@
+//! Named formats of strings.
+
+use super::{Args, Opaque, Table};
+use crate::cel::{Outcome, Val, no_overload};
+use crate::names;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+pub(super) const TYPE: &str = "kubernetes.NamedFormat";
+
+pub(super) const TABLE: Table = &[
+    ("format::named(string) ?NamedFormat", |a| Ok(Val::optional(named(a.str(0)?)))),
+    (
+        "format::dns1123Label|format::dns1123Subdomain|format::dns1035Label|format::qualifiedName() NamedFormat",
+        constant,
+    ),
+    ("format::dns1123LabelPrefix|format::dns1123SubdomainPrefix|format::dns1035LabelPrefix() NamedFormat", constant),
+    ("format::labelValue|format::uri|format::uuid|format::byte|format::date|format::datetime() NamedFormat", constant),
+    ("NamedFormat.validate(string) ?[string]", validate),
+];
+
+/// Returns the errors of a string.
+type Check = fn(&str) -> Vec<String>;
+
+const FORMATS: &[(&str, Check)] = &[
+    ("dns1123Label", names::is_dns1123_label),
+    ("dns1123Subdomain", names::is_dns1123_subdomain),
+    ("dns1035Label", names::is_dns1035_label),
+    ("qualifiedName", names::is_qualified_name),
+    ("dns1123LabelPrefix", |text| names::name_is_dns_label(text, true)),
+    ("dns1123SubdomainPrefix", |text| names::name_is_dns_subdomain(text, true)),
+    ("dns1035LabelPrefix", |text| names::name_is_dns1035_label(text, true)),
+    ("labelValue", names::is_label_value),
+    ("uri", |text| unless(super::url::Url::parse(text).is_some(), "invalid URI for request")),
+    ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
+    ("byte", |text| unless(STANDARD.decode(text).is_ok(), "invalid base64")),
+    ("date", |text| unless(super::time::parse_date(text).is_some(), "invalid date")),
+    ("datetime", |text| unless(crate::time::parse(text).is_some(), "invalid datetime")),
+];
+
+fn named<'a>(name: &str) -> Option<Val<'a>> {
+    FORMATS.iter().find(|(known, _)| *known == name).map(|(name, _)| Opaque::Format(name).into())
+}
+
+fn constant<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
+    a.name().strip_prefix("format.").and_then(named).ok_or_else(no_overload)
+}
+
+fn validate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
+    let format = a.opaque(0)?;
+    let (_, check) = FORMATS.iter().find(|(name, _)| Opaque::Format(name) == *format).ok_or_else(no_overload)?;
+    let errors = check(a.str(1)?);
+    a.meter.bytes(errors.iter().map(String::len).sum())?;
+    Ok(Val::optional((!errors.is_empty()).then(|| Val::list(errors.iter().map(Val::string).collect()))))
+}
+
+fn unless(is_valid: bool, error: &str) -> Vec<String> {
+    if is_valid { Vec::new() } else { vec![error.to_owned()] }
+}
+
+fn is_uuid(text: &str) -> bool {
+    let lengths = || text.split('-').map(str::len);
+    (lengths().eq([8, 4, 4, 4, 12]) || lengths().eq([32]))
+        && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+}

@@ -1,0 +1,74 @@
+//! `format`, which inserts values into a string.
+
+use super::convert::{text, with_go_exponent};
+use super::{Args, Table};
+use crate::cel::collections::Key;
+use crate::cel::compare::{content, float};
+use crate::cel::cost::Meter;
+use crate::cel::{Outcome, Val, failed};
+
+pub(super) const TABLE: Table = &[("string.format([dyn]) string", format)];
+
+fn format<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
+    let (mut rest, values) = (a.str(0)?, a.items(1)?);
+    let (mut out, mut next) = (String::new(), 0);
+    while let Some((plain, clause)) = rest.split_once('%') {
+        out.push_str(plain);
+        let invalid = || failed("could not parse formatting clause");
+        let (at, verb) = clause.char_indices().find(|(_, one)| !matches!(one, '.' | '0'..='9')).ok_or_else(invalid)?;
+        let precision = match &clause[..at] {
+            "" => 6,
+            digits => digits.strip_prefix('.').and_then(|digits| digits.parse::<u8>().ok()).ok_or_else(invalid)?,
+        };
+        rest = &clause[at + verb.len_utf8()..];
+        if verb == '%' {
+            out.push('%');
+            continue;
+        }
+        let value = values.get(next).ok_or_else(|| failed(format!("index {next} out of range")))?;
+        let formatted = clause_text(verb, precision.into(), value, a.meter)?;
+        a.meter.bytes(formatted.len())?;
+        out.push_str(&formatted);
+        next += 1;
+    }
+    Ok(Val::string(out + rest))
+}
+
+fn clause_text(verb: char, precision: usize, value: &Val<'_>, meter: &Meter) -> Outcome<String> {
+    let sign = |number: i128| if number < 0 { "-" } else { "" };
+    Ok(match (verb, value.key(), float(value), content(value)) {
+        ('s', ..) => shown(value, false, meter)?,
+        ('X', ..) => clause_text('x', precision, value, meter)?.to_ascii_uppercase(),
+        ('d', Some(Key::Number(number)), ..) => number.to_string(),
+        ('b', Some(Key::Bool(flag)), ..) => u8::from(flag).to_string(),
+        ('b', Some(Key::Number(number)), ..) => format!("{}{:b}", sign(number), number.unsigned_abs()),
+        ('o', Some(Key::Number(number)), ..) => format!("{}{:o}", sign(number), number.unsigned_abs()),
+        ('x', Some(Key::Number(number)), ..) => format!("{}{:x}", sign(number), number.unsigned_abs()),
+        ('x', _, _, Some(bytes)) => bytes
+            .iter()
+            .flat_map(|byte| [byte >> 4, byte & 15])
+            .filter_map(|digit| char::from_digit(digit.into(), 16))
+            .collect(),
+        ('f', _, Some(number), _) => format!("{number:.precision$}"),
+        ('e', _, Some(number), _) => with_go_exponent(format!("{number:.precision$e}")),
+        _ => return Err(failed(format!("error during formatting: %{verb} cannot be used on {}", value.type_name()))),
+    })
+}
+
+/// The text for `%s`. Strings within a list or map are quoted.
+fn shown(value: &Val<'_>, is_nested: bool, meter: &Meter) -> Outcome<String> {
+    meter.units(1)?;
+    let nested = |value: Val<'_>| shown(&value, true, meter);
+    Ok(match value {
+        Val::List(list) => {
+            format!("[{}]", list.iter(meter).map(|item| nested(item?)).collect::<Outcome<Vec<_>>>()?.join(", "))
+        }
+        Val::Map(map) => {
+            let entries =
+                map.iter(meter).map(|entry| entry.and_then(|(key, value)| Ok(nested(key)? + ":" + &nested(value)?)));
+            format!("{{{}}}", entries.collect::<Outcome<Vec<_>>>()?.join(", "))
+        }
+        Val::Str(_) | Val::String(_) if is_nested => crate::gotext::quote(&text(value, meter)?),
+        _ => text(value, meter)?,
+    })
+}

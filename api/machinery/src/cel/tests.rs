@@ -1,0 +1,131 @@
+use super::*;
+use serde_json::{Value, json};
+
+const EXPECTED: &str = "expecting {'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, \
+                        NUM_UINT, STRING, BYTES, IDENTIFIER}";
+
+#[test]
+fn valid_expressions_are_accepted() {
+    for expression in [
+        "object.metadata.name == 'a' && !(object.spec.replicas > 5u || false)",
+        "object.spec.containers.all(c, c.image.startsWith(\"x/\") && c.ports.exists(p, p.containerPort == 80))",
+        "has(object.metadata.labels) ? object.metadata.labels[?'a'].orValue('b') : r'\\d' + '''multi\nline'''",
+        "[1, 2.5e3, 0x1F, -1,].map(i, i * 2)[0] in {'a': 1, 'b': b'x'}",
+        "Object{metadata: Object.metadata{labels: {'a': 'b'}}} // a comment",
+        "quantity('1Gi').isGreaterThan(quantity(\"2\")) || [1, 2].max() == int('2')",
+        "object.list.transformList(i, v, i > 0, v + i) == cel.bind(x, object.a, x + x)",
+        "object.?spec.?a.optMap(v, v + 1) != null && object.`a-b` == type(1)",
+    ] {
+        assert_eq!(check(expression, &["object"]), Ok(()), "{expression}");
+    }
+}
+
+#[test]
+fn errors_name_the_place() {
+    let cases = [
+        ("", "<input>:1:1: Syntax error: mismatched input '<EOF>' E\n | \n | ^"),
+        ("... [] bad", "<input>:1:2: Syntax error: mismatched input '.' expecting IDENTIFIER\n | ... [] bad\n | .^"),
+        ("object ==", "<input>:1:10: Syntax error: mismatched input '<EOF>' E\n | object ==\n | .........^"),
+        (
+            "object object",
+            "<input>:1:8: Syntax error: extraneous input 'object' expecting <EOF>\n | object object\n | .......^",
+        ),
+        (
+            "object.a(1",
+            "<input>:1:11: Syntax error: mismatched input '<EOF>' expecting ')'\n | object.a(1\n | ..........^",
+        ),
+        ("1 # 2", "<input>:1:3: Syntax error: token recognition error at: '#'\n | 1 # 2\n | ..^"),
+        ("true &&\n other", "<input>:2:2: undeclared reference to 'other' (in container '')\n |  other\n | .^"),
+        (
+            "[1].all(i, i > j)",
+            "<input>:1:16: undeclared reference to 'j' (in container '')\n | [1].all(i, i > j)\n | ...............^",
+        ),
+        (
+            "[1].all(i, i > 0) && i",
+            "<input>:1:22: undeclared reference to 'i' (in container '')\n | [1].all(i, i > 0) && i\n | .....................^",
+        ),
+    ];
+    for (expression, wanted) in cases {
+        let wanted = format!("compilation failed: ERROR: {}", wanted.replace(" E\n", &format!(" {EXPECTED}\n")));
+        assert_eq!(check(expression, &["object"]), Err(wanted), "{expression}");
+    }
+}
+
+#[test]
+fn deep_and_long_expressions_are_rejected() {
+    let deep = format!("{}1{}", "(".repeat(10_000), ")".repeat(10_000));
+    assert!(check(&deep, &[]).is_err_and(|message| message.contains("recursion limit exceeded")));
+    assert!(check(&"!".repeat(99_999), &[]).is_err());
+    let many = format!("[1].map(x{})", ",a".repeat(CHARACTERS_MAX / 2 - 10));
+    assert!(check(&many, &[]).is_err_and(|message| message.contains("undeclared reference to")));
+    assert!(check(&" ".repeat(CHARACTERS_MAX + 1), &[]).is_err_and(|message| message.contains("exceeds limit")));
+    assert_eq!(["a1", "_", "1a", "in", "package", "a-b"].map(is_identifier), [true, true, false, false, false, false]);
+}
+
+fn evaluate(expression: &str) -> Result<Value, String> {
+    let port = json!({"type": "object", "properties": {"name": {"type": "string"}}});
+    let schema = json!({"type": "object", "properties": {
+        "ratio": {"type": "number"}, "max-age": {"type": "string", "format": "duration"},
+        "namespace": {"type": "string"}, "data": {"type": "string", "format": "byte"}, "absent": {"type": "string"},
+        "either": {"x-kubernetes-int-or-string": true},
+        "set": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "integer"}},
+        "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": port}}});
+    let object = json!({"metadata": {"name": "a"}, "ratio": 2, "max-age": "1d1h", "namespace": "n", "data": "YQ==",
+        "absent": null, "either": "5%", "set": [1, 2], "ports": [{"name": "a"}, {"name": "b"}]});
+    let (of, budget) = (Type::of_openapi(&schema, true), Budget::new(REQUEST_COST_MAX));
+    let program = Program::compile(expression, &[("self", of.clone())])?;
+    program
+        .eval(&[Val::typed(&object, &of)], &budget)
+        .and_then(|value| value.to_json(&budget))
+        .map_err(|error| error.to_string())
+}
+
+fn examples() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
+    let lines = include_str!("examples.txt").lines().skip(1);
+    lines.map(|line| line.split_once(" => ").map_or((line, None), |(expression, error)| (expression, Some(error))))
+}
+
+#[test]
+fn the_examples_have_their_results() {
+    let wrong = examples().filter_map(|(expression, error)| match (evaluate(expression), error) {
+        (Ok(Value::Bool(true)), None) => None,
+        (Err(found), Some(wanted)) if found.contains(wanted) => None,
+        (found, _) => Some(format!("{expression}: {found:?}")),
+    });
+    assert_eq!(wrong.collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn damaged_expressions_do_not_panic() {
+    for (expression, _) in examples().filter(|(_, error)| error.is_none()) {
+        for (at, character) in expression.char_indices() {
+            for insertion in ["", "é", "9223372036854775807"] {
+                drop(evaluate(&[&expression[..at], insertion, &expression[at + character.len_utf8()..]].concat()));
+            }
+        }
+    }
+}
+
+#[test]
+fn hostile_expressions_exhaust_neither_stack_nor_memory() {
+    assert_eq!(evaluate(&format!("0{}", "+1".repeat(240))), Ok(json!(240)));
+    assert_eq!(evaluate(&format!("{}true{}", "[1].all(x, ".repeat(97), ")".repeat(97))), Ok(json!(true)));
+    assert_eq!(evaluate(&format!("true{}", "&&true".repeat(10_000))), Ok(json!(true)));
+    for (expression, error) in [
+        (format!("0{}", "+1".repeat(40_000)), "recursion"),
+        (format!("{}1", "1||1&&1<1+1*a.b(".repeat(200)), "recursion"),
+        (format!("[1]{}", ".map(x, [[[x]]])".repeat(200)), "recursion"),
+        (format!("[1]{}", ".map(x, {x: x})".repeat(200)), "unsupported key"),
+        (format!("[1]{}", ".map(x, [x, x])".repeat(60)), "cost limit"),
+        (format!("['a']{}", ".map(x, x + x)".repeat(60)), "cost limit"),
+    ] {
+        assert!(evaluate(&expression).unwrap_err().contains(error), "{expression:.40}");
+    }
+}
+
+#[test]
+fn evaluations_share_a_budget() {
+    let (program, budget) = (Program::compile("lists.range(400)", &[]).unwrap(), Budget::new(1000));
+    let errors = [(); 4].map(|()| program.eval(&[], &budget).err());
+    assert_eq!(errors, [None, None, Some(EvalError::Budget), Some(EvalError::Budget)]);
+}
