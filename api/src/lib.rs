@@ -18,6 +18,7 @@ pub mod health;
 pub mod http;
 pub mod metrics;
 pub mod openapi;
+pub mod outbound;
 pub mod registry;
 pub mod resources;
 pub mod runtime_config;

@@ -1,0 +1,205 @@
+//! HTTPS client for the servers that extend this one: webhooks, aggregated APIs and issuers of tokens.
+//!
+//! A [`Client`] belongs to one configured server and has its own connections and limits, so a server that hangs delays only
+//! its own callers. Services are resolved to their endpoints here; no service proxy is needed. Redirects are never followed.
+
+mod pool;
+mod target;
+#[cfg(test)]
+pub(crate) mod testing;
+mod tls;
+
+use crate::http::BoxError;
+use crate::registry::Registry;
+use ::http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use ::http::{Request, Response, StatusCode};
+use bytes::Bytes;
+use daemon::Resolver;
+use http_body_util::BodyExt;
+use pool::{Connection, Pool};
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use target::{Address, Target};
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+pub use pool::Body;
+
+/// Time limit for connecting, including the lookup of the host name and the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Concurrent calls of one client that read a whole response. Further ones wait, within their time limit.
+const CALLS_MAX: usize = 128;
+/// Concurrent lookups of the host name of one client. Further ones wait.
+const LOOKUPS_MAX: usize = 4;
+
+/// Failure of a request, with the messages of Go's client.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The URL, the CA bundle or the client certificate cannot be used.
+    #[error("{0}")]
+    Config(String),
+    /// The Service or its port does not exist, or has no ready endpoint.
+    #[error("{0}")]
+    Service(String),
+    #[error("dial tcp {address}: {source}")]
+    Dial { address: String, source: std::io::Error },
+    #[error("tls: {0}")]
+    Tls(std::io::Error),
+    #[error("context deadline exceeded")]
+    Timeout,
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error(transparent)]
+    Request(#[from] ::http::Error),
+    #[error("failed to read the response: {0}")]
+    Body(BoxError),
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("the server responded with the status code {}", .0.as_u16())]
+    Status(StatusCode),
+    #[error("Post \"{url}\": {source}")]
+    Post { url: String, source: Box<Error> },
+}
+
+/// A client for one server.
+pub struct Client {
+    target: Target,
+    settings: tls::Settings,
+    connector: OnceLock<Result<TlsConnector, String>>,
+    resolver: Resolver,
+    pool: Arc<Pool>,
+    calls: Semaphore,
+}
+
+impl Client {
+    /// A client for a `clientConfig`, or for the `spec` of an APIService. With invalid settings each request fails.
+    pub fn of(config: &Value) -> Self {
+        Self {
+            target: Target::of(config),
+            settings: tls::Settings::of(config),
+            connector: OnceLock::new(),
+            resolver: Resolver::new(LOOKUPS_MAX),
+            pool: Arc::default(),
+            calls: Semaphore::new(CALLS_MAX),
+        }
+    }
+
+    /// Sets a client certificate.
+    pub fn with_identity(mut self, cert_pem: &[u8], key_pem: &[u8]) -> Self {
+        self.settings.identity = Some((cert_pem.to_vec(), key_pem.to_vec()));
+        self
+    }
+
+    /// The value of the `Host` header.
+    pub fn authority(&self) -> &str {
+        &self.target.authority
+    }
+
+    /// The configured path.
+    pub fn path(&self) -> &str {
+        &self.target.path
+    }
+
+    /// Posts a review as JSON to the configured path, and returns the body of a successful response.
+    pub async fn post(
+        &self,
+        registry: &Registry,
+        body: Bytes,
+        timeout: Duration,
+        response_bytes_max: usize,
+    ) -> Result<Bytes, Error> {
+        let path = format!("{}?timeout={}s", self.path(), timeout.as_secs());
+        let request = Request::post(&path).body(body)?;
+        let response = self.call(Some(registry), request, timeout, response_bytes_max).await;
+        response
+            .map_err(|error| Error::Post { url: format!("https://{}{path}", self.authority()), source: error.into() })
+    }
+
+    /// Sends a request for JSON that may be repeated, and returns the body of a successful response. Only Services need the registry.
+    pub async fn call(
+        &self,
+        registry: Option<&Registry>,
+        mut request: Request<Bytes>,
+        timeout: Duration,
+        response_bytes_max: usize,
+    ) -> Result<Bytes, Error> {
+        for (name, value) in
+            [(ACCEPT, "application/json, */*"), (CONTENT_TYPE, "application/json"), (USER_AGENT, "kube-apiserver")]
+        {
+            request.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        let call = async {
+            let _permit = self.calls.acquire().await;
+            let response = self.exchange(registry, request, true).await?;
+            if !response.status().is_success() {
+                return Err(Error::Status(response.status()));
+            }
+            let (mut body, mut bytes) = (response.into_body(), Vec::new());
+            while let Some(frame) = body.frame().await {
+                bytes.extend_from_slice(&frame.map_err(Error::Body)?.into_data().unwrap_or_default());
+                if bytes.len() > response_bytes_max {
+                    return Err(Error::TooLarge(response_bytes_max));
+                }
+            }
+            Ok(bytes.into())
+        };
+        let call: futures::future::BoxFuture<'_, Result<Bytes, Error>> = Box::pin(call);
+        tokio::time::timeout(timeout, call).await.map_err(|_| Error::Timeout)?
+    }
+
+    /// Sends a request whose URI is a path with a query. The caller limits the time and the number of such requests.
+    pub async fn send(&self, registry: &Registry, request: Request<Bytes>) -> Result<Response<Body>, Error> {
+        let may_repeat = request.method().is_safe();
+        self.exchange(Some(registry), request, may_repeat).await
+    }
+
+    /// Opens a connection that is not shared, for upgrades.
+    pub async fn connect(&self, registry: &Registry) -> Result<TlsStream<TcpStream>, Error> {
+        self.dial(&self.target.resolve(Some(registry)).await?).await
+    }
+
+    async fn exchange(
+        &self,
+        registry: Option<&Registry>,
+        mut request: Request<Bytes>,
+        may_repeat: bool,
+    ) -> Result<Response<Body>, Error> {
+        request.headers_mut().insert(HOST, HeaderValue::from_str(self.authority()).map_err(::http::Error::from)?);
+        let address = self.target.resolve(registry).await?;
+        if let Some(idle) = self.pool.take(&address) {
+            match idle.send(request.clone(), &self.pool).await {
+                // The server can close an idle connection at any moment.
+                Err(_) if may_repeat => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+        let stream = self.dial(&address).await?;
+        Ok(Connection::new(address, stream).await?.send(request, &self.pool).await?)
+    }
+
+    async fn dial(&self, (host, port): &Address) -> Result<TlsStream<TcpStream>, Error> {
+        let connector = self.connector.get_or_init(|| self.settings.connector()).clone().map_err(Error::Config)?;
+        let name = ServerName::try_from(self.target.host.clone()).map_err(|error| Error::Config(error.to_string()))?;
+        let failed = |source| Error::Dial { address: format!("{host}:{port}"), source };
+        let connect = async {
+            let addresses = self.resolver.resolve(host, *port).await.map_err(failed)?;
+            let tcp = TcpStream::connect(&addresses[..]).await.map_err(failed)?;
+            tcp.set_nodelay(true).map_err(failed)?;
+            connector.connect(name, tcp).await.map_err(Error::Tls)
+        };
+        tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| failed(std::io::ErrorKind::TimedOut.into()))?
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Client({})", self.authority())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,91 @@
+//! An HTTPS server on the loopback interface that tests use as a webhook.
+
+use ::http::{Request, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rustls::pki_types::PrivateKeyDer;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+/// A received request.
+pub(crate) struct Seen {
+    pub path: String,
+    pub body: Value,
+    /// The port of the client, which identifies its connection.
+    pub port: u16,
+}
+
+/// Has a self-signed certificate for 127.0.0.1 and the Service `hook` in the namespace `default`. Stops when it is dropped.
+pub(crate) struct Server {
+    pub port: u16,
+    pub ca_pem: String,
+    seen: Arc<Mutex<Vec<Seen>>>,
+    _task: JoinSet<()>,
+}
+
+impl Server {
+    /// `respond` gets the path and the body. Requests for `/hang` get no response, and those for `/fail` a 500.
+    pub(crate) async fn start(respond: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params =
+            rcgen::CertificateParams::new(["127.0.0.1".to_owned(), "hook.default.svc".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let certificate = params.self_signed(&key).unwrap();
+        let config =
+            rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
+                .unwrap();
+        let tls = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, seen) = (listener.local_addr().unwrap().port(), Arc::new(Mutex::new(Vec::new())));
+        let (shared, mut task) = (Arc::new((respond, Arc::clone(&seen))), JoinSet::new());
+        task.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((tcp, client)) = listener.accept().await {
+                let Ok(stream) = tls.accept(tcp).await else { continue };
+                let shared = Arc::clone(&shared);
+                let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+                    let shared = Arc::clone(&shared);
+                    async move {
+                        let path = request.uri().path().to_owned();
+                        let body =
+                            serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
+                        let response = Full::new(Bytes::from(shared.0(&path, &body).to_string()));
+                        shared.1.lock().push(Seen { path: path.clone(), body, port: client.port() });
+                        if path == "/hang" {
+                            std::future::pending::<()>().await;
+                        }
+                        Response::builder().status(if path == "/fail" { 500 } else { 200 }).body(response)
+                    }
+                });
+                connections
+                    .spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+            }
+        });
+        Self { port, ca_pem: certificate.pem(), seen, _task: task }
+    }
+
+    pub(crate) fn url(&self, path: &str) -> String {
+        format!("https://127.0.0.1:{}{path}", self.port)
+    }
+
+    /// A `clientConfig` for a path.
+    pub(crate) fn config(&self, path: &str) -> Value {
+        json!({"url": self.url(path), "caBundle": STANDARD.encode(&self.ca_pem)})
+    }
+
+    /// The requests since the last call.
+    pub(crate) fn take(&self) -> Vec<Seen> {
+        std::mem::take(&mut self.seen.lock())
+    }
+}

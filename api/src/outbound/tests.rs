@@ -1,0 +1,45 @@
+use super::testing::Server;
+use super::*;
+use serde_json::json;
+
+async fn call(client: &Client, timeout_millis: u64) -> Result<Bytes, Error> {
+    let request = Request::post(client.path()).body(Bytes::from("1")).unwrap();
+    client.call(None, request, Duration::from_millis(timeout_millis), 100).await
+}
+
+#[tokio::test]
+async fn calls_share_a_connection() {
+    let server = Server::start(|_, body| json!([body])).await;
+    let client = Client::of(&server.config("/a"));
+    for _ in 0..3 {
+        assert_eq!(call(&client, 60_000).await.unwrap(), "[1]");
+    }
+    let seen = server.take();
+    assert!(seen.iter().all(|one| one.port == seen[0].port && one.path == "/a" && one.body == 1));
+}
+
+#[tokio::test]
+async fn untrusted_slow_failing_and_verbose_servers_are_errors() {
+    let (server, other) = (Server::start(|_, _| json!("x".repeat(100))).await, Server::start(|_, _| json!(1)).await);
+    let trusting_other = |url: String| json!({"url": url, "caBundle": other.config("")["caBundle"]});
+    for (config, timeout_millis, error) in [
+        (trusting_other(server.url("/")), 60_000, "invalid peer certificate"),
+        (trusting_other(other.url("/").replace("127.0.0.1", "localhost")), 60_000, "not valid for name"),
+        (json!({"url": server.url("/"), "caBundle": "Cg=="}), 60_000, "unable to load root certificates"),
+        (server.config("/hang"), 50, "context deadline exceeded"),
+        (server.config("/fail"), 60_000, "status code 500"),
+        (json!({"url": server.url("/"), "insecureSkipTLSVerify": true}), 60_000, "larger than 100 bytes"),
+    ] {
+        let found = call(&Client::of(&config), timeout_millis).await.unwrap_err().to_string();
+        assert!(found.contains(error), "{found}");
+    }
+}
+
+#[test]
+fn a_service_resolves_to_the_ready_endpoints_of_its_port() {
+    let service = json!({"spec": {"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, {"name": "b", "port": 443, "protocol": "TCP"}]}});
+    let slices = [json!({"ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 8443}], "endpoints": [
+        {"addresses": ["10.0.0.1"], "conditions": {"ready": false}}, {"addresses": ["10.0.0.2"]}]})];
+    assert_eq!(target::endpoints(&service, &slices, 443), [("10.0.0.2".to_owned(), 8443)]);
+    assert_eq!(target::endpoints(&service, &slices, 444), []);
+}

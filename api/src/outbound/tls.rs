@@ -1,0 +1,139 @@
+//! Verification of the certificates of servers, and the certificate of the client.
+
+use crate::http::BoxError;
+use api_machinery::value::str_or_empty;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use serde_json::Value;
+use std::sync::{Arc, LazyLock};
+use tokio_rustls::TlsConnector;
+
+/// The CA bundles of Linux distributions.
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+static SYSTEM_TRUST: LazyLock<Arc<Trust>> = LazyLock::new(|| {
+    let mut files = std::env::var_os("SSL_CERT_FILE").into_iter().chain(SYSTEM_BUNDLES.map(Into::into));
+    Arc::new(Trust::new(&files.find_map(|file| std::fs::read(file).ok()).unwrap_or_default()))
+});
+
+pub(super) struct Settings {
+    /// Base64 of PEM; empty for the CAs of the system.
+    ca_bundle: String,
+    is_insecure: bool,
+    /// Certificate and key as PEM.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Settings {
+    pub(super) fn of(config: &Value) -> Self {
+        let ca_bundle = str_or_empty(config, &["caBundle"]).to_owned();
+        Self { ca_bundle, is_insecure: config["insecureSkipTLSVerify"] == true, identity: None }
+    }
+
+    pub(super) fn connector(&self) -> Result<TlsConnector, String> {
+        self.config().map(|config| Arc::new(config).into()).map_err(|error| error.to_string())
+    }
+
+    fn config(&self) -> Result<ClientConfig, BoxError> {
+        let trust = match &*self.ca_bundle {
+            _ if self.is_insecure => None,
+            "" => Some(Arc::clone(&SYSTEM_TRUST)),
+            bundle => Some(Arc::new(Trust::new(&STANDARD.decode(bundle)?))),
+        };
+        if trust.as_ref().is_some_and(|trust| trust.roots.is_empty()) {
+            return Err("unable to load root certificates: unable to parse bytes as PEM block".into());
+        }
+        let provider = Arc::new(crypto::aws_lc_rs::default_provider());
+        let verifier = Arc::new(Verifier { trust, algorithms: provider.signature_verification_algorithms });
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+        let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
+        let key = rustls_pemfile::private_key(&mut &key[..])?.ok_or("the client key is not in PEM format")?;
+        Ok(builder.with_client_auth_cert(certificates(chain), key)?)
+    }
+}
+
+fn certificates(mut pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    rustls_pemfile::certs(&mut pem).map_while(Result::ok).collect()
+}
+
+#[derive(Debug)]
+struct Trust {
+    certificates: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
+}
+
+impl Trust {
+    fn new(pem: &[u8]) -> Self {
+        let (certificates, mut roots) = (certificates(pem), RootCertStore::empty());
+        roots.add_parsable_certificates(certificates.iter().cloned());
+        Self { certificates, roots }
+    }
+
+    /// True if the certificate itself is in the bundle and valid now. Go accepts such a certificate of a server even if it is
+    /// marked as a CA, as those of `openssl req -x509` are.
+    fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.certificates.iter().any(|own| own[..] == certificate[..])
+            && x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.validity().is_valid())
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    /// `None` accepts every certificate.
+    trust: Option<Arc<Trust>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(trust) = &self.trust {
+            let parsed = ParsedCertificate::try_from(leaf)?;
+            if !trust.contains(leaf) {
+                verify_server_cert_signed_by_trust_anchor(&parsed, &trust.roots, chain, now, self.algorithms.all)?;
+            }
+            verify_server_name(&parsed, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls12_signature(message, leaf, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        crypto::verify_tls13_signature(message, leaf, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
