@@ -16,6 +16,7 @@ mod fields;
 mod last_applied;
 mod managers;
 mod merge;
+mod mutate;
 mod prune;
 mod types;
 mod update;
@@ -28,6 +29,7 @@ pub use config::{Rejection, apply, check};
 pub use conflict::Conflicts;
 pub use fields::FieldSet;
 pub use managers::{MANAGER_BYTES_MAX, UPDATE_MANAGERS_MAX, is_printable, validate_manager};
+pub use mutate::mutate;
 pub use update::{keep_times, record};
 pub use validate::validate;
 

@@ -14,7 +14,7 @@ use crate::gvk::GroupVersionKind;
 use crate::schema::{self, Body, FieldValidation, Reader, Schema};
 use crate::status::Status;
 
-pub use json::{COPIED_BYTES_MAX, OPERATIONS_MAX};
+pub use json::{COPIED_BYTES_MAX, JsonPatchError, OPERATIONS_MAX, apply_json};
 pub use strategic::{StrategicError, merge as strategic_merge};
 
 /// Type of a patch, by its media type.

@@ -72,13 +72,40 @@ impl Operations {
     }
 
     pub(super) fn apply(&self, original: &Value) -> Result<Value, Status> {
+        self.run(original).map_err(|_| rejected())
+    }
+
+    /// The error is the operation that has failed.
+    fn run(&self, original: &Value) -> Result<Value, &Map<String, Value>> {
         let budget = Budget::of_request();
         let mut target = Target { object: original.clone(), budget: &budget, copied_bytes: 0, steps_left: STEPS_MAX };
         for operation in &self.operations {
-            target.apply(operation).ok_or_else(rejected)?;
+            target.apply(operation).ok_or(operation)?;
         }
         Ok(target.object)
     }
+}
+
+/// Failure of [`apply_json`].
+#[derive(Debug, thiserror::Error)]
+pub enum JsonPatchError {
+    #[error("testing value {0} failed: test failed")]
+    Test(String),
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Applies the JSON patch of an admission webhook or policy. Unlike those for clients, errors name the failed operation.
+pub fn apply_json(patch: Value, original: &Value) -> Result<Value, JsonPatchError> {
+    let operations = Operations::parse(patch).map_err(|status| JsonPatchError::Invalid(status.message))?;
+    operations.run(original).map_err(|operation| {
+        match ["op", "path"].map(|name| operation.get(name).and_then(Value::as_str).unwrap_or_default()) {
+            ["test", path] => JsonPatchError::Test(path.to_owned()),
+            [op, path] => {
+                JsonPatchError::Invalid(format!("{op} operation does not apply: doc is missing path: {path:?}"))
+            }
+        }
+    })
 }
 
 /// 422 for a patch that cannot be applied. Like that of kube-apiserver, it has no message.
