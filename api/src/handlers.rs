@@ -7,12 +7,13 @@ mod answer;
 mod apply;
 mod body;
 mod computed;
+mod connect;
 mod create;
 mod delete;
 mod deletecollection;
 mod evict;
 mod get;
-mod kubelets;
+pub(crate) mod kubelets;
 mod list;
 mod list_body;
 mod log;
@@ -22,6 +23,7 @@ mod patch;
 mod pieces;
 pub mod pretty;
 mod protobuf;
+mod proxy;
 mod reviews;
 mod selectors;
 mod table;
@@ -29,10 +31,12 @@ mod token;
 mod update;
 mod watch;
 mod watch_body;
+mod websocket;
 
 use self::negotiate::Output;
 use crate::auth::tokens::Tokens;
 use crate::filters::request_info::Verb;
+use crate::http::forward::Forwarded;
 use crate::http::{Body, Query, RequestBody, RequestContext, respond};
 use crate::registry::form::Form;
 use crate::registry::memory::Reserved;
@@ -50,6 +54,7 @@ pub struct Handlers {
     registry: Arc<Registry>,
     tokens: Arc<Tokens>,
     kubelets: Option<Kubelets>,
+    forwarded: Forwarded,
     /// Cancelled when the server shuts down, which ends watches.
     closing: CancellationToken,
 }
@@ -81,7 +86,7 @@ impl Handlers {
         kubelets: Option<Kubelets>,
         closing: CancellationToken,
     ) -> Self {
-        Self { registry, tokens, kubelets, closing }
+        Self { registry, tokens, kubelets, forwarded: Forwarded::default(), closing }
     }
 
     pub fn registry(&self) -> &Arc<Registry> {
@@ -145,6 +150,10 @@ impl Call<'_> {
     async fn dispatch(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let (info, verbs) = (&self.cx.info, self.kind.info.verbs);
         let verb = info.verb();
+        if self.is_in_scope() && self.kind.info.subresource(info.subresource()).is_some_and(|sub| sub.connects()) {
+            // Boxed, so that its size is not added to all other requests.
+            return Box::pin(self.connect(body)).await;
+        }
         if !self.is_in_scope() || info.part_count() > 3 {
             return Err(Status::unknown_resource());
         }

@@ -11,6 +11,7 @@ pub mod connection;
 pub mod connections;
 pub mod context;
 mod delivery;
+pub(crate) mod forward;
 pub mod gather;
 mod metered;
 pub mod peer;
@@ -19,6 +20,7 @@ pub mod request_body;
 pub mod respond;
 pub mod tls;
 mod trailers;
+pub(crate) mod upgrade;
 pub(crate) mod usage;
 
 pub use body::{Body, BoxError};

@@ -1,19 +1,22 @@
-//! The agent's HTTPS server, which gives the API server access to the logs and pods of this node.
+//! The agent's HTTPS server, which gives the API server access to the pods of this node, their logs and their processes.
 //!
-//! Clients authenticate with a certificate of the cluster's CA. Only members of `system:masters` have access, which
-//! include the API server's own client: the agent does not delegate authorization to the API server.
+//! Clients authenticate with a certificate of the cluster's CA or with a token; `access` checks every request.
 
+pub mod access;
 pub mod container_logs;
+mod streams;
 pub mod tls;
 
 use crate::options::ServerOptions;
 use crate::tasks;
+use access::{Access, Subject};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use daemon::{OnError, Supervisor, TaskKind};
+use futures::future::BoxFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
@@ -21,6 +24,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use node_cri::Runtime;
+use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -34,6 +38,9 @@ use tokio::task::{AbortHandle, JoinSet};
 const SERVER: TaskKind = TaskKind { name: "node server", on_error: OnError::Log };
 /// Most concurrent connections. Above this, [`least_needed`] selects one to close.
 const CONNECTIONS_MAX: usize = 256;
+/// Concurrent requests of an HTTP/2 connection, and the bytes of their bodies. They are in memory while their review waits.
+const STREAMS_MAX: u32 = 32;
+const WINDOW_BYTES: u32 = 64 * 1024;
 /// Longest TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Longest connection of a client without access.
@@ -71,13 +78,15 @@ pub async fn start(
     let certificates = Arc::new(Reloading::new(options.certificates.clone())?);
     let listener = TcpListener::bind(options.listen).await?;
     let address = listener.local_addr()?;
-    let router = Router::new()
+    let access = Arc::new(Access::new(&backend.client, &backend.node_name));
+    let router = streams::routes()
         .route("/healthz", get(async || "ok"))
         .route("/pods", get(pods))
         .route("/pods/", get(pods))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
         .with_state(Arc::new(backend));
     let listener = Arc::new(listener);
+    let router = router.layer(axum::middleware::from_fn_with_state(access, access::guard));
     tasks::spawn(supervisor, SERVER, move || accept(Arc::clone(&listener), Arc::clone(&certificates), router.clone()));
     Ok(address)
 }
@@ -108,12 +117,16 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
 }
 
 /// The client of a connection.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Caller {
+    /// Set if it has a valid certificate.
+    subject: OnceLock<Subject>,
     /// True once it has proved its access.
     is_allowed: AtomicBool,
-    /// Namespace of the pod whose log it reads.
-    reads_log_in: OnceLock<String>,
+    /// Namespace of the pod whose log or stream it uses.
+    namespace: OnceLock<String>,
+    /// The stream that takes over the connection after an upgrade.
+    session: Mutex<Option<BoxFuture<'static, std::io::Result<()>>>>,
 }
 
 /// Selects the connection to close when there are too many: the oldest one without access or, if all have access, the oldest
@@ -122,31 +135,36 @@ pub struct Caller {
 fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone) -> Option<usize> {
     let is_allowed = |caller: &Caller| caller.is_allowed.load(Ordering::Relaxed);
     let mut sizes: HashMap<_, usize> = HashMap::new();
-    callers.clone().for_each(|caller| *sizes.entry(caller.reads_log_in.get()).or_default() += 1);
+    callers.clone().for_each(|caller| *sizes.entry(caller.namespace.get()).or_default() += 1);
     let largest = sizes.values().copied().max();
     let without_access = callers.clone().position(|caller| !is_allowed(caller));
-    without_access
-        .or_else(|| callers.clone().position(|caller| sizes.get(&caller.reads_log_in.get()).copied() == largest))
+    without_access.or_else(|| callers.clone().position(|caller| sizes.get(&caller.namespace.get()).copied() == largest))
 }
 
 /// Serves one connection.
 async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, caller: Arc<Caller>) {
+    let Ok(()) = api_streams::configure(&stream) else { return };
     // Reads files.
     let Ok(acceptor) = tokio::task::spawn_blocking(move || certificates.acceptor()).await else { return };
     let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
-    let access = acceptor.is_administrator(stream.get_ref().1);
-    caller.is_allowed.store(access == Ok(true), Ordering::Relaxed);
-    // Clients without access must not occupy the limited number of connections.
-    let limit = if access == Ok(true) { Duration::MAX } else { UNAUTHORIZED_MAX };
-    let router = match access {
-        Ok(true) => router.layer(Extension(caller)),
-        Ok(false) => Router::new().fallback(async || (StatusCode::FORBIDDEN, "Forbidden")),
-        Err(tls::Unauthenticated) => Router::new().fallback(async || (StatusCode::UNAUTHORIZED, "Unauthorized")),
+    if let Ok(subject) = acceptor.subject(stream.get_ref().1) {
+        caller.is_allowed.store(caller.subject.get_or_init(|| subject).is_administrator(), Ordering::Relaxed);
+    }
+    let service = TowerToHyperService::new(router.layer(Extension(Arc::clone(&caller))));
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http2().max_concurrent_streams(STREAMS_MAX).initial_connection_window_size(WINDOW_BYTES);
+    let mut served = std::pin::pin!(async {
+        builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await.map_err(std::io::Error::other)?;
+        let Some(session) = caller.session.lock().take() else { return Ok(()) };
+        session.await
+    });
+    let outcome = match tokio::time::timeout(UNAUTHORIZED_MAX, &mut served).await {
+        Ok(outcome) => outcome,
+        Err(_) if caller.is_allowed.load(Ordering::Relaxed) => served.await,
+        // Clients without access must not occupy the limited number of connections.
+        Err(_) => return,
     };
-    let service = TowerToHyperService::new(router);
-    let builder = auto::Builder::new(TokioExecutor::new());
-    let served = builder.serve_connection(TokioIo::new(stream), service);
-    if let Ok(Err(error)) = tokio::time::timeout(limit, served).await {
+    if let Err(error) = outcome {
         tracing::debug!(%error, "a connection failed");
     }
 }
@@ -192,7 +210,8 @@ mod tests {
     fn a_namespace_with_many_log_streams_blocks_no_other_one() {
         let caller = |is_allowed: bool, namespace: &str| Caller {
             is_allowed: is_allowed.into(),
-            reads_log_in: namespace.to_owned().into(),
+            namespace: namespace.to_owned().into(),
+            ..Caller::default()
         };
         let mut callers = [caller(true, "b"), caller(true, "a"), caller(true, "a"), caller(true, "c")];
         assert_eq!(least_needed(callers.iter()), Some(1));

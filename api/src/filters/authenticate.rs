@@ -9,9 +9,14 @@ use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
 use crate::http::Peer;
 use crate::metrics;
-use ::http::header::{AUTHORIZATION, HeaderMap};
+use ::http::header::{AUTHORIZATION, HeaderMap, SEC_WEBSOCKET_PROTOCOL};
 use api_machinery::status::Status;
+use api_streams::websocket;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use std::sync::Arc;
+
+/// The WebSocket subprotocol that is followed by a token. Browsers cannot set other headers.
+const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// All methods of authentication.
 #[derive(Debug)]
@@ -33,6 +38,7 @@ impl Authenticator {
         info: &RequestInfo,
         headers: &mut HeaderMap,
     ) -> Result<Arc<UserInfo>, Status> {
+        let websocket_token = take_websocket_token(headers);
         let certificate = self.certificates.authenticate(peer);
         if let Ok(Some(user)) = certificate {
             headers.remove(AUTHORIZATION);
@@ -40,7 +46,7 @@ impl Authenticator {
             peer.usage.set_user(&user);
             return Ok(user);
         }
-        let token = bearer_token(headers);
+        let token = bearer_token(headers).or(websocket_token);
         headers.remove(AUTHORIZATION);
         let reason = match (token, certificate) {
             (Some(token), _) => match self.tokens.verify(&token, &[]).await {
@@ -66,6 +72,17 @@ impl Authenticator {
         tracing::debug!(peer = %peer.address, path = info.path(), reason, "failed to authenticate a request");
         Err(Status::unauthorized("Unauthorized"))
     }
+}
+
+/// Removes tokens from the subprotocols of a WebSocket, so that no backend gets them. Returns the token if there is exactly one,
+/// and another subprotocol with which the server can respond.
+fn take_websocket_token(headers: &mut HeaderMap) -> Option<String> {
+    let (tokens, others): (Vec<&str>, Vec<&str>) =
+        websocket::protocols(headers).partition(|protocol| protocol.starts_with(TOKEN_PROTOCOL));
+    let token = BASE64_URL_SAFE_NO_PAD.decode(&tokens.first()?[TOKEN_PROTOCOL.len()..]);
+    let (is_usable, others) = (tokens.len() == 1 && !others.is_empty(), others.join(","));
+    headers.insert(SEC_WEBSOCKET_PROTOCOL, others.try_into().expect("parts of a valid header"));
+    String::from_utf8(token.ok()?).ok().filter(|_| is_usable)
 }
 
 /// The token of `Authorization: Bearer TOKEN`, up to the next space. As in kube-apiserver, a second space before the token

@@ -257,6 +257,11 @@ impl RequestInfo {
         self.text(self.subresource)
     }
 
+    /// The path up to the end of the subresource, and the rest.
+    pub fn split_after_subresource(&self) -> (&str, &str) {
+        self.path.split_at(self.subresource.range().end)
+    }
+
     /// The name in the path; empty for collections.
     pub fn name(&self) -> &str {
         self.text(self.name)

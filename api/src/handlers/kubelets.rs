@@ -1,27 +1,21 @@
-//! Client for the kubelets, used for requests that have been authorized here.
+//! Client for kubelets, and for other ports of nodes and pods. It is used for requests that have been authorized here.
 //!
-//! Every connection uses TLS with the server's client certificate and verifies that of the kubelet. Redirects are
-//! returned and never followed. Addresses that no node can have are rejected before a connection is made.
+//! Connections to kubelets use TLS with the server's client certificate and verify that of the kubelet. Redirects are
+//! returned and never followed. Addresses that no node or pod can have are rejected before a connection is made.
 
 use crate::config::KubeletClient;
-use crate::http::BoxError;
-use ::http::{Request, Response, Uri};
-use api_machinery::value;
-use bytes::Bytes;
+use ::http::header::{HOST, HeaderValue};
+use ::http::{Request, Response};
+use api_machinery::{meta, value};
+use api_streams::Io;
+use api_streams::client::{self, Reply};
 use daemon::Resolver;
-use futures::future::{Either, select};
-use http_body::{Frame, SizeHint};
-use http_body_util::Empty;
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, Collected, Limited};
 use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
-use std::future::Future;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -34,8 +28,10 @@ const LOOKUPS_MAX: usize = 16;
 const HOST_BYTES_MAX: usize = 253;
 /// The kubelet port if the node's status has none.
 const PORT: u16 = 10250;
-
-type Connection = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
+/// Bytes of a kubelet's error response that are read and returned; kube-apiserver's limit.
+const ERROR_BYTES_MAX: usize = 50_000;
+/// Time limit for the beginning of a kubelet's response, and for the body of an error response.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Error of a request to a kubelet.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +57,7 @@ pub enum AskError {
     },
     /// HTTP failed.
     #[error(transparent)]
-    Http(#[from] hyper::Error),
+    Http(#[from] client::Error),
     /// The request is invalid.
     #[error(transparent)]
     Request(#[from] ::http::Error),
@@ -74,27 +70,43 @@ pub struct Kubelets {
     resolver: Resolver,
 }
 
-/// The address of a kubelet.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Endpoint {
+/// A port of a node, or of a pod on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    /// The name of the node.
+    pub(crate) node: String,
     /// IP address or host name.
-    host: String,
-    port: u16,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) protocol: Protocol,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// HTTPS with verified certificates on both sides.
+    Kubelet,
+    /// HTTPS without a client certificate and, as in kube-apiserver, without verification.
+    Https,
+    Http,
 }
 
 impl Endpoint {
     /// The address in the status of a node, preferably its internal IP address. `None` if there is no usable one.
-    pub(super) fn of(node: &Value) -> Option<Self> {
+    pub(crate) fn of(node: &Value) -> Option<Self> {
         let host = address(node).filter(|host| host.len() <= HOST_BYTES_MAX)?.to_owned();
         let port = value::i64_at(node, &["status", "daemonEndpoints", "kubeletEndpoint", "Port"]);
         let port = port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0).unwrap_or(PORT);
-        Some(Self { host, port })
+        Some(Self { node: meta::name(node).to_owned(), host, port, protocol: Protocol::Kubelet })
+    }
+
+    fn failed(&self, source: std::io::Error) -> AskError {
+        AskError::Dial { address: self.to_string(), source }
     }
 }
 
 impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { host, port } = self;
+        let Self { host, port, .. } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }
@@ -139,79 +151,68 @@ impl Kubelets {
         *self.tls.write() = new;
     }
 
-    /// Sends a GET request to a kubelet. The response must begin within `response_time`, if that is set.
-    pub(super) async fn get(
+    /// Sends a GET request; see [`Self::send`].
+    pub(crate) async fn get(
         &self,
         endpoint: &Endpoint,
         path_and_query: &str,
         response_time: Option<Duration>,
-    ) -> Result<Response<Answer>, AskError> {
-        let shown = endpoint.to_string();
-        let dial = |source| AskError::Dial { address: shown.clone(), source };
-        let tls = self.tls.read().clone();
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, async {
-            let host = endpoint.host.as_str();
-            // Resolved once, so that the checked address is also the one that is connected to.
-            let resolved = self.resolver.resolve(host, endpoint.port).await.map_err(dial)?;
-            let resolved = resolved.first().ok_or(AskError::NoAddress)?;
-            if !is_dialable(resolved.ip()) {
-                return Err(AskError::Forbidden(host.to_owned()));
-            }
-            let tcp = TcpStream::connect(resolved).await.map_err(dial)?;
-            tcp.set_nodelay(true).map_err(dial)?;
-            let name = ServerName::try_from(host.to_owned()).map_err(|_| AskError::NoAddress)?;
-            tls.connect(name, tcp).await.map_err(dial)
-        })
-        .await
-        .map_err(|_| AskError::Timeout(shown.clone()))??;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let uri: Uri = path_and_query.parse().map_err(::http::Error::from)?;
-        let request = Request::get(uri).header(::http::header::HOST, &shown).body(Empty::<Bytes>::new())?;
-        let connection: Connection = Box::pin(connection);
-        let sent = Box::pin(async move { sender.send_request(request).await });
-        let responded = async {
-            match response_time {
-                None => Ok(select(sent, connection).await),
-                Some(limit) => tokio::time::timeout(limit, select(sent, connection)).await,
-            }
-        };
-        let (response, connection) = match responded.await.map_err(|_| AskError::NoResponse)? {
-            Either::Left((response, connection)) => (response?, Some(connection)),
-            Either::Right((ended, sent)) => {
-                ended?;
-                (sent.await?, None)
-            }
-        };
-        Ok(response.map(|body| Answer { body, connection }))
-    }
-}
-
-/// Body of a kubelet's response. Dropping it closes the connection.
-pub(super) struct Answer {
-    body: Incoming,
-    connection: Option<Connection>,
-}
-
-impl http_body::Body for Answer {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if let Some(connection) = &mut self.connection
-            && connection.as_mut().poll(cx).is_ready()
-        {
-            self.connection = None;
+    ) -> Result<Response<client::Body>, AskError> {
+        let request = Request::get(path_and_query).body(client::RequestBody::default())?;
+        match self.send(endpoint, request, response_time).await? {
+            Reply::Response(response) => Ok(response),
+            Reply::Upgraded(..) => Err(client::Error::Upgrade(101).into()),
         }
-        Pin::new(&mut self.body).poll_frame(cx).map(|frame| frame.map(|frame| frame.map_err(Into::into)))
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+    /// Sends a request on a new connection. The response must begin within `response_time`, if that is set.
+    pub(crate) async fn send(
+        &self,
+        endpoint: &Endpoint,
+        mut request: Request<client::RequestBody>,
+        response_time: Option<Duration>,
+    ) -> Result<Reply, AskError> {
+        let host = HeaderValue::try_from(endpoint.to_string()).map_err(::http::Error::from)?;
+        request.headers_mut().entry(HOST).or_insert(host);
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(endpoint))).await;
+        let io = connected.map_err(|_| AskError::Timeout(endpoint.to_string()))??;
+        let reply = tokio::time::timeout(response_time.unwrap_or(Duration::MAX), client::send(io, request)).await;
+        Ok(reply.map_err(|_| AskError::NoResponse)??)
     }
 
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+    async fn connect(&self, endpoint: &Endpoint) -> Result<Io, AskError> {
+        let io = self.dial(endpoint).await?;
+        let tls = match endpoint.protocol {
+            Protocol::Kubelet => self.tls.read().clone(),
+            Protocol::Https => api_streams::tls::UNVERIFIED.clone(),
+            Protocol::Http => return Ok(io),
+        };
+        let name = ServerName::try_from(endpoint.host.clone()).map_err(|_| AskError::NoAddress)?;
+        Ok(Box::new(tls.connect(name, io).await.map_err(|error| endpoint.failed(error))?))
     }
+
+    /// Opens the byte stream below TLS. All connections to nodes and their pods are made here.
+    async fn dial(&self, endpoint: &Endpoint) -> Result<Io, AskError> {
+        let failed = |error| endpoint.failed(error);
+        // Resolved once, so that the checked address is also the one that is connected to.
+        let resolved = self.resolver.resolve(&endpoint.host, endpoint.port).await.map_err(failed)?;
+        let resolved = resolved.first().ok_or(AskError::NoAddress)?;
+        // Only a kubelet, which proves its identity, may be on the server's loopback interface.
+        let is_private = resolved.ip().to_canonical().is_loopback() && endpoint.protocol != Protocol::Kubelet;
+        if is_private || !is_dialable(resolved.ip()) {
+            return Err(AskError::Forbidden(endpoint.host.clone()));
+        }
+        let tcp = TcpStream::connect(resolved).await.map_err(failed)?;
+        api_streams::configure(&tcp).map_err(failed)?;
+        Ok(Box::new(tcp))
+    }
+}
+
+/// The message in a kubelet's error response; empty if it is too long or too slow.
+pub(super) async fn error_text(response: Response<client::Body>) -> String {
+    let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect();
+    let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await.ok().and_then(Result::ok);
+    String::from_utf8_lossy(&body.map(Collected::to_bytes).unwrap_or_default()).into_owned()
 }
 
 /// The node's address, preferably its internal IP address.

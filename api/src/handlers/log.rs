@@ -1,7 +1,7 @@
 //! `pods/log`: requests the log from the kubelet of the pod's node and streams the response to the client.
 
 use super::Call;
-use super::kubelets::{Answer, AskError, Endpoint};
+use super::kubelets::{AskError, Endpoint, Kubelets, RESPONSE_TIMEOUT, error_text};
 use crate::http::{Body, respond};
 use ::http::header::{CONTENT_TYPE, HeaderValue};
 use ::http::{Response, StatusCode};
@@ -12,16 +12,11 @@ use api_machinery::status::Status;
 use api_machinery::time::{Layout, parse_error};
 use api_machinery::value;
 use api_storage::ReadRevision;
-use http_body_util::BodyExt;
+use api_streams::client;
 use serde_json::Value;
 use std::fmt::Write;
-use std::time::Duration;
 
 const KIND: GroupKind<'static> = GroupKind { group: "", kind: "PodLogOptions" };
-/// Bytes of a kubelet's error response that are read and returned; kube-apiserver's limit.
-const REFUSAL_BYTES_MAX: usize = 50_000;
-/// Time limit for the beginning of a kubelet's response, and for the body of an error response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Call<'_> {
     pub(super) async fn log(&self) -> Result<Response<Body>, Status> {
@@ -32,61 +27,56 @@ impl Call<'_> {
             *response.status_mut() = StatusCode::NO_CONTENT;
             return Ok(response);
         }
-        let endpoint = self.endpoint(&node).await?;
+        let kubelet = self.kubelet(&node).await?;
         let path = format!("/containerLogs/{}/{}/{container}{query}", self.namespace(), self.name());
-        let Some(kubelets) = &self.handlers.kubelets else {
-            return Err(Status::service_unavailable("this server has no client for the nodes' agents"));
-        };
         // The kubelet of Kubernetes responds when it has the first line, which can take any time if it follows the log.
         let response_time = (self.query().flag("follow") != Some(true)).then_some(RESPONSE_TIMEOUT);
-        let answer = match &endpoint {
-            Some(endpoint) => kubelets.get(endpoint, &path, response_time).await,
-            None => Err(AskError::NoAddress),
-        };
+        let answer = self.kubelets()?.get(&kubelet, &path, response_time).await;
         // kube-apiserver returns these errors unchanged, without a reason.
-        let answer = answer.map_err(|error| {
-            let text = match error {
-                AskError::NoAddress => error.to_string(),
-                error => format!("Get \"{path}\": {error}"),
-            };
-            Status::failure(500, "", text)
-        })?;
+        let answer = answer.map_err(|error| Status::failure(500, "", format!("Get \"{path}\": {error}")))?;
         if !(200..=206).contains(&answer.status().as_u16()) {
             return Err(self.refusal(answer).await);
+        }
+        if self.wants_websocket() {
+            return self.log_over_websocket(Body::boxed(answer.into_body()));
         }
         let mut response = respond::with_body(StatusCode::OK, Body::boxed(answer.into_body()));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         Ok(response)
     }
 
-    /// The container whose log is requested, and the node of its pod, or an empty name if it has none.
+    /// The requested container, and the node of its pod, or an empty name if it has none.
     ///
     /// The decoded pod can occupy 32 MiB, and a node can keep requests waiting for as long as it likes. So the pod and the node
     /// are decoded only in functions that return before the request to the kubelet.
-    async fn container_and_node(&self) -> Result<(String, String), Status> {
-        let fail = |error: api_storage::StorageError| self.kind.status(&error, self.name());
-        let stored = self.kind.store()?.get(self.scope(), self.name(), ReadRevision::Consistent).await.map_err(fail)?;
-        let pod = stored.decode().map_err(fail)?;
+    pub(super) async fn container_and_node(&self) -> Result<(String, String), Status> {
+        let pod = self.read_core("pods", self.name()).await?;
         let container = choose_container(&pod, self.query().text("container"))?;
         Ok((container, value::str_or_empty(&pod, &["spec", "nodeName"]).to_owned()))
     }
 
-    /// The address of a node's kubelet; `None` if its status has none.
-    async fn endpoint(&self, node: &str) -> Result<Option<Endpoint>, Status> {
-        let nodes = self.registry().kinds().stored("", "nodes");
-        let nodes = nodes.ok_or_else(|| Status::internal_error("nodes are not served"))?;
-        let stored = nodes.store()?.get(None, node, ReadRevision::Any).await;
-        let object = stored.and_then(|stored| stored.decode()).map_err(|error| nodes.status(&error, node))?;
-        Ok(Endpoint::of(&object))
+    /// The address of a node's kubelet.
+    pub(super) async fn kubelet(&self, node: &str) -> Result<Endpoint, Status> {
+        let node = self.read_core("nodes", node).await?;
+        Endpoint::of(&node).ok_or_else(|| Status::failure(500, "", AskError::NoAddress.to_string()))
+    }
+
+    pub(super) fn kubelets(&self) -> Result<&Kubelets, Status> {
+        let missing = || Status::service_unavailable("this server has no client for the nodes' agents");
+        self.handlers.kubelets.as_ref().ok_or_else(missing)
+    }
+
+    /// Reads an object of the core group, in the namespace of the request.
+    pub(super) async fn read_core(&self, resource: &str, name: &str) -> Result<Value, Status> {
+        let kind = self.registry().kinds().stored("", resource).ok_or_else(Status::unknown_resource)?;
+        let stored = kind.store()?.get(kind.scope(self.namespace()), name, ReadRevision::Consistent).await;
+        stored.and_then(|stored| stored.decode()).map_err(|error| kind.status(&error, name))
     }
 
     /// Converts a kubelet's error response to a Status. Redirects are errors too.
-    async fn refusal(&self, answer: Response<Answer>) -> Status {
+    async fn refusal(&self, answer: Response<client::Body>) -> Status {
         let code = answer.status().as_u16();
-        let limited = http_body_util::Limited::new(answer.into_body(), REFUSAL_BYTES_MAX);
-        let body = tokio::time::timeout(RESPONSE_TIMEOUT, limited.collect()).await;
-        let bytes = body.ok().and_then(Result::ok).map(http_body_util::Collected::to_bytes).unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
+        let text = error_text(answer).await;
         match code {
             500 => Status::internal_error(text),
             400 => Status::bad_request(text),
@@ -140,7 +130,7 @@ impl Call<'_> {
     }
 }
 
-/// The container whose log is requested, or kube-apiserver's error.
+/// The requested container, or kube-apiserver's error.
 fn choose_container(pod: &Value, wanted: &str) -> Result<String, Status> {
     let names = |list| -> Vec<&str> {
         value::items_at(pod, &["spec", list]).iter().filter_map(|container| container["name"].as_str()).collect()

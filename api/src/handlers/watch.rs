@@ -60,6 +60,9 @@ impl Call<'_> {
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
         let body = WatchBody::new(watch, encoder, self.handlers.closing.clone());
         let mut response = respond::with_body(StatusCode::OK, Body::boxed(body).occupying(selector_bytes));
+        if self.wants_websocket() {
+            return self.watch_over_websocket(response.into_body(), output.encoding);
+        }
         if output.encoding == Encoding::Protobuf {
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF_STREAM));
         }

@@ -88,6 +88,6 @@ impl<S: Service> Acceptor<S> {
 }
 
 async fn handshake(tls: TlsAcceptor, stream: TcpStream) -> std::io::Result<tokio_rustls::server::TlsStream<TcpStream>> {
-    stream.set_nodelay(true)?;
+    api_streams::configure(&stream)?;
     tls.accept(stream).await
 }

@@ -6,9 +6,10 @@ use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
-use ::http::{Request, Response};
+use ::http::{Request, Response, StatusCode};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -78,16 +79,20 @@ pub async fn serve<S: Service>(
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2));
     let io = TokioIo::new(output.clone());
+    let upgraded = Arc::new(Mutex::new(None));
     let handler = {
-        let peer = Arc::clone(&peer);
+        let (peer, upgraded) = (Arc::clone(&peer), Arc::clone(&upgraded));
         service_fn(move |request: Request<hyper::body::Incoming>| {
-            let (service, peer) = (Arc::clone(&service), Arc::clone(&peer));
+            let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
             let request = request.map(|body| RequestBody::incoming(body, Arc::clone(&peer.usage)));
             // Boxed, because hyper keeps the memory of this future until the body ends, which for a watch takes an hour.
             async move {
-                let response = Box::pin(service.serve(peer, request)).await;
+                let mut response = Box::pin(service.serve(peer, request)).await;
                 drop(headers);
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    *upgraded.lock() = Some(Upgraded(std::mem::replace(response.body_mut(), Body::empty())));
+                }
                 Ok::<_, Infallible>(response)
             }
         })
@@ -112,24 +117,50 @@ pub async fn serve<S: Service>(
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::from_secs(IDLE_SECONDS))
             .max_buf_size(HEADER_BYTES_MAX as usize);
-        drive(builder.serve_connection(io, handler), &output, &peer, &stop).await
+        let outcome = drive(builder.serve_connection(io, handler).with_upgrades(), &output, &peer, &stop).await;
+        let upgraded = upgraded.lock().take();
+        match upgraded {
+            Some(session) if outcome.is_ok() => drive(session, &output, &peer, &stop).await,
+            _ => outcome,
+        }
     };
     if let Err(error) = outcome {
         tracing::debug!(peer = %peer.address, %error, "connection ended");
     }
 }
 
-/// A hyper connection of HTTP/1.1 or HTTP/2.
+/// A connection of HTTP/1.1, of HTTP/2, or after an upgrade.
 trait Drive: Future<Output = hyper::Result<()>> {
     /// Accepts no further request and ends after the running ones.
     fn finish(self: Pin<&mut Self>);
 }
 
-impl<I, B, S> Drive for hyper::server::conn::http1::Connection<I, S>
+/// The body of a response 101, which runs the session; see `upgrade`.
+struct Upgraded(Body);
+
+impl Future for Upgraded {
+    type Output = hyper::Result<()>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(Err(error)) = std::task::ready!(http_body::Body::poll_frame(Pin::new(&mut self.0), cx)) {
+            tracing::debug!(%error, "upgraded connection ended");
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drive for Upgraded {
+    /// Ends the session at once, because it may otherwise last for days.
+    fn finish(mut self: Pin<&mut Self>) {
+        self.0 = Body::empty();
+    }
+}
+
+impl<I, B, S> Drive for hyper::server::conn::http1::UpgradeableConnection<I, S>
 where
     S: hyper::service::HttpService<hyper::body::Incoming, ResBody = B>,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    I: hyper::rt::Read + hyper::rt::Write + Unpin,
+    I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
     B: http_body::Body + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {

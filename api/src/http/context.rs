@@ -18,6 +18,8 @@ pub struct RequestContext {
     pub info: RequestInfo,
     /// The user after impersonation.
     pub user: Arc<UserInfo>,
+    /// The address of the client.
+    pub(crate) address: Option<std::net::IpAddr>,
     /// `None` if the request is not audited.
     pub(crate) audit: Option<Arc<Record>>,
     warnings: Mutex<Vec<String>>,
@@ -26,7 +28,7 @@ pub struct RequestContext {
 
 impl RequestContext {
     pub fn new(info: RequestInfo, user: Arc<UserInfo>) -> Self {
-        Self { info, user, audit: None, warnings: Mutex::new(Vec::new()), snapshot: OnceLock::new() }
+        Self { info, user, address: None, audit: None, warnings: Mutex::new(Vec::new()), snapshot: OnceLock::new() }
     }
 
     /// The served kinds. All steps of a request see the same ones.

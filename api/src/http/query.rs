@@ -7,6 +7,7 @@
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
 use std::borrow::Cow;
+use std::fmt::Write;
 
 /// A query with more pairs has no parameters at all, as in Go (`urlmaxqueryparams`).
 const PAIRS_MAX: usize = 10_000;
@@ -14,8 +15,9 @@ const PAIRS_MAX: usize = 10_000;
 /// Decoded query parameters in their order.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    /// All keys and values, concatenated.
+    /// The query as it was sent, followed by all decoded keys and values.
     text: String,
+    raw_bytes: usize,
     pairs: Vec<Pair>,
 }
 
@@ -33,6 +35,9 @@ impl Query {
         if raw.split('&').count() > PAIRS_MAX {
             return query;
         }
+        query.text.reserve(2 * raw.len());
+        query.text.push_str(raw);
+        query.raw_bytes = raw.len();
         for pair in raw.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (Some(key), Some(value)) = (unescape(key, b' '), unescape(value, b' ')) else { continue };
@@ -42,6 +47,11 @@ impl Query {
             query.pairs.push(Pair { key: start, value: start + key.len(), end: query.text.len() });
         }
         query
+    }
+
+    /// The query as it was sent. Only for requests that are forwarded.
+    pub(crate) fn raw(&self) -> &str {
+        &self.text[..self.raw_bytes]
     }
 
     pub fn is_empty(&self) -> bool {
@@ -103,6 +113,19 @@ pub(crate) fn unescape(text: &str, plus: u8) -> Option<Cow<'_, str>> {
         });
     }
     Some(Cow::Owned(String::from_utf8_lossy(&out).into_owned()))
+}
+
+/// Percent-encodes all bytes except the unreserved ones of RFC 3986 and those in `kept`.
+pub(crate) fn escape(text: &str, kept: &[u8]) -> String {
+    let mut out = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || kept.contains(&byte) {
+            out.push(byte.into());
+        } else {
+            let _ = write!(out, "%{byte:02X}");
+        }
+    }
+    out
 }
 
 fn hex(digit: u8) -> Option<u8> {

@@ -1,9 +1,10 @@
 //! Reads request bodies into memory, up to a limit.
 
 use crate::http::body::{BoxError, BoxedBody};
+use crate::http::connection::STREAM_WINDOW_BYTES;
 use crate::http::usage::Usage;
 use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, StreamBody};
 use std::fmt;
 use std::sync::Arc;
 
@@ -46,6 +47,25 @@ impl RequestBody {
         B::Error: Into<BoxError>,
     {
         Self(State::Boxed(Box::pin(body.map_err(Into::into))))
+    }
+
+    /// The body for a forwarded request. It has no limit, because it is not kept.
+    pub(crate) fn streamed(self) -> api_streams::client::RequestBody {
+        let body: BoxedBody = match self.0 {
+            State::Boxed(body) => body,
+            State::Read(Ok(bytes)) => Box::pin(super::Body::full(bytes)),
+            State::Read(Err(error)) => Box::pin(StreamBody::new(futures::stream::iter([Err(error.into())]))),
+            State::Incoming(body, _) if http_body::Body::is_end_stream(&body) => return Default::default(),
+            State::Incoming(body, usage) => {
+                // HTTP/2 keeps this much while the backend does not read.
+                let window = usage.hold_until_dropped(STREAM_WINDOW_BYTES as usize);
+                Box::pin(body.map_err(move |error| {
+                    let _held = &window;
+                    error.into()
+                }))
+            }
+        };
+        body.map_err(std::io::Error::other).boxed_unsync()
     }
 
     /// Reads the whole body now, for [`Self::read`] to return later.

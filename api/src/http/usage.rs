@@ -211,11 +211,14 @@ impl Usage {
     }
 
     /// Counts the headers of a request until the returned value is dropped.
-    pub(crate) fn hold_headers(self: &Arc<Self>, headers: &HeaderMap) -> HeldHeaders {
+    pub(crate) fn hold_headers(self: &Arc<Self>, headers: &HeaderMap) -> HeldBytes {
         let texts: usize = headers.values().map(|value| value.len()).sum();
-        let bytes = texts + headers.capacity() * HEADER_OVERHEAD_BYTES;
+        self.hold_until_dropped(texts + headers.capacity() * HEADER_OVERHEAD_BYTES)
+    }
+
+    pub(crate) fn hold_until_dropped(self: &Arc<Self>, bytes: usize) -> HeldBytes {
         self.hold(bytes);
-        HeldHeaders { usage: Arc::clone(self), bytes }
+        HeldBytes { usage: Arc::clone(self), bytes }
     }
 
     /// Counts bytes that the socket accepted.
@@ -250,14 +253,14 @@ impl Usage {
     }
 }
 
-/// The headers of a request, which count as memory of its connection.
+/// Bytes of a request that count as memory of its connection.
 #[derive(Debug)]
-pub(crate) struct HeldHeaders {
+pub(crate) struct HeldBytes {
     usage: Arc<Usage>,
     bytes: usize,
 }
 
-impl Drop for HeldHeaders {
+impl Drop for HeldBytes {
     fn drop(&mut self) {
         self.usage.release(self.bytes);
     }

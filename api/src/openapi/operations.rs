@@ -116,6 +116,19 @@ impl Operation<'_> {
     }
 }
 
+/// The operations of exec, attach, portforward or proxy. `id` names the operation of a method.
+pub(super) fn connect(subresource: &str, tag: &str, gvk: Gvk<'_>, id: impl Fn(&str) -> String) -> Map<String, Value> {
+    let (methods, parameters): (&[&str], &[&str]) = match subresource {
+        "attach" => (&["get", "post"], &["container", "stderr", "stdin", "stdout", "tty"]),
+        "exec" => (&["get", "post"], &["command", "container", "stderr", "stdin", "stdout", "tty"]),
+        "portforward" => (&["get", "post"], &["ports"]),
+        _ => (&["delete", "get", "patch", "post", "put"], &[]),
+    };
+    let operation =
+        |id: &str| Operation { id, action: "connect", tag, gvk, body: None, answer: None, parameters }.to_value();
+    methods.iter().map(|method| ((*method).to_owned(), operation(&id(method)))).collect()
+}
+
 /// A query parameter, with its type.
 pub(super) fn parameter(name: &str) -> Value {
     let kind = match name {
@@ -129,6 +142,8 @@ pub(super) fn parameter(name: &str) -> Value {
         | "previous"
         | "timestamps"
         | "insecureSkipTLSVerifyBackend" => "boolean",
+        "stdin" | "stdout" | "stderr" | "tty" => "boolean",
+        "ports" => "integer",
         _ => "string",
     };
     json!({"name": name, "in": "query", "schema": {"type": kind, "uniqueItems": true}})

@@ -1,6 +1,6 @@
 //! The document of a group and version: a path item for each collection, object and subresource that is served.
 
-use super::operations::{DELETE, LIST, LOG, Operation, PATCH, WRITE, parameter, path_parameter};
+use super::operations::{DELETE, LIST, LOG, Operation, PATCH, WRITE, connect, parameter, path_parameter};
 use crate::registry::Info;
 use api_machinery::schema::{Schema, openapi};
 use serde_json::{Map, Value, json};
@@ -89,6 +89,22 @@ impl<'a> Builder<'a> {
         }
         for subresource in info.subresources {
             let gvk = subresource.body.unwrap_or(gvk);
+            if subresource.connects() {
+                let operations = |suffix: &str| {
+                    connect(subresource.name, &tag, gvk, |method| {
+                        let id = id("connect", &format!("{}{suffix}", capitalized(subresource.name)));
+                        id.replacen("CoreV1", &format!("CoreV1{}", capitalized(method)), 1)
+                    })
+                };
+                let path = format!("{object}/{}", subresource.name);
+                self.path(&path, info, true, operations(""));
+                if subresource.name == "proxy" {
+                    let names: &[&str] =
+                        if info.namespaced { &["name", "namespace", "path"] } else { &["name", "path"] };
+                    self.paths.insert(format!("{path}/{{path}}"), with_common(operations("WithPath"), names));
+                }
+                continue;
+            }
             let body = self.definition(gvk.0, gvk.1, gvk.2).unwrap_or(own);
             self.schemas.insert(body);
             let log = subresource.name == "log";

@@ -139,6 +139,21 @@ impl Subresource {
         Self { name: "token", body: Some(("authentication.k8s.io", "v1", "TokenRequest")), verbs: CREATE_ONLY };
     /// `namespaces/finalize`.
     pub const FINALIZE: Self = Self { name: "finalize", body: None, verbs: UPDATE_ONLY };
+
+    /// `exec`, `attach` or `portforward` of pods, with the kind of its options.
+    pub const fn stream(name: &'static str, options: &'static str) -> Self {
+        Self { name, body: Some(("", "v1", options)), verbs: &["create", "get"] }
+    }
+
+    /// `proxy`, with the kind of its options.
+    pub const fn proxy(options: &'static str) -> Self {
+        Self { verbs: &["create", "delete", "get", "patch", "update"], ..Self::stream("proxy", options) }
+    }
+
+    /// True if it connects the client to another machine.
+    pub fn connects(&self) -> bool {
+        matches!(self.name, "attach" | "exec" | "portforward" | "proxy")
+    }
 }
 
 /// Syntax of a kind's names. The messages come from `api_machinery::names`.

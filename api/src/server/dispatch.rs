@@ -74,7 +74,7 @@ impl Service for App {
         let running = peer.usage.begin();
         let closing = self.shutdown.has_begun() && request.version() <= Version::HTTP_11;
         let mut response = self.respond(Caller::Peer(peer), request).await;
-        if closing {
+        if closing && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response.map(|body| body.delivered(running))
@@ -174,7 +174,8 @@ impl App {
                 if let Some(audit) = audit.as_ref().filter(|_| !Arc::ptr_eq(&acting, &user)) {
                     audit.impersonated(&acting);
                 }
-                let cx = RequestContext::new(info, acting).audited(audit.clone());
+                let mut cx = RequestContext::new(info, acting).audited(audit.clone());
+                cx.address = Some(caller.address());
                 self.unblocked(Arc::new(cx), started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),

@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-struct Audited {
-    server: Server,
+pub(crate) struct Audited {
+    pub(crate) server: Server,
     folder: tempfile::TempDir,
 }
 
 impl Audited {
     /// A server with these rules.
-    async fn start(rules: &str, mode: Mode) -> Self {
+    pub(crate) async fn start(rules: &str, mode: Mode) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let policy = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: {rules}");
         let policy = Arc::new(Policy::parse(policy.as_bytes()).expect("a policy"));
@@ -44,7 +44,7 @@ impl Audited {
         events
     }
 
-    async fn wait_for(&self, path: &str, count: usize) -> Vec<Value> {
+    pub(crate) async fn wait_for(&self, path: &str, count: usize) -> Vec<Value> {
         loop {
             let events = self.events(path);
             if events.len() >= count {

@@ -2,12 +2,14 @@
 
 mod attacks;
 mod audit;
+mod backend;
 mod client;
 mod fairness;
 mod gate;
 mod nodes;
 mod pki;
 mod published;
+mod streams;
 
 use api::auth::UserInfo;
 use api::config::{Config, KubeletClient};
@@ -90,7 +92,7 @@ impl Server {
     async fn grant(&self, user: &str, verbs: &[&str], resource: &str, names: &[&str]) {
         let mut admin = self.admin().await;
         let rbac = "/apis/rbac.authorization.k8s.io/v1";
-        let name = format!("{user}-{resource}");
+        let name = format!("{user}-{resource}").replace('/', "-");
         let rule = json!({"verbs": verbs, "apiGroups": [""], "resources": [resource], "resourceNames": names});
         let role = json!({"metadata": {"name": name}, "rules": [rule]});
         let binding = json!({"metadata": {"name": name},
@@ -98,7 +100,9 @@ impl Server {
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": user}]});
         assert_eq!(admin.post(&format!("{rbac}/clusterroles"), role).await.code, 201);
         assert_eq!(admin.post(&format!("{rbac}/clusterrolebindings"), binding).await.code, 201);
-        let attributes = json!({"verb": verbs[0], "resource": resource, "name": names.first()});
+        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+        let attributes =
+            json!({"verb": verbs[0], "resource": resource, "subresource": subresource, "name": names.first()});
         let review = json!({"spec": {"user": user, "resourceAttributes": attributes}});
         let is_allowed = async |admin: &mut client::Connection| {
             let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";

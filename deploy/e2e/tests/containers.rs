@@ -25,6 +25,8 @@ mod materials;
 mod probes;
 #[path = "containers/restarts.rs"]
 mod restarts;
+#[path = "containers/streams.rs"]
+mod streams;
 #[path = "containers/survival.rs"]
 mod survival;
 #[path = "containers/updates.rs"]
@@ -58,6 +60,8 @@ const SCENARIOS: &[Scenario] = &[
     ("deletion during a postStart hook", hooks::a_deletion_does_not_wait_for_a_post_start_hook),
     ("sidecars", hooks::sidecars_end_after_the_main_containers),
     ("options of kubectl logs", logs::kubectl_logs_supports_its_options),
+    ("streams of kubectl", streams::kubectl_reaches_processes_and_ports),
+    ("streams through proxies", streams::the_api_server_proxies_to_nodes_pods_and_services),
     ("log rotation", logs::a_long_log_is_rotated_and_followed),
     ("probes over gRPC and HTTPS", probes::probes_work_over_grpc_and_https),
     ("image that cannot be pulled", images::an_image_that_cannot_be_pulled_is_reported_as_by_kubelet),
@@ -85,6 +89,7 @@ const EXCLUSIVE: &[ExclusiveScenario] = &[
     ("ten crashes of the server", kills::pods_are_consistent_after_ten_crashes_of_the_server),
 ];
 
+// proves: AM-38, AM-39, AM-41, KL-12
 // proves: KL-02, KL-04, KL-06, KL-07, KL-08, KL-09, CT-04, CT-27, SV-01, SV-02
 #[test]
 fn real_containers_follow_their_pod_spec_and_survive_the_server() -> Result<()> {

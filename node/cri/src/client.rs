@@ -257,6 +257,25 @@ impl Runtime for Client {
         Ok(found)
     }
 
+    async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String> {
+        let id = id.to_owned();
+        Ok(match stream.clone() {
+            Stream::Exec(cmd, Stdio { stdin, stdout, stderr, tty }) => {
+                let request = proto::ExecRequest { container_id: id, cmd, stdin, stdout, stderr, tty };
+                call(request, CALL_TIMEOUT, async |call| self.runtime().exec(call).await).await?.url
+            }
+            Stream::Attach(Stdio { stdin, stdout, stderr, tty }) => {
+                let request = proto::AttachRequest { container_id: id, stdin, stdout, stderr, tty };
+                call(request, CALL_TIMEOUT, async |call| self.runtime().attach(call).await).await?.url
+            }
+            Stream::PortForward(ports) => {
+                let request =
+                    proto::PortForwardRequest { pod_sandbox_id: id, port: ports.into_iter().map(i32::from).collect() };
+                call(request, CALL_TIMEOUT, async |call| self.runtime().port_forward(call).await).await?.url
+            }
+        })
+    }
+
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput> {
         let request =
             proto::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: seconds(timeout) };

@@ -255,6 +255,10 @@ impl Runtime for FakeRuntime {
         Ok(state.containers.values_mut().filter(wanted).map(status).collect())
     }
 
+    async fn stream_url(&self, _id: &str, _stream: &Stream) -> Result<String> {
+        Err(Error::new(ErrorKind::Other, "the containers of a simulated node have no processes and no ports"))
+    }
+
     async fn exec_sync(&self, id: &str, command: &[String], _timeout: Duration) -> Result<ExecOutput> {
         let state = self.state.lock();
         let container = state.containers.get(id).ok_or_else(|| not_found("container", id))?;

@@ -73,6 +73,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn container_status(&self, id: &str) -> Result<ContainerStatus>;
     /// Lists the containers of a pod, or all.
     async fn list_containers(&self, pod_uid: Option<&str>) -> Result<Vec<ContainerStatus>>;
+    /// Prepares a stream of a container or sandbox, and returns the URL at which it can be opened once.
+    async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String>;
     /// Runs a command in a container and waits for its end.
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput>;
     /// Returns the bytes used by the writable layer of a container.

@@ -301,6 +301,26 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
+/// An interactive connection to a container or sandbox.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stream {
+    /// Runs a command in a container.
+    Exec(Vec<String>, Stdio),
+    /// Connects to the main process of a container.
+    Attach(Stdio),
+    /// Connects to ports of a sandbox.
+    PortForward(Vec<u16>),
+}
+
+/// The standard streams of a process that a client uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stdio {
+    pub stdin: bool,
+    pub stdout: bool,
+    pub stderr: bool,
+    pub tty: bool,
+}
+
 /// Output and exit code of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExecOutput {

@@ -28,7 +28,7 @@ pub async fn get(
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
     // Fails only if the client sends another request on the same connection.
-    let _ = caller.reads_log_in.set(namespace.clone());
+    let _ = caller.namespace.set(namespace.clone());
     match open(&backend, &namespace, &name, &container, &query).await {
         Ok(body) => ([(header::CONTENT_TYPE, "text/plain")], body).into_response(),
         Err((code, message)) => (code, message).into_response(),
@@ -45,14 +45,8 @@ async fn open(
     let bad = |message: String| (StatusCode::BAD_REQUEST, message);
     let options = parse_options(query, Timestamp::now())
         .ok_or_else(|| (StatusCode::UNPROCESSABLE_ENTITY, "{\"message\": \"Invalid request.\"}".to_owned()))?;
-    let pod = match Api::<Pod>::namespaced(backend.client.clone(), namespace).get_opt(name).await {
-        // The API server denies a node access to pods of other nodes.
-        Err(kube::Error::Api(status)) if status.code == 403 => None,
-        pod => pod.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?,
-    };
-    let is_here =
-        |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(backend.node_name.as_str());
-    let pod = pod.filter(is_here).ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
+    let pod = pod_on_node(backend, namespace, name).await?;
+    let pod = pod.ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
     if find(&pod, container).is_none() {
         return Err((StatusCode::NOT_FOUND, format!("container {container:?} not found in pod {name:?}\n")));
     }
@@ -87,6 +81,22 @@ async fn open(
     // One HTTP chunk per line would cost more than the lines themselves.
     let chunks = lines.try_ready_chunks(LINES_AT_ONCE_MAX).map_ok(|lines| Bytes::from(lines.concat()));
     Ok(Body::from_stream(chunks.map_err(|error| error.1)))
+}
+
+/// The pod, if it is bound to this node.
+pub(super) async fn pod_on_node(
+    backend: &Backend,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Pod>, (StatusCode, String)> {
+    let pod = match Api::<Pod>::namespaced(backend.client.clone(), namespace).get_opt(name).await {
+        // The API server denies a node access to pods of other nodes.
+        Err(kube::Error::Api(status)) if status.code == 403 => None,
+        pod => pod.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?,
+    };
+    let is_here =
+        |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(backend.node_name.as_str());
+    Ok(pod.filter(is_here))
 }
 
 /// Chooses the container whose log is returned (kubelet: `validateContainerLogStatus`). This is the newest one that was

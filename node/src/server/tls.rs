@@ -1,5 +1,6 @@
 //! TLS of the agent's server, and authentication of its clients.
 
+use super::access::Subject;
 use crate::options::{CertificateSource, Certificates};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -15,9 +16,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-/// The group that has access to everything.
-const ADMINISTRATORS: &str = "system:masters";
 
 /// The certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -160,16 +158,21 @@ impl Acceptor {
         self.tls.accept(stream).await
     }
 
-    /// True if the client is an administrator.
+    /// The user and groups in the client's certificate.
     ///
     /// # Errors
     /// The client has no certificate of the cluster's CA.
-    pub fn is_administrator(&self, connection: &ServerConnection) -> Result<bool, Unauthenticated> {
+    pub fn subject(&self, connection: &ServerConnection) -> Result<Subject, Unauthenticated> {
         let (first, others) = connection.peer_certificates().and_then(<[_]>::split_first).ok_or(Unauthenticated)?;
         self.client_verifier.verify_client_cert(first, others, UnixTime::now()).map_err(|_| Unauthenticated)?;
         let (_, certificate) = X509Certificate::from_der(first).map_err(|_| Unauthenticated)?;
-        let groups = certificate.subject().iter_organization();
-        Ok(groups.filter_map(|group| group.as_str().ok()).any(|group| group == ADMINISTRATORS))
+        let subject = certificate.subject();
+        let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok()).ok_or(Unauthenticated)?;
+        let groups = subject.iter_organization().filter_map(|group| group.as_str().ok());
+        Ok(Subject {
+            name: name.to_owned(),
+            groups: groups.chain(["system:authenticated"]).map(str::to_owned).collect(),
+        })
     }
 }
 
@@ -182,6 +185,8 @@ pub(crate) mod tests {
     use std::net::SocketAddr;
     use tokio::io::AsyncReadExt;
     use tokio_rustls::TlsConnector;
+
+    const ADMINISTRATORS: &str = "system:masters";
 
     pub(crate) struct Authority(CertificateParams, KeyPair, String);
 
@@ -248,7 +253,7 @@ pub(crate) mod tests {
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
     }
 
-    /// Connects with this client certificate, and returns the result of [`super::Acceptor::is_administrator`].
+    /// Connects with this client certificate, and returns true if it is that of an administrator.
     async fn ask(server: &Authority, client: Option<(String, String)>) -> Result<bool, Unauthenticated> {
         ask_at(&super::acceptor(&certificates(server)).unwrap(), server, client).await
     }
@@ -267,7 +272,7 @@ pub(crate) mod tests {
         };
         let serve = async {
             let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
-            acceptor.is_administrator(stream.get_ref().1)
+            acceptor.subject(stream.get_ref().1).map(|subject| subject.is_administrator())
         };
         futures::future::join(connection, serve).await.1
     }

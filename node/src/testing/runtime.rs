@@ -127,6 +127,10 @@ impl Runtime for FaultyRuntime {
         self.inner.list_containers(pod_uid).await
     }
 
+    async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String> {
+        self.inner.stream_url(id, stream).await
+    }
+
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput> {
         self.before("exec_sync").await?;
         self.inner.exec_sync(id, command, timeout).await

@@ -44,7 +44,7 @@ static INFO: KindInfo = KindInfo {
     categories: &[],
     namespaced: false,
     verbs: ALL_VERBS,
-    subresources: &[Subresource::STATUS],
+    subresources: &[Subresource::proxy("NodeProxyOptions"), Subresource::STATUS],
     name_rule: NameRule::Subdomain,
     stored: true,
 };

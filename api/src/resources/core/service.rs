@@ -37,7 +37,7 @@ static INFO: KindInfo = KindInfo {
     categories: &["all"],
     namespaced: true,
     verbs: ALL_VERBS,
-    subresources: &[Subresource::STATUS],
+    subresources: &[Subresource::proxy("ServiceProxyOptions"), Subresource::STATUS],
     name_rule: NameRule::Label,
     stored: true,
 };

@@ -1,0 +1,111 @@
+//! `nodes/proxy`, `pods/proxy` and `services/proxy`: forwards a request to a kubelet, or to a port of a node or pod.
+
+mod target;
+
+use super::Call;
+use super::kubelets::{AskError, Protocol};
+use crate::http::forward::{self, escape_path};
+use crate::http::{Body, BoxError, RequestBody, upgrade};
+use ::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
+use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use api_machinery::status::Status;
+use api_streams::headers;
+use api_streams::links::{Links, Page};
+use bytes::Bytes;
+use http_body::Frame;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+const METHODS: [Method; 7] =
+    [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
+
+impl Call<'_> {
+    pub(super) async fn proxy(&self, body: RequestBody) -> Result<Response<Body>, Status> {
+        let (info, method) = (&self.cx.info, &self.head.method);
+        if !METHODS.contains(method) {
+            return Err(Status::method_not_allowed());
+        }
+        let (prefix, path) = info.split_after_subresource();
+        let is_upgrade = headers::upgrade(&self.head.headers).is_some();
+        let target = self.proxy_target().await?;
+        if target.protocol == Protocol::Kubelet {
+            self.check_kubelet_request(path, is_upgrade).await?;
+        }
+        if path.is_empty() && !is_upgrade && matches!(*method, Method::GET | Method::HEAD) {
+            // Relative links need the slash.
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+            set(response.headers_mut(), LOCATION, forward::with_query(self.cx, &format!("{prefix}/")));
+            return Ok(response);
+        }
+        let mut request = forward::request(self.cx, self.head, if path.is_empty() { "/" } else { path }, body)?;
+        set(request.headers_mut(), HeaderName::from_static("x-forwarded-uri"), escape_path(info.path()));
+        if names_html(request.headers(), ACCEPT) {
+            // Links in compressed pages are not rewritten.
+            request.headers_mut().remove(ACCEPT_ENCODING);
+        }
+        let reply = self.kubelets()?.send(&target, request, None).await.map_err(|error| match error {
+            AskError::Forbidden(_) => target::not_allowed(),
+            error => Status::service_unavailable(format!("error trying to reach service: {error}")),
+        })?;
+        let mut response = upgrade::relay(self.head, reply)?;
+        if info.resource() == "nodes" {
+            response = forward::without_redirect(response);
+        }
+        let own = headers::items(&self.head.headers, HOST).take(1).map(str::to_owned);
+        let hosts = own.chain([target.to_string(), target.host]).collect();
+        Ok(with_links(response, Links { prefix: escape_path(prefix), hosts }))
+    }
+
+    /// Checks a request that is sent with the server's own certificate.
+    async fn check_kubelet_request(&self, path: &str, is_upgrade: bool) -> Result<(), Status> {
+        // No kubelet has these paths. A node that reports the address of an API server as its own must not gain access to it.
+        if matches!(path.split('/').nth(1), Some("api" | "apis")) {
+            return Err(Status::unknown_resource());
+        }
+        // Otherwise the right to read the metrics of nodes would allow commands in all containers.
+        if is_upgrade { self.authorize_create().await } else { Ok(()) }
+    }
+}
+
+fn with_links(mut response: Response<Body>, links: Links) -> Response<Body> {
+    let is_complete = !matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::SWITCHING_PROTOCOLS);
+    let headers = response.headers_mut();
+    if let Some(location) = headers.get(LOCATION).and_then(|location| links.rewrite(location.to_str().ok()?)) {
+        set(headers, LOCATION, location);
+    }
+    if !is_complete || !names_html(headers, CONTENT_TYPE) || headers.contains_key(CONTENT_ENCODING) {
+        return response;
+    }
+    headers.remove(CONTENT_LENGTH);
+    response.map(|body| Body::boxed(Rewritten { body, page: Some(Page::new(links)) }))
+}
+
+fn names_html(headers: &HeaderMap, name: HeaderName) -> bool {
+    headers::items(headers, name).any(|media_type| media_type.starts_with("text/html"))
+}
+
+fn set(headers: &mut HeaderMap, name: HeaderName, url: String) {
+    headers.insert(name, HeaderValue::try_from(url).expect("a URL has no control characters"));
+}
+
+struct Rewritten {
+    body: Body,
+    /// `None` at the end.
+    page: Option<Page>,
+}
+
+impl http_body::Body for Rewritten {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let this = self.get_mut();
+        let Some(page) = &mut this.page else { return Poll::Ready(None) };
+        let output = match ready!(Pin::new(&mut this.body).poll_frame(cx)?) {
+            Some(frame) => Some(page.push(&frame.into_data().unwrap_or_default())),
+            None => this.page.take().map(Page::finish),
+        };
+        Poll::Ready(output.map(|output| Ok(Frame::data(output.into()))))
+    }
+}

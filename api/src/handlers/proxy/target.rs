@@ -1,0 +1,118 @@
+//! Finds the address behind the name in the path of a proxy: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`.
+
+use crate::handlers::Call;
+use crate::handlers::kubelets::{Endpoint, Protocol};
+use api_machinery::gotext::quote;
+use api_machinery::status::Status;
+use api_machinery::value::{items_at, str_or_empty};
+use rand::seq::{IteratorRandom, SliceRandom};
+use serde_json::Value;
+use std::net::IpAddr;
+
+/// The longest name of a port.
+const PORT_BYTES_MAX: usize = 63;
+/// Random addresses of a Service among which one of a pod is searched.
+const CANDIDATES_MAX: usize = 16;
+
+#[derive(Debug, PartialEq, Eq)]
+struct Id<'a> {
+    protocol: Protocol,
+    name: &'a str,
+    /// Number or name; may be empty.
+    port: &'a str,
+}
+
+/// An address of a Service, and the pod that it is supposed to belong to.
+#[derive(Debug, PartialEq, Eq)]
+struct Candidate {
+    pod: String,
+    ip: String,
+    port: u16,
+}
+
+impl Call<'_> {
+    pub(super) async fn proxy_target(&self) -> Result<Endpoint, Status> {
+        let invalid =
+            || Status::bad_request(format!("invalid {} request {}", self.kind.info.singular, quote(self.name())));
+        let id = parse(self.name()).ok_or_else(invalid)?;
+        if self.cx.info.resource() == "services" {
+            return self.service_target(&id).await;
+        }
+        let port: Option<u16> = (!id.port.is_empty()).then(|| id.port.parse()).transpose().map_err(|_| invalid())?;
+        if self.cx.info.resource() == "nodes" {
+            let kubelet = self.kubelet(id.name).await?;
+            return Ok(match port {
+                Some(port) if port != kubelet.port => Endpoint { port, protocol: id.protocol, ..kubelet },
+                _ => kubelet,
+            });
+        }
+        let pod = self.read_core("pods", id.name).await?;
+        let declared =
+            items_at(&pod, &["spec", "containers"]).iter().find_map(|one| number(&one["ports"][0]["containerPort"]));
+        let port = port.or(declared).unwrap_or(if id.protocol == Protocol::Https { 443 } else { 80 });
+        of_pod(&pod, str_or_empty(&pod, &["status", "podIP"]), port, id.protocol)
+    }
+
+    async fn service_target(&self, id: &Id<'_>) -> Result<Endpoint, Status> {
+        let port_name = match id.port.parse::<i64>() {
+            Err(_) => id.port.to_owned(),
+            Ok(number) => {
+                let service = self.read_core("services", id.name).await?;
+                let port = items_at(&service, &["spec", "ports"]).iter().find(|port| port["port"] == number);
+                let missing = || format!("no service port {number} found for service {}", quote(id.name));
+                str_or_empty(port.ok_or_else(|| Status::service_unavailable(missing()))?, &["name"]).to_owned()
+            }
+        };
+        let candidates = candidates(&self.read_core("endpoints", id.name).await?, self.namespace(), &port_name);
+        // Users can write any address into Endpoints. Only those of their own pods are reached.
+        for Candidate { pod, ip, port } in candidates {
+            if let Ok(pod) = self.read_core("pods", &pod).await
+                && items_at(&pod, &["status", "podIPs"]).iter().any(|own| own["ip"] == ip)
+            {
+                return of_pod(&pod, &ip, port, id.protocol);
+            }
+        }
+        Err(Status::service_unavailable(format!("no endpoints available for service {}", quote(self.name()))))
+    }
+}
+
+pub(super) fn not_allowed() -> Status {
+    Status::bad_request("address not allowed")
+}
+
+fn parse(id: &str) -> Option<Id<'_>> {
+    let (protocol, name, port) = match id.split(':').collect::<Vec<_>>()[..] {
+        [name] => (Protocol::Http, name, ""),
+        [name, port] | ["" | "http", name, port] => (Protocol::Http, name, port),
+        ["https", name, port] => (Protocol::Https, name, port),
+        _ => return None,
+    };
+    (!name.is_empty() && port.len() <= PORT_BYTES_MAX).then_some(Id { protocol, name, port })
+}
+
+fn of_pod(pod: &Value, ip: &str, port: u16, protocol: Protocol) -> Result<Endpoint, Status> {
+    let host = ip.parse::<IpAddr>().map_err(|_| not_allowed())?.to_string();
+    Ok(Endpoint { node: str_or_empty(pod, &["spec", "nodeName"]).to_owned(), host, port, protocol })
+}
+
+/// Ready addresses with this port that refer to a pod of the namespace, in random order.
+fn candidates(endpoints: &Value, namespace: &str, port_name: &str) -> Vec<Candidate> {
+    let subsets = items_at(endpoints, &["subsets"]).iter().filter_map(|subset| {
+        let port = items_at(subset, &["ports"]).iter().find(|port| str_or_empty(port, &["name"]) == port_name)?;
+        let port = number(&port["port"])?;
+        Some(items_at(subset, &["addresses"]).iter().map(move |address| (address, port)))
+    });
+    let own = subsets.flatten().filter(|(address, _)| address["targetRef"]["namespace"] == namespace);
+    let mut chosen = own.choose_multiple(&mut rand::rng(), CANDIDATES_MAX);
+    chosen.shuffle(&mut rand::rng());
+    let candidate = |(address, port): (&Value, u16)| Candidate {
+        pod: str_or_empty(address, &["targetRef", "name"]).to_owned(),
+        ip: str_or_empty(address, &["ip"]).to_owned(),
+        port,
+    };
+    chosen.into_iter().map(candidate).collect()
+}
+
+fn number(port: &Value) -> Option<u16> {
+    port.as_u64()?.try_into().ok()
+}

@@ -1,0 +1,110 @@
+//! Sends logs and watches over WebSocket.
+
+use super::Call;
+use super::negotiate::Encoding;
+use crate::http::body::Kept;
+use crate::http::{Body, upgrade};
+use ::http::{HeaderMap, Response};
+use api_machinery::status::{Status, reason};
+use api_streams::websocket::{self, Format};
+use bytes::{Buf, Bytes};
+use futures::{StreamExt, stream};
+use http_body_util::BodyExt;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+const BINARY: &str = "binary.k8s.io";
+const BASE64: &str = "base64.binary.k8s.io";
+
+/// Removes the first message from a frame of a body.
+type Split = fn(&mut Bytes) -> Bytes;
+
+impl Call<'_> {
+    pub(super) fn wants_websocket(&self) -> bool {
+        websocket::is_requested(&self.head.headers)
+    }
+
+    /// The headers that complete the handshake.
+    pub(super) fn accept_websocket(&self, protocol: Option<&str>) -> Result<HeaderMap, Status> {
+        websocket::accept(&self.head.headers, protocol).map_err(|error| Status::bad_request(error.to_string()))
+    }
+
+    pub(super) fn log_over_websocket(&self, log: Body) -> Result<Response<Body>, Status> {
+        let offered = || websocket::protocols(&self.head.headers);
+        let protocol = offered().find(|protocol| [BINARY, BASE64].contains(protocol));
+        if protocol.is_none() && offered().next().is_some() {
+            let message = format!("requested protocol(s) are not supported; supports [{BINARY} {BASE64}]");
+            return Err(Status::failure(403, reason::FORBIDDEN, message));
+        }
+        let format = if protocol == Some(BASE64) { Format::Base64 } else { Format::Binary };
+        // kube-apiserver begins with an empty message.
+        self.send_messages(protocol, format, Some(Bytes::new()), log, std::mem::take)
+    }
+
+    /// Sends one message per event. As in kube-apiserver, any subprotocol is accepted and has no effect.
+    pub(super) fn watch_over_websocket(&self, events: Body, encoding: Encoding) -> Result<Response<Body>, Status> {
+        let protocol = websocket::protocols(&self.head.headers).next();
+        match encoding {
+            Encoding::Protobuf => self.send_messages(protocol, Format::Binary, None, events, first_protobuf_event),
+            _ => self.send_messages(protocol, Format::Text, None, events, first_line),
+        }
+    }
+
+    fn send_messages(
+        &self,
+        protocol: Option<&str>,
+        format: Format,
+        first: Option<Bytes>,
+        body: Body,
+        split: Split,
+    ) -> Result<Response<Body>, Status> {
+        let (occupied_bytes, unsent) = (body.occupied_bytes(), Arc::new(Unsent::default()));
+        let kept = Arc::downgrade(&unsent);
+        let messages = stream::try_unfold(Messages { body, split, frame: Bytes::new(), unsent }, Messages::next);
+        let messages = stream::iter(first.map(Ok)).chain(messages).boxed();
+        let session = move |client| websocket::send_all(client, format, messages);
+        let response = upgrade::switch(self.head, self.accept_websocket(protocol)?, session)?;
+        Ok(response.map(|body| body.occupying(occupied_bytes).keeping(Some(kept))))
+    }
+}
+
+struct Messages {
+    body: Body,
+    split: Split,
+    /// The rest of the latest frame.
+    frame: Bytes,
+    unsent: Arc<Unsent>,
+}
+
+impl Messages {
+    async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        while self.frame.is_empty() {
+            self.unsent.0.store(0, Relaxed);
+            let Some(frame) = self.body.frame().await else { return Ok(None) };
+            self.frame = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+            self.unsent.0.store(self.frame.len(), Relaxed);
+        }
+        Ok(Some(((self.split)(&mut self.frame), self)))
+    }
+}
+
+/// The size of the frame that is being sent. It counts as memory of the connection.
+#[derive(Default)]
+struct Unsent(AtomicUsize);
+
+impl Kept for Unsent {
+    fn kept_bytes(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+}
+
+fn first_line(frame: &mut Bytes) -> Bytes {
+    frame.split_to(memchr::memchr(b'\n', frame).map_or(frame.len(), |end| end + 1))
+}
+
+/// An event without the length before it. The frames of a watch consist of whole events.
+fn first_protobuf_event(frame: &mut Bytes) -> Bytes {
+    let length = frame.get_u32();
+    frame.split_to(length as usize)
+}

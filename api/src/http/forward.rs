@@ -1,0 +1,152 @@
+//! Requests that the server forwards to nodes, pods and other API servers, and the limit of their number.
+
+use crate::auth::UserInfo;
+use crate::auth::user::MASTERS;
+use crate::http::query::escape;
+use crate::http::{Body, BoxError, RequestBody, RequestContext};
+use ::http::header::{HeaderName, HeaderValue, LOCATION};
+use ::http::request::Parts;
+use ::http::{Request, Response, StatusCode};
+use api_machinery::status::Status;
+use api_streams::{client, headers};
+use bytes::Bytes;
+use http_body::Frame;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+/// Forwarded requests of all users; each has a socket. Further ones get 429, except those of `system:masters`.
+const FORWARDED_MAX: usize = 4096;
+/// The same for one user.
+const FORWARDED_PER_USER_MAX: usize = 1024;
+/// Approximate memory of the connection to a backend.
+const BACKEND_BYTES: usize = 64 * 1024;
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// The client's request with another path, which is not encoded yet.
+///
+/// # Errors
+/// 400 if the URL becomes too long.
+pub(crate) fn request(
+    cx: &RequestContext,
+    head: &Parts,
+    path: &str,
+    body: RequestBody,
+) -> Result<Request<client::RequestBody>, Status> {
+    let mut headers = headers::forwarded(&head.headers);
+    if let Some(address) = cx.address.map(|address| address.to_string()) {
+        let hops: Vec<&str> = headers::items(&head.headers, FORWARDED_FOR).chain([address.as_str()]).collect();
+        headers.extend(HeaderValue::try_from(hops.join(", ")).map(|hops| (FORWARDED_FOR, hops)));
+    }
+    let request = Request::builder().method(&head.method).uri(with_query(cx, path)).body(body.streamed());
+    let mut request = request.map_err(|error| Status::bad_request(error.to_string()))?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}
+
+/// The encoded path, followed by the client's query.
+pub(crate) fn with_query(cx: &RequestContext, path: &str) -> String {
+    match cx.info.query().raw() {
+        "" => escape_path(path),
+        query => format!("{}?{query}", escape_path(path)),
+    }
+}
+
+pub(crate) fn escape_path(path: &str) -> String {
+    escape(path, b"/:@$&+,;=")
+}
+
+/// Replaces a redirect by 502. Clients would send their credentials to its target (CVE-2020-8559, CVE-2022-3172).
+pub(crate) fn without_redirect(response: Response<Body>) -> Response<Body> {
+    if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
+        let message = "the backend attempted to redirect this request, which is not permitted";
+        return super::respond::text(StatusCode::BAD_GATEWAY, message);
+    }
+    response
+}
+
+/// Counts the forwarded requests of each user. Priority and fairness does not apply to them, because they may run for days.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Forwarded(Arc<Mutex<HashMap<String, usize>>>);
+
+impl Forwarded {
+    /// # Errors
+    /// 429 if there are too many.
+    pub(crate) fn begin(&self, user: &UserInfo) -> Result<Counted, Status> {
+        let mut counts = self.0.lock();
+        let own = counts.get(&user.name).copied().unwrap_or_default();
+        if !user.in_group(MASTERS) && (own >= FORWARDED_PER_USER_MAX || counts.values().sum::<usize>() >= FORWARDED_MAX)
+        {
+            return Err(Status::too_many_requests("too many proxied connections, please try again later", 1));
+        }
+        counts.insert(user.name.clone(), own + 1);
+        Ok(Counted { all: self.clone(), user: user.name.clone() })
+    }
+}
+
+/// A forwarded request; it counts until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Counted {
+    all: Forwarded,
+    user: String,
+}
+
+impl Counted {
+    /// Counts the request until its response ends. A response that waits for its backend fails when `closing` is cancelled.
+    pub(crate) fn until_end(self, response: Response<Body>, closing: &CancellationToken) -> Response<Body> {
+        if response.body().is_whole() {
+            return response;
+        }
+        let closing = Box::pin(closing.clone().cancelled_owned());
+        response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(BACKEND_BYTES))
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let mut counts = self.all.0.lock();
+        if let Some((user, count @ 2..)) = counts.remove_entry(&self.user) {
+            counts.insert(user, count - 1);
+        }
+    }
+}
+
+struct CountedBody {
+    body: Body,
+    closing: Pin<Box<WaitForCancellationFutureOwned>>,
+    _counted: Counted,
+}
+
+impl http_body::Body for CountedBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        match Pin::new(&mut self.body).poll_frame(cx) {
+            Poll::Pending => self.closing.as_mut().poll(cx).map(|()| Some(Err("the server is shutting down".into()))),
+            ready => ready,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_user_cannot_take_all_connections_and_administrators_always_get_one() {
+        let forwarded = Forwarded::default();
+        let begin = |name: usize, group| forwarded.begin(&UserInfo::new(name.to_string(), [group]));
+        let mut open = Vec::new();
+        for user in 0..FORWARDED_MAX / FORWARDED_PER_USER_MAX {
+            open.extend((0..FORWARDED_PER_USER_MAX).map(|_| begin(user, "users").unwrap()));
+            assert_eq!(begin(user, "users").unwrap_err().code, 429);
+        }
+        assert!(begin(99, "users").is_err() && begin(99, MASTERS).is_ok());
+        drop(open);
+        assert!(forwarded.0.lock().is_empty());
+    }
+}

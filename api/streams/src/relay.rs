@@ -1,0 +1,96 @@
+//! Copies bytes between a client and a backend, and ends both connections without losing output.
+
+use rustix::net::sockopt;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf};
+use tokio::net::TcpStream;
+
+/// Size of the buffer of each direction: one TLS record.
+pub(crate) const PIECE_BYTES: usize = 16 * 1024;
+/// Time for which a client may keep its connection after the end of the output.
+const LINGER: Duration = Duration::from_secs(5 * 60);
+/// A session ends if the backend accepts no input for this time (kubelet: `streamingConnectionIdleTimeout`).
+const STALLED_MAX: Duration = Duration::from_secs(4 * 60 * 60);
+/// Silence after which TCP checks that the peer still exists (kube-apiserver's value).
+const KEEPALIVE: Duration = Duration::from_secs(3 * 60);
+
+/// A byte stream in both directions.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// A connection of any kind.
+pub type Io = Box<dyn Duplex>;
+
+/// Makes a socket send keystrokes without delay, and fail when its peer has disappeared.
+///
+/// # Errors
+/// The socket is closed.
+pub fn configure(socket: &TcpStream) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
+    Ok(sockopt::set_socket_keepalive(socket, true)?)
+}
+
+/// Copies bytes in both directions until the client closes its connection, or has got all output of the backend.
+///
+/// # Errors
+/// The connection of the client has failed.
+pub async fn splice(client: Io, backend: Io) -> io::Result<()> {
+    let (mut from_client, mut to_client) = tokio::io::split(client);
+    let (mut from_backend, to_backend) = tokio::io::split(backend);
+    let input = async {
+        let (mut to_backend, mut buffer) = (Input::new(to_backend), vec![0; PIECE_BYTES]);
+        while let length @ 1.. = from_client.read(&mut buffer).await? {
+            to_backend.send(&buffer[..length]).await?;
+        }
+        Ok(())
+    };
+    let output = async {
+        let mut buffer = vec![0; PIECE_BYTES];
+        while let Ok(length @ 1..) = from_backend.read(&mut buffer).await {
+            write(&mut to_client, &buffer[..length]).await?;
+        }
+        to_client.shutdown().await
+    };
+    both(input, output).await
+}
+
+/// Runs both directions of a session. The input is read beyond the end of the output: if a ping reaches a closed socket, the kernel
+/// resets the connection and discards the output that the client has not read yet.
+pub(crate) async fn both(
+    input: impl Future<Output = io::Result<()>>,
+    output: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    let mut input = pin!(input);
+    tokio::select! {
+        ended = &mut input => return ended,
+        ended = output => ended?,
+    }
+    tokio::time::timeout(LINGER, input).await?
+}
+
+pub(crate) async fn write(to: &mut WriteHalf<Io>, bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes).await?;
+    to.flush().await
+}
+
+/// The input of a backend. Once the backend has closed its connection, input is discarded, because output may still be on its way.
+pub(crate) struct Input(Option<WriteHalf<Io>>);
+
+impl Input {
+    pub(crate) fn new(backend: WriteHalf<Io>) -> Self {
+        Self(Some(backend))
+    }
+
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let Some(backend) = &mut self.0
+            && tokio::time::timeout(STALLED_MAX, write(backend, bytes)).await?.is_err()
+        {
+            self.0 = None;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,190 @@
+//! Sessions over connections in memory. The client is the library tungstenite.
+
+use crate::channels::{self, Streams};
+use crate::client::{self, Reply};
+use crate::{Io, headers, spdy, splice, websocket};
+use futures::{SinkExt, StreamExt};
+use http::{HeaderMap, Request};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::Role;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+
+type Client = WebSocketStream<DuplexStream>;
+
+fn pipe() -> (DuplexStream, Io) {
+    let (near, far) = tokio::io::duplex(1 << 20);
+    (near, Box::new(far))
+}
+
+async fn connect() -> (Client, Io) {
+    let (near, far) = pipe();
+    (WebSocketStream::from_raw_socket(near, Role::Client, None).await, far)
+}
+
+/// The binary messages up to a normal closure.
+async fn rest(mut client: Client) -> Vec<Vec<u8>> {
+    let mut messages = Vec::new();
+    loop {
+        match client.next().await.unwrap().unwrap() {
+            Message::Binary(message) => messages.push(message.to_vec()),
+            Message::Close(Some(frame)) if u16::from(frame.code) == 1000 => return messages,
+            other => assert!(other.is_pong(), "{other:?}"),
+        }
+    }
+}
+
+/// First word, flags and payload of a SPDY frame.
+async fn frame(node: &mut DuplexStream) -> (u32, u32, Vec<u8>) {
+    let (first, second) = (node.read_u32().await.unwrap(), node.read_u32().await.unwrap());
+    let mut payload = vec![0; second as usize & 0xff_ffff];
+    node.read_exact(&mut payload).await.unwrap();
+    (first, second >> 24, payload)
+}
+
+fn map(pairs: &[(&str, &str)]) -> HeaderMap {
+    pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn channels_become_streams_and_the_status_comes_last() {
+    let ((mut client, served), (mut node, backend)) = (connect().await, pipe());
+    let peers = async {
+        let mut inflate = flate2::Decompress::new(true);
+        for (id, name) in [(1, "stdin"), (3, "stdout"), (7, "error"), (9, "resize")] {
+            let (first, _, payload) = frame(&mut node).await;
+            let mut headers = Vec::with_capacity(100);
+            inflate.decompress_vec(&payload[10..], &mut headers, flate2::FlushDecompress::Sync).unwrap();
+            assert_eq!((first, payload[3], &headers[22..]), (0x8003_0001, id, name.as_bytes()));
+        }
+        let part =
+            |data: &[u8], kind, is_final| Message::Frame(Frame::message(data.to_vec(), OpCode::Data(kind), is_final));
+        for message in [
+            part(b"\0a", Data::Binary, false),
+            Message::Ping("ping".into()),
+            part(b"b", Data::Continue, true),
+            Message::binary(&b"\x01not an input"[..]),
+            Message::binary(&b""[..]),
+            Message::binary(&b"\x04size"[..]),
+            Message::binary(&b"\xff\0"[..]),
+        ] {
+            client.send(message).await.unwrap();
+        }
+        for (id, flags, data) in [(1, 0, "a"), (1, 0, "b"), (9, 0, "size"), (1, 1, "")] {
+            assert_eq!(frame(&mut node).await, (id, flags, data.into()));
+        }
+        let frames = [spdy::data(7, b"{}"), spdy::ping(), spdy::data(3, b"out"), spdy::frame(spdy::GOAWAY, 0, &[0; 8])];
+        node.write_all(&frames.concat()).await.unwrap();
+        assert_eq!(rest(client).await, [&b"\x01"[..], b"\x01out", b"\x03{}"]);
+    };
+    let streams = Streams { stdin: true, stdout: true, stderr: true, tty: true };
+    let _ = tokio::join!(peers, channels::run(served, backend, streams));
+}
+
+#[tokio::test]
+async fn a_lost_node_and_an_endless_status_are_failures() {
+    for (sent, cause) in [(Vec::new(), "ended before the command"), (spdy::data(7, &[b' '; 100_000]), "too long")] {
+        let ((client, served), (mut node, backend)) = (connect().await, pipe());
+        node.write_all(&sent).await.unwrap();
+        drop(node);
+        let (messages, _) = tokio::join!(rest(client), channels::run(served, backend, Streams::default()));
+        let status = String::from_utf8_lossy(messages.last().unwrap());
+        assert!(status.starts_with("\x03{") && status.contains(cause), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn a_tunnel_carries_long_messages_and_responds_to_pings() {
+    let ((mut client, served), (mut node, backend)) = (connect().await, pipe());
+    let long: Vec<u8> = (0..=250).cycle().take(100_001).collect();
+    let peers = async {
+        client.send(Message::Ping("ping".into())).await.unwrap();
+        assert_eq!(client.next().await.unwrap().unwrap(), Message::Pong("ping".into()));
+        client.send(Message::binary(long.clone())).await.unwrap();
+        let mut received = vec![0; long.len()];
+        node.read_exact(&mut received).await.unwrap();
+        node.write_all(&received).await.unwrap();
+        drop(node);
+        assert!(rest(client).await.concat() == long);
+    };
+    let _ = tokio::join!(peers, websocket::tunnel(served, backend));
+}
+
+#[tokio::test]
+async fn invalid_frames_end_the_session() {
+    let cases: [(&str, &[u8]); 4] = [
+        ("no mask", b"\x82\x01x"),
+        ("continuation without a beginning", b"\x80\x80mask"),
+        ("extension", b"\xc2\x80mask"),
+        ("huge ping", b"\x89\xff\xff\xff\xff\xff\xff\xff\xff\xffmask"),
+    ];
+    for (name, bytes) in cases {
+        let ((mut client, served), (_node, backend)) = (pipe(), pipe());
+        client.write_all(bytes).await.unwrap();
+        drop(client);
+        assert_eq!(
+            websocket::tunnel(served, backend).await.unwrap_err().kind(),
+            std::io::ErrorKind::InvalidData,
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn input_for_a_closed_backend_does_not_cut_its_output() {
+    let ((mut client, served), (mut node, backend)) = (tokio::io::duplex(16), pipe());
+    node.write_all(&[7; 1000]).await.unwrap();
+    drop(node);
+    client.write_all(b"ping").await.unwrap();
+    let mut output = Vec::new();
+    let (read, ended) = tokio::join!(client.read_to_end(&mut output), splice(Box::new(served), backend));
+    assert_eq!(read.unwrap(), 1000);
+    assert_eq!(ended.unwrap_err().kind(), std::io::ErrorKind::TimedOut, "the client never closes its connection");
+}
+
+#[tokio::test]
+async fn a_connection_is_upgraded_only_if_both_sides_agree() {
+    for (wants_upgrade, code, expected) in [
+        (true, 101, "upgraded"),
+        (true, 400, "400 Bad Request"),
+        (true, 302, "invalid upgrade response: status code 302"),
+        (false, 101, "invalid upgrade response: status code 101"),
+    ] {
+        let (mut node, backend) = pipe();
+        let mut request = Request::default();
+        if wants_upgrade {
+            *request.headers_mut() = spdy::request(channels::V4);
+        }
+        let respond = async {
+            node.read_u8().await.unwrap();
+            node.write_all(format!("HTTP/1.1 {code} X\r\n\r\nupgraded").as_bytes()).await.unwrap();
+            drop(node);
+        };
+        let mut outcome = String::new();
+        match tokio::join!(client::send(backend, request), respond).0 {
+            Ok(Reply::Upgraded(_, mut io)) => _ = io.read_to_string(&mut outcome).await.unwrap(),
+            Ok(Reply::Response(response)) => outcome = response.status().to_string(),
+            Err(error) => outcome = error.to_string(),
+        }
+        assert_eq!(outcome, expected);
+    }
+}
+
+#[test]
+fn the_handshake_matches_the_example_of_the_rfc() {
+    let (key, version) = (("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="), ("sec-websocket-version", "13"));
+    let accepted = websocket::accept(&map(&[key, version]), None).unwrap();
+    assert_eq!(accepted["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+    assert_eq!(websocket::accept(&map(&[key]), None), Err(websocket::HandshakeError::Version));
+}
+
+#[test]
+fn headers_of_the_connection_and_upgrades_to_http_2_are_not_forwarded() {
+    let forwarded = |protocol| {
+        headers::forwarded(&map(&[("connection", "X-Own, upgrade"), ("upgrade", protocol), ("x-own", "1"), ("x", "2")]))
+    };
+    assert_eq!(forwarded("websocket"), map(&[("connection", "Upgrade"), ("upgrade", "websocket"), ("x", "2")]));
+    assert_eq!(forwarded("websocket, h2c"), map(&[("x", "2")]));
+}

@@ -1,0 +1,241 @@
+//! Authenticates and authorizes requests as the kubelet does in its mode `Webhook`: tokens by a TokenReview, and access to a
+//! subresource of this Node by a SubjectAccessReview.
+
+use super::Caller;
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use kube::Client;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+/// The group that has access to everything. It needs no review, so it has access while the API server is down.
+const ADMINISTRATORS: &str = "system:masters";
+/// Time for which a positive result is kept (kubelet: 2 minutes for tokens, 5 for access).
+const ACCEPTED_TTL: Duration = Duration::from_secs(120);
+/// Time for which a negative result is kept (kubelet: 30 s).
+const REJECTED_TTL: Duration = Duration::from_secs(10);
+/// Results that are kept of each kind of review. When full, negative and expired ones are dropped.
+const RESULTS_MAX: usize = 1024;
+/// Concurrent reviews of each kind; further ones wait.
+const REVIEWS_MAX: usize = 4;
+/// Time limit of a review, including the wait.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
+/// Longer tokens are rejected without a review.
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
+
+type Failure = (StatusCode, String);
+
+/// The subject of a client certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subject {
+    pub name: String,
+    pub groups: Vec<String>,
+}
+
+impl Subject {
+    pub(super) fn is_administrator(&self) -> bool {
+        self.groups.iter().any(|group| group == ADMINISTRATORS)
+    }
+}
+
+pub(super) struct Access {
+    node_name: String,
+    tokens: Reviews,
+    subjects: Reviews,
+}
+
+/// The middleware before all routes.
+pub(super) async fn guard(
+    State(access): State<Arc<Access>>,
+    Extension(caller): Extension<Arc<Caller>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    let (mut head, body) = request.into_parts();
+    access.check(caller.subject.get(), &head).await?;
+    caller.is_allowed.store(true, Ordering::Relaxed);
+    head.headers.remove(header::AUTHORIZATION);
+    Ok(next.run(Request::from_parts(head, body)).await)
+}
+
+impl Access {
+    pub(super) fn new(client: &Client, node_name: &str) -> Self {
+        let reviews = |path, verdict| Reviews {
+            client: client.clone(),
+            path,
+            verdict,
+            running: Semaphore::new(REVIEWS_MAX),
+            results: Mutex::default(),
+        };
+        Self {
+            node_name: node_name.to_owned(),
+            tokens: reviews("/apis/authentication.k8s.io/v1/tokenreviews", "authenticated"),
+            subjects: reviews("/apis/authorization.k8s.io/v1/subjectaccessreviews", "allowed"),
+        }
+    }
+
+    async fn check(&self, subject: Option<&Subject>, head: &Parts) -> Result<(), Failure> {
+        let user = match subject {
+            Some(subject) if subject.is_administrator() => return Ok(()),
+            Some(subject) => json!({"username": subject.name, "groups": subject.groups}),
+            None => {
+                self.user_of_token(head).await.ok_or_else(|| (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()))?
+            }
+        };
+        let (verb, subresources) = attributes(&head.method, head.uri.path());
+        let name = user["username"].as_str().unwrap_or_default();
+        let about = format!("(user={name}, verb={verb}, resource=nodes, subresource(s)=[{}])", subresources.join(" "));
+        for subresource in subresources {
+            let spec = json!({"user": name, "uid": user["uid"], "groups": user["groups"], "extra": user["extra"],
+                "resourceAttributes": {"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource,
+                    "name": self.node_name}});
+            match self.subjects.ask(&spec).await {
+                Ok(Some(_)) => return Ok(()),
+                Ok(None) => {}
+                Err(Unavailable) => {
+                    return Err((StatusCode::INTERNAL_SERVER_ERROR, format!("Authorization error {about}")));
+                }
+            }
+        }
+        Err((StatusCode::FORBIDDEN, format!("Forbidden {about}")))
+    }
+
+    async fn user_of_token(&self, head: &Parts) -> Option<Value> {
+        let (scheme, token) = head.headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        if !scheme.eq_ignore_ascii_case("bearer") || token.len() > TOKEN_BYTES_MAX {
+            return None;
+        }
+        self.tokens.ask(&json!({"token": token})).await.ok()??.get("user").cloned()
+    }
+}
+
+/// The verb of a request, and the subresources of which one must be allowed.
+fn attributes(method: &Method, path: &str) -> (&'static str, &'static [&'static str]) {
+    let verb = match *method {
+        Method::GET => "get",
+        Method::POST => "create",
+        Method::PUT => "update",
+        Method::PATCH => "patch",
+        Method::DELETE => "delete",
+        _ => "",
+    };
+    match path.split('/').nth(1).unwrap_or_default() {
+        // The kubelet accepts `get` for a WebSocket, which lets monitoring agents run commands in all containers.
+        "exec" | "attach" | "portForward" => ("create", &["proxy"]),
+        "stats" => (verb, &["stats"]),
+        "metrics" => (verb, &["metrics"]),
+        "logs" => (verb, &["log"]),
+        "pods" | "runningpods" => (verb, &["pods", "proxy"]),
+        "healthz" => (verb, &["healthz", "proxy"]),
+        "configz" => (verb, &["configz", "proxy"]),
+        _ => (verb, &["proxy"]),
+    }
+}
+
+/// The API server did not perform a review.
+struct Unavailable;
+
+/// Reviews of one kind, with their recent results.
+struct Reviews {
+    client: Client,
+    path: &'static str,
+    /// The field of the status that is true in a positive result.
+    verdict: &'static str,
+    running: Semaphore,
+    /// By the hash of the request.
+    results: Mutex<HashMap<[u8; 32], Outcome>>,
+}
+
+struct Outcome {
+    accepted: Option<Value>,
+    expires: Instant,
+}
+
+impl Reviews {
+    /// The status of the review if it is positive.
+    async fn ask(&self, spec: &Value) -> Result<Option<Value>, Unavailable> {
+        let body = json!({"spec": spec}).to_string().into_bytes();
+        let key: [u8; 32] = Sha256::digest(&body).into();
+        if let Some(known) = self.results.lock().get(&key).filter(|known| known.expires > Instant::now()) {
+            return Ok(known.accepted.clone());
+        }
+        let review = tokio::time::timeout(REVIEW_TIMEOUT, self.post(body)).await.map_err(|_| Unavailable)?;
+        let review = review.map_err(|error| {
+            tracing::debug!(%error, path = self.path, "failed to review a request");
+            Unavailable
+        })?;
+        let accepted = review.get("status").filter(|status| status[self.verdict] == true).cloned();
+        let (now, mut results) = (Instant::now(), self.results.lock());
+        if results.len() >= RESULTS_MAX {
+            results.retain(|_, known| known.accepted.is_some() && known.expires > now);
+        }
+        if results.len() < RESULTS_MAX {
+            let expires = now + if accepted.is_some() { ACCEPTED_TTL } else { REJECTED_TTL };
+            results.insert(key, Outcome { accepted: accepted.clone(), expires });
+        }
+        Ok(accepted)
+    }
+
+    async fn post(&self, body: Vec<u8>) -> kube::Result<Value> {
+        let _running = self.running.acquire().await;
+        let request = Request::post(self.path).header(header::CONTENT_TYPE, "application/json").body(body);
+        self.client.request(request.map_err(kube::Error::HttpError)?).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicUsize;
+
+    /// An API server that knows the token `good` of the user `monitor`, which may get `nodes/proxy` of the node `n`.
+    fn api_server(reviews: Arc<AtomicUsize>) -> Client {
+        let respond = move |request: Request<kube::client::Body>| {
+            reviews.fetch_add(1, Ordering::Relaxed);
+            async move {
+                let review: Value = serde_json::from_slice(&request.into_body().collect_bytes().await?).unwrap();
+                let spec = &review["spec"];
+                let granted =
+                    json!({"verb": "get", "version": "v1", "resource": "nodes", "subresource": "proxy", "name": "n"});
+                let review = json!({"status": {"authenticated": spec["token"] == "good", "user": {"username": "monitor"},
+                    "allowed": spec["user"] == "monitor" && spec["resourceAttributes"] == granted}});
+                Ok::<_, kube::Error>(Response::new(review.to_string()))
+            }
+        };
+        Client::new(tower::service_fn(respond), "default")
+    }
+
+    // proves: KL-15
+    #[tokio::test(start_paused = true)]
+    async fn the_api_server_decides_and_its_results_are_kept_for_a_while() {
+        let reviews = Arc::new(AtomicUsize::new(0));
+        let access = Access::new(&api_server(Arc::clone(&reviews)), "n");
+        let ask = async |subject: Option<(&str, &str)>, token: &str, path: &str| {
+            let subject = subject.map(|(name, group)| Subject { name: name.into(), groups: vec![group.into()] });
+            let request = Request::get(path).header(header::AUTHORIZATION, format!("Bearer {token}")).body(()).unwrap();
+            let outcome = access.check(subject.as_ref(), &request.into_parts().0).await;
+            (outcome.map_or_else(|(code, _)| code.as_u16(), |()| 200), reviews.swap(0, Ordering::Relaxed))
+        };
+        assert_eq!(ask(None, "bad", "/pods").await, (401, 1));
+        assert_eq!(ask(None, "good", "/pods").await, (200, 3));
+        assert_eq!(ask(None, "good", "/pods").await, (200, 0));
+        assert_eq!(ask(None, "good", "/stats/summary").await, (403, 1));
+        assert_eq!(ask(None, "good", "/exec/a/b/c").await, (403, 1));
+        assert_eq!(ask(Some(("monitor", "any")), "", "/containerLogs/a/b/c").await, (200, 1));
+        assert_eq!(ask(Some(("other", "any")), "good", "/containerLogs/a/b/c").await, (403, 1));
+        assert_eq!(ask(Some(("admin", ADMINISTRATORS)), "", "/exec/a/b/c").await, (200, 0));
+        tokio::time::advance(ACCEPTED_TTL).await;
+        assert_eq!(ask(None, "good", "/pods").await, (200, 3));
+    }
+}
