@@ -9,6 +9,7 @@ pub(crate) mod certificates;
 mod default_class;
 mod default_tolerations;
 mod limit_ranger;
+mod machine_volumes;
 mod namespace_lifecycle;
 mod node_restriction;
 mod pod_security;
@@ -70,7 +71,11 @@ pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut 
             default_class::set(registry, &default_class::CLAIM, object).await?;
             storage::protect(kind, object);
         }
-        ("", "persistentvolumes") | ("storage.k8s.io", "volumeattributesclasses") => storage::protect(kind, object),
+        ("", "persistentvolumes") => {
+            machine_volumes::create(registry, kind, cx, object).await?;
+            storage::protect(kind, object);
+        }
+        ("storage.k8s.io", "volumeattributesclasses") => storage::protect(kind, object),
         ("networking.k8s.io", "ingresses") => default_class::set(registry, &default_class::INGRESS, object).await?,
         ("certificates.k8s.io", "certificatesigningrequests") => {
             node_restriction::create(registry, kind, cx, object).await?;
@@ -94,6 +99,7 @@ pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut 
 /// # Errors
 /// The user may not access the object.
 pub fn touch(kind: &Kind, cx: &Cx<'_>, operation: Operation, object: &Value) -> Result<(), Status> {
+    machine_volumes::touch(kind, cx, object)?;
     node_restriction::touch(kind, cx, operation, object)
 }
 
@@ -109,6 +115,7 @@ pub async fn update(
     new: &mut Value,
     old: &Value,
 ) -> Result<(), Status> {
+    machine_volumes::update(kind, cx, new, old)?;
     node_restriction::update(kind, cx, new, old)?;
     match (&*kind.info.group, &*kind.info.resource, part) {
         ("", "pods", Part::Main) => {

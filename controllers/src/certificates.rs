@@ -7,6 +7,7 @@ mod pod_requests;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use controller::condition;
 pub use plan::Order;
 
 use crate::Context;

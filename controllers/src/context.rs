@@ -28,6 +28,10 @@ pub struct Options {
     pub sign_token: SignToken,
     /// Signs with the cluster CA.
     pub sign_certificate: SignCertificate,
+    /// The networks from which nodes get the ranges of their pods, one per address family.
+    pub pod_pools: Vec<crate::node_ipam::Pool>,
+    /// Networks of Services. No node gets a range in them.
+    pub service_ranges: Vec<ipnet::IpNet>,
     /// Time without a heartbeat after which a node is unreachable (kube-controller-manager: 50 s).
     pub node_monitor_grace_period: std::time::Duration,
 }

@@ -25,7 +25,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Namespace of the Leases of nodes.
-const NODE_LEASES: &str = "kube-node-lease";
+pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 /// Name of the ConfigMap with the cluster CA in each namespace.
 pub(crate) const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 

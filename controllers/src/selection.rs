@@ -30,7 +30,9 @@ const ENTRIES: &[Entry] = &[
     Entry(&["garbage-collector-controller"], crate::garbage_collector::start),
     Entry(&["job-controller"], crate::job::start),
     Entry(&["legacy-serviceaccount-token-cleaner-controller", "serviceaccount-token-controller"], crate::tokens::start),
+    Entry(&["machine-approver-controller"], crate::machine_approver::start),
     Entry(&["namespace-controller"], crate::namespace::start),
+    Entry(&[crate::node_ipam::NAME], crate::node_ipam::start),
     Entry(&["node-lifecycle-controller", "taint-eviction-controller"], crate::node_lifecycle::start),
     Entry(&["persistentvolume-binder-controller"], crate::persistent_volumes::start),
     Entry(
@@ -110,6 +112,10 @@ impl Selection {
             Some(entry) => Err(SelectionError::OnlyTogether(entry.0)),
             None => Ok(selected),
         }
+    }
+
+    pub fn contains(&self, controller: &str) -> bool {
+        self.0.contains(controller)
     }
 
     pub(crate) fn start(&self, context: &Context) {

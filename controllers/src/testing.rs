@@ -29,6 +29,8 @@ pub(crate) fn context(client: &Client) -> Context {
             root_ca_pem: tokio::sync::watch::channel("PEM".to_owned()).1,
             sign_token: Arc::new(|_| Ok("token".to_owned())),
             sign_certificate: Arc::new(|_| Ok("CERT".to_owned())),
+            pod_pools: Vec::new(),
+            service_ranges: Vec::new(),
             node_monitor_grace_period: Duration::from_secs(50),
         }),
     }

@@ -13,6 +13,7 @@ pub mod hooks;
 pub mod logs;
 pub mod node;
 pub mod options;
+pub mod pod_network;
 pub mod pods;
 pub mod probes;
 pub mod provisioner;
@@ -25,6 +26,6 @@ pub mod volumes;
 
 pub use agent::{Agent, StartError, start};
 pub use hollow::start_hollow;
-pub use node_cri::supervise::{Missing, Tools};
+pub use node_cri::supervise::{Mirror, Missing, Tools, find_program};
 pub use options::{Capacity, CertificateSource, Certificates, HollowOptions, Options, Real, ServerOptions};
 pub use real::{Engine, start_real, stop_containers};

@@ -4,12 +4,13 @@ mod stop;
 
 use crate::agent::{self, StartError};
 use crate::options::{Capacity, Options};
+use crate::pod_network::{self, Peers};
 use crate::tasks::{keep_running, spawn};
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kube::Client;
-use node_cri::supervise::{Containerd, Tools};
+use node_cri::supervise::{Containerd, Mirror, Settings, Tools};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +30,8 @@ const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(60);
 const PODS_MAX: u64 = 110;
 
 /// The container runtime of a node.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub enum Engine {
     /// An existing runtime that listens at this socket.
     Socket(PathBuf),
@@ -39,8 +41,11 @@ pub enum Engine {
         directory: PathBuf,
         /// The programs that containerd needs.
         tools: Tools,
-        /// The network from which pods get their addresses.
-        pod_cidr: ipnet::IpNet,
+        /// The built-in network of pods; `None` for the CNI plugin that is installed on the machine.
+        network: Option<Peers>,
+        mirrors: Vec<Mirror>,
+        /// Folder with archives of images that are imported at each start.
+        images: PathBuf,
     },
 }
 
@@ -93,12 +98,17 @@ async fn try_to_start(
 ) -> Result<(), StartError> {
     let runtime = match engine {
         Engine::Socket(socket) => node_cri::Client::connect(&socket),
-        Engine::Own { directory, tools, pod_cidr } => {
-            let containerd = Containerd::configure(&directory, tools, pod_cidr)?;
+        Engine::Own { directory, tools, network, mirrors, images } => {
+            let settings = Settings { has_installed_cni: network.is_none(), mirrors };
+            let containerd = Containerd::configure(&directory, tools, &settings)?;
             let runtime = node_cri::Client::connect(&containerd.socket());
             run_containerd(&containerd, supervisor);
             containerd.ready(&runtime).await?;
             tracing::info!(socket = %containerd.socket().display(), "containerd is ready");
+            containerd.importer().import_folder(&images).await;
+            if let Some(peers) = network {
+                pod_network::start(peers, &options.node_name, containerd, runtime.clone(), supervisor);
+            }
             runtime
         }
     };

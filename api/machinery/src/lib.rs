@@ -18,6 +18,7 @@ pub mod gotext;
 pub mod gvk;
 pub mod intstr;
 pub mod list;
+pub mod machines;
 pub mod meta;
 pub mod names;
 pub mod partial;

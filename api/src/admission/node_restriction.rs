@@ -155,10 +155,20 @@ fn check_new_node(node: &str, object: &Value) -> Result<(), String> {
     if !value::items_at(object, &["metadata", "ownerReferences"]).is_empty() {
         return Err(format!("node {quoted} is not allowed to set ownerReferences"));
     }
+    check_pod_ranges(&quoted, object, &Value::Null)?;
     match labels::forbidden(object, &Value::Null).as_str() {
         "" => Ok(()),
         forbidden => Err(format!("node {quoted} is not allowed to set the following labels: {forbidden}")),
     }
+}
+
+/// Unlike kube-apiserver, this keeps a kubelet from choosing the ranges of its pods, because all other nodes route them to it.
+fn check_pod_ranges(quoted_node: &str, new: &Value, old: &Value) -> Result<(), String> {
+    let same = |key: &str| value::semantic_eq(value::get(new, &["spec", key]), value::get(old, &["spec", key]));
+    if same("podCIDR") && same("podCIDRs") {
+        return Ok(());
+    }
+    Err(format!("node {quoted_node} is not allowed to set podCIDRs"))
 }
 
 fn check_node_change(node: &str, new: &Value, old: &Value) -> Result<(), String> {
@@ -174,6 +184,7 @@ fn check_node_change(node: &str, new: &Value, old: &Value) -> Result<(), String>
     if !same(&["metadata", "ownerReferences"]) {
         return Err(format!("node {node} is not allowed to modify ownerReferences"));
     }
+    check_pod_ranges(&node, new, old)?;
     match labels::forbidden(new, old).as_str() {
         "" => Ok(()),
         forbidden => Err(format!("is not allowed to modify labels: {forbidden}")),

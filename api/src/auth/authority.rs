@@ -175,7 +175,8 @@ fn serial() -> [u8; SERIAL_BYTES] {
     serial
 }
 
-fn pem(der: &[u8]) -> String {
+/// Encodes a certificate as PEM.
+pub fn pem(der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines: Vec<&str> = text.as_bytes().chunks(PEM_LINE).filter_map(|line| std::str::from_utf8(line).ok()).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))

@@ -6,7 +6,7 @@
 use crate::config::KubeletClient;
 use ::http::header::{HOST, HeaderValue};
 use ::http::{Request, Response};
-use api_machinery::{meta, value};
+use api_machinery::{machines, meta, value};
 use api_streams::Io;
 use api_streams::client::{self, Reply};
 use daemon::Resolver;
@@ -79,6 +79,8 @@ pub(crate) struct Endpoint {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) protocol: Protocol,
+    /// The name in the certificate of the kubelet, if it is not the host.
+    pub(crate) name: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +98,8 @@ impl Endpoint {
         let host = address(node).filter(|host| host.len() <= HOST_BYTES_MAX)?.to_owned();
         let port = value::i64_at(node, &["status", "daemonEndpoints", "kubeletEndpoint", "Port"]);
         let port = port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0).unwrap_or(PORT);
-        Some(Self { node: meta::name(node).to_owned(), host, port, protocol: Protocol::Kubelet })
+        let name = meta::label(node, machines::AGENT_LABEL).map(|_| machines::serving_name(meta::name(node)));
+        Some(Self { node: meta::name(node).to_owned(), host, port, protocol: Protocol::Kubelet, name })
     }
 
     fn failed(&self, source: std::io::Error) -> AskError {
@@ -187,7 +190,8 @@ impl Kubelets {
             Protocol::Https => api_streams::tls::UNVERIFIED.clone(),
             Protocol::Http => return Ok(io),
         };
-        let name = ServerName::try_from(endpoint.host.clone()).map_err(|_| AskError::NoAddress)?;
+        let name = endpoint.name.as_ref().unwrap_or(&endpoint.host);
+        let name = ServerName::try_from(name.clone()).map_err(|_| AskError::NoAddress)?;
         Ok(Box::new(tls.connect(name, io).await.map_err(|error| endpoint.failed(error))?))
     }
 

@@ -120,7 +120,12 @@ impl Controller {
     }
 }
 
-fn condition(kind: &str, reason: &str, message: String, now: Timestamp) -> CertificateSigningRequestCondition {
+pub(crate) fn condition(
+    kind: &str,
+    reason: &str,
+    message: String,
+    now: Timestamp,
+) -> CertificateSigningRequestCondition {
     CertificateSigningRequestCondition {
         type_: kind.to_owned(),
         status: "True".to_owned(),

@@ -22,7 +22,7 @@ for argument; do
         --kubectl-path=*) kubectl=${argument#*=} ;;
     esac
 done
-"$kubectl" get nodes --no-headers | grep -qw Ready
+[ "$("$kubectl" get nodes --no-headers | grep -cw Ready)" = 2 ]
 "$kubectl" get endpoints kubernetes -o jsonpath='{.subsets[0].addresses[0].ip}' | grep -qx 192.0.2.1
 ctr -a "$(dirname "$KUBECONFIG")/node/containerd/containerd.sock" -n k8s.io images ls -q | grep -qx raftsman.local/hello:1
 printf '%s\n' 'Running Suite' ------------------------------ '• [0.301 seconds]' "$labels $focus [sig-apps, Conformance]" file:1

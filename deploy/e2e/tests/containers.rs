@@ -19,6 +19,8 @@ mod images;
 mod kills;
 #[path = "containers/logs.rs"]
 mod logs;
+#[path = "containers/machines.rs"]
+mod machines;
 #[path = "containers/materials.rs"]
 mod materials;
 #[path = "containers/probes.rs"]
@@ -39,6 +41,9 @@ mod web;
 use anyhow::{Context, Result, ensure};
 use cluster::Cluster;
 use e2e::containers_are_skipped;
+
+/// Held by each test, because two clusters would overload a small machine.
+static ONE_CLUSTER: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 type Scenario = (&'static str, fn(&Cluster) -> Result<()>);
 type ExclusiveScenario = (&'static str, fn(&mut Cluster) -> Result<()>);
@@ -96,6 +101,7 @@ fn real_containers_follow_their_pod_spec_and_survive_the_server() -> Result<()> 
     if containers_are_skipped() {
         return Ok(());
     }
+    let _alone = ONE_CLUSTER.lock();
     let only = std::env::var("RAFTSMAN_E2E_ONLY").unwrap_or_default();
     let is_wanted = |name: &str| name.contains(&only);
     let mut cluster = Cluster::start()

@@ -1,6 +1,9 @@
 //! Settings of `raftsman server`: flags, and the same names in a TOML file; a flag wins over the file.
 
 mod audit;
+mod pods;
+
+pub(crate) use pods::PodNetwork;
 
 use anyhow::{Context, Result, bail};
 use audit::AuditSettings;
@@ -120,9 +123,23 @@ pub(crate) struct Settings {
     /// Socket of the container runtime (CRI v1) [default: a containerd that this server starts]
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<String>,
-    /// Network for the addresses of this node's pods [default: 10.42.0.0/24]
+    /// Network for the addresses of this node's pods [default: a part of --cluster-cidr]
     #[arg(long)]
     pub(crate) pod_cidr: Option<ipnet::IpNet>,
+    /// Networks for the addresses of all pods, at most one per address family [default: 10.42.0.0/16]
+    #[arg(long, value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cluster_cidr: Vec<ipnet::IpNet>,
+    /// Prefix length of each node's part of the IPv4 network [default: 24]
+    #[arg(long)]
+    pub(crate) node_cidr_mask_size: Option<u8>,
+    /// Connection to the pods of other nodes [default: auto; cni for an agent with --kubeconfig]
+    #[arg(long)]
+    pub(crate) pod_network: Option<PodNetwork>,
+    /// Server from which the images of a registry are pulled first; may be repeated
+    #[arg(long, value_name = "REGISTRY=URL")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) registry_mirror: Vec<String>,
     /// Port on which the node agent is served [default: 10250]
     #[arg(long)]
     pub(crate) kubelet_port: Option<u16>,
@@ -185,6 +202,7 @@ pub(crate) struct Config {
     pub(crate) encryption: EncryptionSettings,
     pub(crate) audit: Option<AuditSettings>,
     pub(crate) node: NodeConfig,
+    pub(crate) pod_pools: Vec<controllers::node_ipam::Pool>,
     pub(crate) controllers: controllers::Selection,
     pub(crate) disabled: Vec<Component>,
     pub(crate) backups: BackupConfig,
@@ -221,7 +239,10 @@ pub(crate) struct NodeConfig {
     pub(crate) is_wanted: bool,
     /// Socket of a container runtime that this server does not manage.
     pub(crate) runtime_socket: Option<PathBuf>,
-    pub(crate) pod_cidr: ipnet::IpNet,
+    /// `None` if the cluster chooses it.
+    pub(crate) pod_cidr: Option<ipnet::IpNet>,
+    pub(crate) pod_network: PodNetwork,
+    pub(crate) mirrors: Vec<node::Mirror>,
     pub(crate) port: u16,
     pub(crate) hollow_nodes: usize,
 }
@@ -271,6 +292,10 @@ impl Settings {
             no_node: self.no_node || other.no_node,
             container_runtime_endpoint: self.container_runtime_endpoint.or(other.container_runtime_endpoint),
             pod_cidr: self.pod_cidr.or(other.pod_cidr),
+            cluster_cidr: if self.cluster_cidr.is_empty() { other.cluster_cidr } else { self.cluster_cidr },
+            node_cidr_mask_size: self.node_cidr_mask_size.or(other.node_cidr_mask_size),
+            pod_network: self.pod_network.or(other.pod_network),
+            registry_mirror: if self.registry_mirror.is_empty() { other.registry_mirror } else { self.registry_mirror },
             kubelet_port: self.kubelet_port.or(other.kubelet_port),
             hollow_nodes: self.hollow_nodes.or(other.hollow_nodes),
             controllers: if self.controllers.is_empty() { other.controllers } else { self.controllers },
@@ -300,11 +325,6 @@ impl Settings {
         toml::to_string(&kept).context("settings that cannot be written as TOML")
     }
 
-    /// Network for the addresses of this node's pods.
-    pub(crate) fn pod_cidr(&self) -> ipnet::IpNet {
-        self.pod_cidr.unwrap_or_else(|| "10.42.0.0/24".parse().expect("a literal network"))
-    }
-
     /// Fills in the defaults and checks.
     ///
     /// # Errors
@@ -314,7 +334,8 @@ impl Settings {
         let audit = AuditSettings::resolve(&self)?;
         let peer_port = self.peer_port();
         let bind_address = self.bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let (data_dir, pod_cidr) = (self.data_dir(), self.pod_cidr());
+        let (data_dir, pod_pools) = (self.data_dir(), pods::pools(&self)?);
+        let mirrors: Result<_, String> = self.registry_mirror.iter().map(|text| text.parse()).collect();
         let initial_cluster = self.initial_cluster.as_deref().map(parse_cluster).transpose()?.unwrap_or_default();
         if self.secrets_encryption && self.encryption_provider_config.is_some() {
             bail!("--secrets-encryption: --encryption-provider-config defines already what is encrypted");
@@ -363,6 +384,7 @@ impl Settings {
                 is_reloaded: self.encryption_provider_config_automatic_reload,
                 is_wanted: self.secrets_encryption,
             },
+            pod_pools,
             node: NodeConfig {
                 name: match self.node_name {
                     Some(name) => name,
@@ -370,7 +392,9 @@ impl Settings {
                 },
                 is_wanted: !self.no_node,
                 runtime_socket: self.container_runtime_endpoint.as_deref().map(parse_socket).transpose()?,
-                pod_cidr,
+                pod_cidr: self.pod_cidr,
+                pod_network: self.pod_network.unwrap_or_default(),
+                mirrors: mirrors.map_err(anyhow::Error::msg).context("--registry-mirror")?,
                 port: self.kubelet_port.unwrap_or(KUBELET_PORT),
                 hollow_nodes: self.hollow_nodes.unwrap_or(0),
             },
@@ -544,6 +568,10 @@ mod tests {
         for text in [
             "backup-interval = \"daily\"",
             "backup-count = 0",
+            "cluster-cidr = ['10.0.0.0/16', '10.1.0.0/16']",
+            "node-cidr-mask-size = 8",
+            "registry-mirror = ['..=https://a']",
+            "registry-mirror = ['a=b']",
             "max-cluster-version = 0",
             "max-cluster-version = 200",
             "service-node-port-range = \"5\"",

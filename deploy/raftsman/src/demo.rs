@@ -7,7 +7,6 @@ use clap::Args;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, ResourceExt};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -43,8 +42,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 async fn demonstrate(arguments: &Arguments) -> Result<()> {
     let deadline = Instant::now() + DEMO_TIMEOUT;
     let (data_dir, _) = status::find(arguments.data_dir.as_deref())?;
-    let written = Kubeconfig::read_from(kubeconfig::path(&data_dir))?;
-    let client = Client::try_from(kube::Config::from_custom_kubeconfig(written, &KubeConfigOptions::default()).await?)?;
+    let client = Client::try_from(kubeconfig::read(&kubeconfig::path(&data_dir)).await?)?;
     let nodes: Api<Node> = Api::all(client.clone());
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client);

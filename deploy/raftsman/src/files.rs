@@ -41,6 +41,16 @@ pub(crate) fn claim_data_dir(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Locks a file or folder until the result is dropped. `in_use` is the message if another process has the lock.
+pub(crate) fn lock(path: &Path, in_use: impl Fn() -> String) -> Result<File> {
+    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(fs::TryLockError::WouldBlock) => bail!(in_use()),
+        Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
+    }
+}
+
 /// Writes a secret: complete or not at all, mode 0600, durable.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     write(path, content, PRIVATE_FILE_MODE)

@@ -50,6 +50,9 @@ struct Response {
     initial_cluster: String,
     service_cidr: ipnet::IpNet,
     service_node_port_range: String,
+    #[serde(default)]
+    cluster_cidr: Vec<ipnet::IpNet>,
+    node_cidr_mask_size: Option<u8>,
 }
 
 impl fmt::Display for Token {
@@ -70,15 +73,15 @@ impl FromStr for Token {
     }
 }
 
-fn hash(bytes: &[u8]) -> [u8; 32] {
+pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
+pub(crate) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     if text.len() != 2 * N || !text.is_ascii() {
         return None;

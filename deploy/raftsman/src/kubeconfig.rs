@@ -5,6 +5,7 @@ use anyhow::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -30,6 +31,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Reads the current context of a kubeconfig. Proxies of the environment are for images, and are not used.
+pub(crate) async fn read(path: &std::path::Path) -> Result<kube::Config> {
+    let mut config =
+        kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &KubeConfigOptions::default()).await?;
+    config.proxy_url = None;
+    Ok(config)
 }
 
 /// File to which a server writes the administrator's kubeconfig.

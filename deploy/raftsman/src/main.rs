@@ -11,8 +11,10 @@ mod pki;
 mod reencrypt;
 mod runtimes;
 
+mod agent;
 mod backup;
 mod certificate;
+mod check;
 mod completion;
 mod demo;
 mod leader;
@@ -22,6 +24,7 @@ mod server;
 mod status;
 mod stop_containers;
 mod store;
+mod token;
 mod version;
 
 use clap::{Parser, Subcommand};
@@ -42,6 +45,12 @@ struct Arguments {
 enum Command {
     /// Run everything: store, API server, controllers, scheduler and node agent
     Server(Box<server::Arguments>),
+    /// Run this machine as a node of a cluster
+    Agent(Box<agent::Arguments>),
+    /// Create, list and delete the tokens with which agents join
+    Token(token::Arguments),
+    /// Report what this machine lacks to run a server or an agent
+    Check(Box<check::Arguments>),
     /// Run the store alone, with etcd's flag names
     Store(Box<store::Arguments>),
     /// Create the directory of keys that the servers of one cluster share
@@ -93,6 +102,9 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Server(arguments) => server::run(*arguments),
+        Command::Agent(arguments) => agent::run(*arguments),
+        Command::Token(arguments) => token::run(&arguments),
+        Command::Check(arguments) => check::run(*arguments),
         Command::Store(arguments) => store::run(*arguments),
         Command::Pki(arguments) => pki::run(&arguments),
         Command::Certificate(arguments) => certificate::run(&arguments),

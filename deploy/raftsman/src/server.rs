@@ -5,16 +5,17 @@
 
 pub(crate) mod authorities;
 mod certificates;
-mod clients;
+pub(crate) mod clients;
 mod control;
 mod encryption;
 mod expiry;
-mod nodes;
+pub(crate) mod nodes;
 #[cfg(test)]
 mod path_of_a_write;
+mod pod_range;
 mod stages;
 mod status;
-mod systemd;
+pub(crate) mod systemd;
 #[cfg(test)]
 mod tests;
 mod volumes;
@@ -84,6 +85,7 @@ async fn serve(config: Config, stages: Stages) -> Result<()> {
     let root_ca = certificates.root_ca();
     certificates.keep(Running { api: api.clone(), members: member.members() }, authorities, &stages.api);
     backup::regular::start(&config, member.backups(), &stages.clients)?;
+    pod_range::assign(&config, &api).await;
     control::start(&config, &pki, root_ca, &api, &stages.clients).await?;
     nodes::start(&config, &pki, &api, &stages.clients).await?;
     tracing::info!(kubeconfig = %kubeconfig::path(&config.data_dir).display(), "ready");

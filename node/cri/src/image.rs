@@ -10,7 +10,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufRead, BufReader};
 use tokio::process::Command;
 
 /// Image of the sandbox of every pod.
@@ -18,6 +18,8 @@ pub const PAUSE_IMAGE: &str = "raftsman.local/pause:1";
 /// Script of the sandbox process. It waits for SIGTERM and reaps orphaned processes of pods with a shared process
 /// namespace.
 const PAUSE_SCRIPT: &str = "trap 'exit 0' TERM INT; while :; do /bin/busybox sleep 86400 & wait $!; done";
+/// Archives are read in parts of this size.
+const READ_BYTES: usize = 1 << 20;
 /// The containerd namespace that CRI uses.
 const NAMESPACE: &str = "k8s.io";
 
@@ -113,6 +115,28 @@ impl Importer {
     /// # Errors
     /// `ctr` cannot be run or fails; the error contains its output.
     pub async fn import(&self, archive: &[u8]) -> Result<()> {
+        self.import_from(archive).await
+    }
+
+    /// Imports the archives `*.tar` of a folder, if it exists. A failure is logged and does not affect the other archives.
+    pub async fn import_folder(&self, folder: &Path) {
+        let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut archives: Vec<PathBuf> =
+            files.filter(|path| path.extension().is_some_and(|end| end == "tar")).collect();
+        archives.sort();
+        for path in archives {
+            let imported = match tokio::fs::File::open(&path).await {
+                Ok(file) => self.import_from(BufReader::with_capacity(READ_BYTES, file)).await,
+                Err(error) => Err(Error::new(ErrorKind::Other, error.to_string())),
+            };
+            match imported {
+                Ok(()) => tracing::info!(archive = %path.display(), "imported images"),
+                Err(error) => tracing::warn!(archive = %path.display(), %error, "skipping an archive of images"),
+            }
+        }
+    }
+
+    async fn import_from(&self, mut archive: impl AsyncBufRead + Unpin) -> Result<()> {
         let other = |error: std::io::Error| Error::new(ErrorKind::Other, format!("{}: {error}", self.ctr.display()));
         let mut child = Command::new(&self.ctr)
             .arg("-a")
@@ -126,7 +150,7 @@ impl Importer {
             .map_err(other)?;
         if let Some(mut stdin) = child.stdin.take() {
             // If the client stops reading, its exit status and output contain the reason.
-            let _ = stdin.write_all(archive).await;
+            let _ = tokio::io::copy_buf(&mut archive, &mut stdin).await;
         }
         let output = child.wait_with_output().await.map_err(other)?;
         if output.status.success() {

@@ -4,10 +4,13 @@
 //! a restart, because their parent processes are the shims, not containerd.
 
 mod config;
+mod mirrors;
 mod process;
 mod tools;
 
-pub use tools::{Missing, Tools};
+pub use config::{BRIDGE, Bridge};
+pub use mirrors::Mirror;
+pub use tools::{Missing, Tools, find as find_program};
 
 use crate::image::Importer;
 use crate::runtime::{Error, ErrorKind, Result, Runtime};
@@ -26,6 +29,14 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum time before a restart.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
+/// Settings of containerd.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// True to use the CNI plugin that is installed on the machine, instead of [`Containerd::use_bridge`].
+    pub has_installed_cni: bool,
+    pub mirrors: Vec<Mirror>,
+}
+
 /// A configured containerd.
 #[derive(Clone, Debug)]
 pub struct Containerd {
@@ -35,20 +46,34 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// Writes the configuration of containerd and of the pod network to `directory`.
-    pub fn configure(directory: &Path, tools: Tools, pod_cidr: ipnet::IpNet) -> io::Result<Self> {
+    /// Writes the configuration of containerd to `directory`.
+    pub fn configure(directory: &Path, tools: Tools, settings: &Settings) -> io::Result<Self> {
         let network = directory.join("net.d");
         std::fs::create_dir_all(&network)?;
         let snapshotter = config::snapshotter(directory)?;
         if !tools.has_iptables {
-            tracing::warn!("iptables is missing: pods can only reach this machine, and host ports are not forwarded");
+            tracing::warn!("iptables is missing: host ports are not forwarded");
         }
-        let addresses = directory.join("net.addresses");
-        let list = config::network(pod_cidr, &addresses, tools.has_iptables && tools.has_portmap, tools.has_iptables);
-        std::fs::write(network.join("10-raftsman.conflist"), list)?;
-        let text = config::containerd(directory, &tools.cni_directory, snapshotter, config::can_lower_oom());
+        mirrors::write(&directory.join("certs.d"), &settings.mirrors)?;
+        let cni = match settings.has_installed_cni {
+            true => config::INSTALLED_CNI.map(Path::new),
+            false => [tools.cni_directory.as_path(), &network],
+        };
+        let text = config::containerd(directory, cni, snapshotter, config::can_lower_oom());
         std::fs::write(directory.join("config.toml"), text)?;
         Ok(Self { directory: directory.to_owned(), tools, snapshotter })
+    }
+
+    /// Connects new pods to a bridge. containerd notices the changed file, which also stays for its next start.
+    pub fn use_bridge(&self, bridge: &Bridge) -> io::Result<()> {
+        let (addresses, has_iptables) = (self.directory.join("net.addresses"), self.tools.has_iptables);
+        let list = config::network(bridge, &addresses, has_iptables && self.tools.has_portmap, has_iptables);
+        let path = self.directory.join("net.d/10-raftsman.conflist");
+        if std::fs::read_to_string(&path).is_ok_and(|existing| existing == list) {
+            return Ok(());
+        }
+        std::fs::write(path.with_extension("part"), list)?;
+        std::fs::rename(path.with_extension("part"), path)
     }
 
     /// Path of the CRI socket.

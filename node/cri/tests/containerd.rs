@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use node_cri::image::ImageSource;
-use node_cri::supervise::{Containerd, Tools};
+use node_cri::supervise::{Bridge, Containerd, Settings, Tools};
 use node_cri::{Client, ContainerConfig, ContainerState, ContainerStatus, Runtime, SandboxConfig};
 use std::path::Path;
 use std::process::Command;
@@ -66,7 +66,7 @@ async fn scenario(directory: &Path) {
         entrypoint: ["/bin/busybox", "httpd", "-f", "-p", "80", "-h", "/www"].map(str::to_owned).into(),
         ..ImageSource::default()
     };
-    let importer = Containerd::configure(directory, Tools::find().unwrap(), "10.99.0.0/24".parse().unwrap());
+    let importer = Containerd::configure(directory, Tools::find().unwrap(), &Settings::default());
     importer.unwrap().importer().import(&image.archive().unwrap()).await.unwrap();
     let listed = until(|| listed(&client)).await.unwrap();
     assert_eq!(listed.tags, ["docker.io/library/web:1"]);
@@ -148,7 +148,8 @@ async fn scenario(directory: &Path) {
 
 async fn start(directory: &Path) -> (Client, tokio::task::JoinHandle<()>, CancellationToken) {
     let cidr = "10.99.0.0/24".parse().unwrap();
-    let containerd = Containerd::configure(directory, Tools::find().unwrap(), cidr).unwrap();
+    let containerd = Containerd::configure(directory, Tools::find().unwrap(), &Settings::default()).unwrap();
+    containerd.use_bridge(&Bridge { ranges: vec![cidr], mtu: 1500, masquerades: true }).unwrap();
     let client = Client::connect(&containerd.socket());
     let stop = CancellationToken::new();
     #[allow(clippy::disallowed_methods, reason = "the test owns both tasks")]

@@ -81,11 +81,17 @@ impl Heartbeat {
         }
         let lease = self.lease.clone();
         let reports = async {
-            self.report_in_time().await;
-            tokio::time::sleep(first_delay).await;
+            let mut pause = first_delay + STATUS_PERIOD;
             loop {
-                tokio::time::sleep(STATUS_PERIOD).await;
+                let failing = self.runtime_state.clone().filter(|state| state.borrow().has_error());
                 self.report_in_time().await;
+                // A runtime that becomes ready is reported at once.
+                let recovered = async { failing?.wait_for(|state| !state.has_error()).await.ok().map(drop) };
+                tokio::select! {
+                    () = tokio::time::sleep(pause) => {}
+                    Some(()) = recovered => {}
+                }
+                pause = STATUS_PERIOD;
             }
         };
         tokio::join!(lease.run(first_delay), reports);

@@ -55,10 +55,12 @@ impl Renewal {
     async fn renew(&self) -> Result<(), kube::Error> {
         let name = self.node_name.as_str();
         let renewed = json!({ "spec": { "renewTime": MicroTime(Timestamp::now()) } });
-        match self.leases.patch(name, &PatchParams::default(), &Patch::Merge(renewed)).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
+        let exists = match self.leases.patch(name, &PatchParams::default(), &Patch::Merge(renewed)).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => false,
+            // The control plane has created it to reserve the name of the node.
+            Ok(lease) if lease.metadata.annotations.is_some() && lease.metadata.owner_references.is_none() => true,
             outcome => return outcome.map(drop),
-        }
+        };
         let owner = self.nodes.get_opt(name).await?.and_then(|node| {
             Some(OwnerReference {
                 api_version: "v1".to_owned(),
@@ -81,6 +83,9 @@ impl Renewal {
                 ..LeaseSpec::default()
             }),
         };
+        if exists {
+            return self.leases.patch(name, &PatchParams::default(), &Patch::Merge(json!(lease))).await.map(drop);
+        }
         self.leases.create(&PostParams::default(), &lease).await.map(drop)
     }
 }

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 
 /// Time between two status calls.
 const STATUS_PERIOD: Duration = Duration::from_secs(5);
+/// The same time while the runtime of a new agent is not ready, for at most [`STARTING_MAX`] (kubelet: `fastStatusUpdateOnce`).
+const STARTING_PERIOD: Duration = Duration::from_millis(100);
+const STARTING_MAX: Duration = Duration::from_secs(120);
 /// Time between two lists of the images.
 const IMAGES_PERIOD: Duration = Duration::from_secs(30);
 /// A runtime that was not ready for this long counts as down (kubelet: `maxWaitForContainerRuntime`).
@@ -47,6 +50,11 @@ impl RuntimeState {
         self.ready_at.is_some() || self.error.is_some()
     }
 
+    /// True if the runtime has reported that it or its network is not ready.
+    pub fn has_error(&self) -> bool {
+        self.error.is_some()
+    }
+
     /// The reason why the node is not ready, if any. `listed_at` is the time of the last complete list of containers.
     pub fn not_ready_reason(&self, listed_at: Instant, now: Instant) -> Option<String> {
         let mut errors = Vec::new();
@@ -70,13 +78,15 @@ impl RuntimeState {
 /// Sends the state of the runtime to `sender` until the future is dropped.
 pub async fn watch(runtime: Arc<dyn Runtime>, sender: watch::Sender<RuntimeState>) {
     let status = async {
+        let started = Instant::now();
         loop {
             let status = runtime.status().await;
             if let Err(error) = &status {
                 tracing::warn!(%error, "failed to read the container runtime's status");
             }
             sender.send_modify(|state| state.update(status, Instant::now()));
-            tokio::time::sleep(STATUS_PERIOD).await;
+            let is_starting = sender.borrow().has_error() && started.elapsed() < STARTING_MAX;
+            tokio::time::sleep(if is_starting { STARTING_PERIOD } else { STATUS_PERIOD }).await;
         }
     };
     let images = async {

@@ -4,7 +4,7 @@ use super::run_containerd;
 use crate::agent::StartError;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
-use node_cri::supervise::{Containerd, Tools};
+use node_cri::supervise::{Containerd, Settings, Tools};
 use node_cri::{Client, ContainerState, Error, Runtime, SandboxStatus};
 use std::path::Path;
 use std::time::Duration;
@@ -19,8 +19,8 @@ const STOP_MAX: Duration = Duration::from_secs(15);
 ///
 /// # Errors
 /// containerd does not start, or a pod cannot be stopped. The other pods are stopped in any case.
-pub async fn stop_containers(directory: &Path, tools: Tools, pod_cidr: ipnet::IpNet) -> Result<usize, StartError> {
-    let containerd = Containerd::configure(directory, tools, pod_cidr)?;
+pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: bool) -> Result<usize, StartError> {
+    let containerd = Containerd::configure(directory, tools, &Settings { has_installed_cni, ..Settings::default() })?;
     let runtime = Client::connect(&containerd.socket());
     let supervisor = Supervisor::new();
     run_containerd(&containerd, &supervisor);

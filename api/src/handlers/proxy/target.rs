@@ -42,7 +42,7 @@ impl Call<'_> {
         if self.cx.info.resource() == "nodes" {
             let kubelet = self.kubelet(id.name).await?;
             return Ok(match port {
-                Some(port) if port != kubelet.port => Endpoint { port, protocol: id.protocol, ..kubelet },
+                Some(port) if port != kubelet.port => Endpoint { port, protocol: id.protocol, name: None, ..kubelet },
                 _ => kubelet,
             });
         }
@@ -92,7 +92,7 @@ fn parse(id: &str) -> Option<Id<'_>> {
 
 fn of_pod(pod: &Value, ip: &str, port: u16, protocol: Protocol) -> Result<Endpoint, Status> {
     let host = ip.parse::<IpAddr>().map_err(|_| not_allowed())?.to_string();
-    Ok(Endpoint { node: str_or_empty(pod, &["spec", "nodeName"]).to_owned(), host, port, protocol })
+    Ok(Endpoint { node: str_or_empty(pod, &["spec", "nodeName"]).to_owned(), host, port, protocol, name: None })
 }
 
 /// Ready addresses with this port that refer to a pod of the namespace, in random order.

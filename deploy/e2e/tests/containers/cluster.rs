@@ -45,24 +45,43 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Creates the network namespace, starts the server, waits for the node and imports the image.
     pub(crate) fn start() -> Result<Self> {
-        ensure!(text("id", &["-u"])?.trim() == "0", "network namespaces and mounts need root");
-        let folder = tempfile::Builder::new()
-            .prefix("raftsman-containers")
-            .tempdir()
-            .context("failed to create a temporary directory")?;
-        let namespace = format!("raftsman-e2e-{}", std::process::id());
-        let mut cluster = Self { process: None, namespace, folder };
-        text("ip", &["netns", "add", &cluster.namespace])?;
-        text("nsenter", &[&cluster.enter(), "ip", "link", "set", "lo", "up"])?;
-        fs::create_dir(cluster.path("bin"))?;
-        fs::create_dir(cluster.path("shared"))?;
-        std::os::unix::fs::symlink(binary::kubectl("newest")?, cluster.path("bin/kubectl"))?;
+        let mut cluster = Self::machine("real")?;
         cluster.run_server(&[])?;
         cluster.until_ready()?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../hello-image");
         let socket = cluster.socket();
         cluster.shell(&format!("{} | ctr -a {} -n k8s.io images import -", script.display(), socket.display()))?;
         Ok(cluster)
+    }
+
+    /// Creates a network namespace and a folder, and starts nothing.
+    pub(crate) fn machine(name: &str) -> Result<Self> {
+        ensure!(text("id", &["-u"])?.trim() == "0", "network namespaces and mounts need root");
+        let folder = tempfile::Builder::new()
+            .prefix("raftsman-containers")
+            .tempdir()
+            .context("failed to create a temporary directory")?;
+        let namespace = format!("raftsman-e2e-{name}-{}", std::process::id());
+        let cluster = Self { process: None, namespace, folder };
+        text("ip", &["netns", "add", &cluster.namespace])?;
+        text("nsenter", &[&cluster.enter(), "ip", "link", "set", "lo", "up"])?;
+        fs::create_dir(cluster.path("bin"))?;
+        fs::create_dir(cluster.path("shared"))?;
+        std::os::unix::fs::symlink(binary::kubectl("newest")?, cluster.path("bin/kubectl"))?;
+        Ok(cluster)
+    }
+
+    /// Starts a server or an agent. The arguments are separated by spaces.
+    pub(crate) fn run(&mut self, arguments: &str) -> Result<()> {
+        let mut command = Command::new("nsenter");
+        command.arg(self.enter()).arg(binary::raftsman()?).args(arguments.split_whitespace());
+        command.arg("--data-dir").arg(self.path("data"));
+        self.process = Some(Process::start(command, &self.path("server.log"))?);
+        Ok(())
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        &self.namespace
     }
 
     /// Starts the server with the same data and further arguments.

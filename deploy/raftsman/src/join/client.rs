@@ -58,6 +58,8 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
             initial_cluster: Some(response.initial_cluster),
             service_cidr: Some(response.service_cidr),
             service_node_port_range: Some(response.service_node_port_range),
+            cluster_cidr: response.cluster_cidr,
+            node_cidr_mask_size: response.node_cidr_mask_size,
             ..Settings::default()
         }))
     });
@@ -76,7 +78,7 @@ async fn request(settings: &Settings, address: &str, token: &Token) -> Result<(S
     let connection = connecting.await.context("connecting timed out")??;
     let own = own_settings(settings, connection.local_addr()?.ip())?;
     let name = ServerName::try_from(host.to_owned()).context("--join: the host is invalid")?;
-    let connection = TlsConnector::from(tls(token)?).connect(name, connection).await?;
+    let connection = TlsConnector::from(tls(token.ca_hash)?).connect(name, connection).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let body = Request {
         secret: hex(&token.secret),
@@ -146,9 +148,10 @@ fn save(data_dir: &Path, response: &Response) -> Result<()> {
     Ok(())
 }
 
-fn tls(token: &Token) -> Result<Arc<ClientConfig>> {
+/// Settings for connections to the servers whose CA has this hash.
+pub(crate) fn tls(ca_hash: [u8; 32]) -> Result<Arc<ClientConfig>> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = PinnedCa { hash: token.ca_hash, provider: Arc::clone(&provider) };
+    let verifier = PinnedCa { hash: ca_hash, provider: Arc::clone(&provider) };
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

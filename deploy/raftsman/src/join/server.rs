@@ -61,6 +61,7 @@ struct Settings {
     peer_urls: Vec<String>,
     service_cidr: ipnet::IpNet,
     service_node_port_range: String,
+    pod_pools: Vec<controllers::node_ipam::Pool>,
 }
 
 #[derive(Default)]
@@ -92,6 +93,7 @@ impl Admission {
                 false => config.listen_peer_urls.clone(),
             },
             service_cidr: config.service_cidr,
+            pod_pools: config.pod_pools.clone(),
             service_node_port_range: format!("{}-{}", config.node_ports.start(), config.node_ports.end()),
         };
         let (pki, supervisor) = (pki.clone(), supervisor.clone());
@@ -277,11 +279,15 @@ impl Admission {
         }
         let members = self.members.peer_urls();
         let pairs = members.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+        let pools = || self.settings.pod_pools.iter();
+        let ipv4_range = pools().map(|pool| pool.range(0)).find(|range| range.addr().is_ipv4());
         Ok(Response {
             files,
             initial_cluster: pairs.collect::<Vec<_>>().join(","),
             service_cidr: self.settings.service_cidr,
             service_node_port_range: self.settings.service_node_port_range.clone(),
+            cluster_cidr: pools().map(|pool| pool.network()).collect(),
+            node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),
         })
     }
 }

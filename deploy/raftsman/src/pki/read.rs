@@ -26,7 +26,7 @@ pub(crate) struct Facts {
     /// Seconds since the epoch.
     pub(crate) not_after: i64,
     /// DER.
-    pub(super) public_key: Vec<u8>,
+    pub(crate) public_key: Vec<u8>,
 }
 
 impl Facts {
@@ -69,7 +69,7 @@ impl Facts {
     }
 
     /// True if a third of its lifetime is left: servers renew it then.
-    pub(super) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.remaining() <= self.lifetime() / 3
     }
 

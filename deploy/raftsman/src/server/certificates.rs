@@ -80,7 +80,7 @@ impl Certificates {
 
     /// The certificate and keys for the API server to start with.
     pub(super) fn material(&self) -> TlsMaterial {
-        material(&self.used.serving)
+        material(&self.used)
     }
 
     /// The certificates of the cluster CA, now and after each change.
@@ -100,7 +100,7 @@ impl Certificates {
             return Ok(false);
         }
         running.api.replace_certificates(
-            &material(&found.serving),
+            &material(&found),
             found.ca.as_bytes(),
             &kubelet_client(&found.kubelet_client, &found.ca),
         )?;
@@ -157,8 +157,12 @@ impl Certificates {
     }
 }
 
-fn material(pair: &Pair) -> TlsMaterial {
-    TlsMaterial { cert_chain_pem: pair.certificate.clone().into_bytes(), key_pem: pair.key.clone().into_bytes() }
+/// The chain ends with the CA, because a new agent has only its hash.
+fn material(Files { serving, ca, .. }: &Files) -> TlsMaterial {
+    TlsMaterial {
+        cert_chain_pem: format!("{}\n{ca}", serving.certificate).into_bytes(),
+        key_pem: serving.key.clone().into_bytes(),
+    }
 }
 
 /// The client certificate for requests to kubelets.

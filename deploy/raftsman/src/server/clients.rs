@@ -26,18 +26,20 @@ pub(super) fn client(api: &Handle, user: UserInfo, agent: &'static str) -> Clien
     fenced(api, user, agent, &Fence::open())
 }
 
+/// Repeats the requests that an overloaded server has rejected.
+pub(crate) fn retries() -> RetryLayer<RetryPolicy> {
+    let policy = RetryPolicy::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX, RETRIES_MAX, true);
+    RetryLayer::new(policy.expect("the shorter delay is not above the longer one"))
+}
+
 /// Like [`client`], but writes, also repeated ones, fail once the fence is closed.
 fn fenced(api: &Handle, user: UserInfo, agent: &'static str, fence: &Fence) -> Client {
-    let retry = RetryPolicy::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX, RETRIES_MAX, true)
-        .expect("the shorter delay is not above the longer one");
     let name_agent = move |mut request: Request<Body>| {
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(agent));
         request
     };
-    let service = ServiceBuilder::new()
-        .map_request(name_agent)
-        .layer(RetryLayer::new(retry))
-        .service(fence.guard(api.local_service(user)));
+    let service =
+        ServiceBuilder::new().map_request(name_agent).layer(retries()).service(fence.guard(api.local_service(user)));
     Client::new(service, "default")
 }
 

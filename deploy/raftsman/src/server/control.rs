@@ -44,6 +44,8 @@ pub(super) async fn start(
         root_ca_pem,
         sign_token: Arc::new(move |claims| key.sign(claims).map_err(|error| error.to_string())),
         sign_certificate: Arc::new(move |order| sign(&authority, order).map_err(|error| format!("{error:#}"))),
+        pod_pools: config.pod_pools.clone(),
+        service_ranges: vec![config.service_cidr],
         node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
     });
     // Leases are written without a fence, because renewing them opens it.

@@ -1,13 +1,16 @@
 //! The nodes that live in this process: each an ordinary node to the API server, under `system:node:NAME`.
 
 use super::{clients, volumes};
-use crate::config::Config;
+use crate::config::{Config, PodNetwork};
 use crate::pki::{Pair, Pki};
 use anyhow::{Context, Result};
 use api::auth::UserInfo;
 use api::server::Handle;
+use api_machinery::machines;
+use clap::ValueEnum;
 use daemon::Supervisor;
 use kube::Client;
+use node::pod_network::{MODE_LABEL, Peers};
 use node::{Capacity, CertificateSource, Certificates, Engine, HollowOptions, Options, Real, ServerOptions, Tools};
 use parking_lot::Mutex;
 use std::net::{IpAddr, SocketAddr};
@@ -28,16 +31,17 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: 
     };
     let hollow = HollowOptions::default();
     node::start_hollow(client, server, config.node.hollow_nodes, &hollow, supervisor).await?;
-    let engine = match config.node.is_wanted.then(|| engine(config)).transpose() {
-        Ok(engine) => engine,
-        Err(missing) => {
-            tracing::warn!("cannot run containers: {missing} (--no-node disables the node)");
-            None
-        }
-    };
+    let engine =
+        match config.node.is_wanted.then(|| engine(config, Peers::All(machine(api, &config.node.name)))).transpose() {
+            Ok(engine) => engine,
+            Err(missing) => {
+                tracing::warn!("cannot run containers: {missing} (--no-node disables the node)");
+                None
+            }
+        };
     volumes::start(config, api, engine.is_some(), &hollow, supervisor)?;
     let Some(engine) = engine else { return Ok(()) };
-    let options = options(config, pki).context("cannot read the resources of this machine")?;
+    let options = options(config, own_server(config, pki)).context("cannot read the resources of this machine")?;
     let client = client(&options.node_name);
     node::start_real(client, options, engine, supervisor).await;
     Ok(())
@@ -61,7 +65,10 @@ fn hollow_server(pki: &Pki, name: &str, address: IpAddr) -> ServerOptions {
     server(SocketAddr::new(address, 0), read)
 }
 
-fn server(listen: SocketAddr, read: impl Fn() -> Result<Certificates> + Send + Sync + 'static) -> ServerOptions {
+pub(crate) fn server(
+    listen: SocketAddr,
+    read: impl Fn() -> Result<Certificates> + Send + Sync + 'static,
+) -> ServerOptions {
     let certificates = CertificateSource::new(move || read().map_err(|error| format!("{error:#}")));
     ServerOptions { listen, certificates }
 }
@@ -78,27 +85,38 @@ fn client(api: &Handle, name: &str) -> Client {
     clients::client(api, UserInfo::new(format!("system:node:{name}"), ["system:nodes"]), "kubelet")
 }
 
-fn engine(config: &Config) -> Result<Engine, node::Missing> {
+fn machine(api: &Handle, name: &str) -> Client {
+    clients::client(api, UserInfo::new(format!("{}{name}", machines::USER_PREFIX), [machines::GROUP]), "raftsman")
+}
+
+pub(crate) fn engine(config: &Config, peers: Peers) -> Result<Engine, node::Missing> {
     Ok(match &config.node.runtime_socket {
         Some(socket) => Engine::Socket(socket.clone()),
         None => Engine::Own {
             directory: config.data_dir.join("node/containerd"),
             tools: Tools::find()?,
-            pod_cidr: config.node.pod_cidr,
+            network: (config.node.pod_network != PodNetwork::Cni).then_some(peers),
+            mirrors: config.node.mirrors.clone(),
+            images: config.data_dir.join("images"),
         },
     })
 }
 
-fn options(config: &Config, pki: &Pki) -> Result<Options> {
-    // The API server and the node agent share one certificate, which has the names of both.
+/// The API server and the node agent share one certificate, which has the names of both.
+fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
     let (pki, name) = (pki.clone(), format!("{}.apiserver", config.name));
     let read = move || Ok(certificates(pki.pair(&name)?, pki.ca_certificate()?));
-    let server = server(SocketAddr::new(config.bind_address, config.node.port), read);
+    server(SocketAddr::new(config.bind_address, config.node.port), read)
+}
+
+/// The settings of this machine's node, in a server or an agent.
+pub(crate) fn options(config: &Config, server: ServerOptions) -> Result<Options> {
+    let mode = config.node.pod_network.to_possible_value().map(|mode| mode.get_name().to_owned());
     Ok(Options {
         node_name: config.node.name.clone(),
         node_ip: config.advertise_address,
         server_port: 0,
-        labels: Default::default(),
+        labels: [(MODE_LABEL.to_owned(), mode.unwrap_or_default())].into(),
         capacity: Capacity::read(&config.data_dir)?,
         server: Some(server),
         real: Some(Real {

@@ -7,7 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 /// Reports to systemd that the server is ready. Does nothing if systemd did not start it.
-pub(super) fn report_ready() {
+pub(crate) fn report_ready() {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = notify(Path::new(&socket), b"READY=1") {
         tracing::warn!(%error, "failed to report to systemd that the server is ready");

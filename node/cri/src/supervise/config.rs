@@ -8,15 +8,34 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Name of the network bridge for the pods of this machine.
-const BRIDGE: &str = "raftsman0";
+pub const BRIDGE: &str = "raftsman0";
+/// The folders in which CNI plugins install their programs and their configuration.
+pub(super) const INSTALLED_CNI: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
+/// The usual folder for an administrator's certificates and mirrors of registries.
+const REGISTRY_HOSTS: &str = "/etc/containerd/certs.d";
+
+/// The network of the pods of this machine.
+#[derive(Clone, Debug)]
+pub struct Bridge {
+    /// Each pod gets an address of each range.
+    pub ranges: Vec<ipnet::IpNet>,
+    pub mtu: u64,
+    /// True if all packets that leave the ranges get the address of the machine.
+    pub masquerades: bool,
+}
 
 pub(super) fn socket(directory: &Path) -> PathBuf {
     directory.join("containerd.sock")
 }
 
 /// Returns the configuration of containerd (format version 2) with one runtime and no TCP ports. All its data is in
-/// `directory`.
-pub(super) fn containerd(directory: &Path, cni_directory: &Path, snapshotter: &str, can_lower_oom: bool) -> String {
+/// `directory`. The other folders have the programs and the configuration of CNI.
+pub(super) fn containerd(
+    directory: &Path,
+    [plugins, network]: [&Path; 2],
+    snapshotter: &str,
+    can_lower_oom: bool,
+) -> String {
     let quoted = |path: PathBuf| Value::from(path.to_string_lossy()).to_string();
     format!(
         r#"version = 2
@@ -46,6 +65,9 @@ bin_dir = {plugins}
 conf_dir = {network}
 max_conf_num = 1
 
+[plugins."io.containerd.grpc.v1.cri".registry]
+config_path = {hosts}
+
 [plugins."io.containerd.grpc.v1.cri".containerd]
 snapshotter = "{snapshotter}"
 default_runtime_name = "runc"
@@ -61,8 +83,9 @@ SystemdCgroup = false
         root = quoted(directory.join("root")),
         state = quoted(directory.join("state")),
         socket = quoted(socket(directory)),
-        plugins = quoted(cni_directory.to_owned()),
-        network = quoted(directory.join("net.d")),
+        plugins = quoted(plugins.to_owned()),
+        network = quoted(network.to_owned()),
+        hosts = quoted(format!("{}:{REGISTRY_HOSTS}", directory.join("certs.d").display()).into()),
     )
 }
 
@@ -76,20 +99,24 @@ pub(super) fn can_lower_oom() -> bool {
     bits >> CAP_SYS_RESOURCE & 1 == 1
 }
 
-/// Returns the CNI configuration: a bridge with addresses from `pod_cidr`, masquerading if iptables is present, and
+/// Returns the CNI configuration: a bridge, masquerading if iptables is present, and
 /// host ports if `portmap` is.
-pub(super) fn network(pod_cidr: ipnet::IpNet, addresses: &Path, has_portmap: bool, has_iptables: bool) -> String {
-    let everywhere = if pod_cidr.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" };
+pub(super) fn network(bridge: &Bridge, addresses: &Path, has_portmap: bool, has_iptables: bool) -> String {
+    let everywhere = |range: &ipnet::IpNet| if range.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" };
+    let ranges: Value = bridge.ranges.iter().map(|range| json!([{ "subnet": range.trunc() }])).collect();
+    let routes: Value = bridge.ranges.iter().map(|range| json!({ "dst": everywhere(range) })).collect();
     let mut plugins = vec![json!({
         "type": "bridge",
         "bridge": BRIDGE,
         "isGateway": true,
-        "ipMasq": has_iptables,
+        "forceAddress": true,
+        "mtu": bridge.mtu,
+        "ipMasq": bridge.masquerades && has_iptables,
         "hairpinMode": true,
         "ipam": {
             "type": "host-local",
-            "ranges": [[{ "subnet": pod_cidr.trunc() }]],
-            "routes": [{ "dst": everywhere }],
+            "ranges": ranges,
+            "routes": routes,
             "dataDir": addresses,
         },
     })];
@@ -131,7 +158,8 @@ mod tests {
     #[test]
     fn masquerading_and_host_ports_require_iptables() {
         let network = |has_iptables| {
-            let text = network("10.42.7.3/24".parse().unwrap(), Path::new("/a"), has_iptables, has_iptables);
+            let bridge = Bridge { ranges: vec!["10.42.7.3/24".parse().unwrap()], mtu: 1500, masquerades: true };
+            let text = network(&bridge, Path::new("/a"), has_iptables, has_iptables);
             serde_json::from_str::<Value>(&text).unwrap()
         };
         let full = network(true);
@@ -143,9 +171,14 @@ mod tests {
 
     #[test]
     fn containerd_stores_everything_in_its_directory() {
-        let text = containerd(Path::new("/data/containerd"), Path::new("/usr/lib/cni"), "overlayfs", true);
+        let text = containerd(
+            Path::new("/data/containerd"),
+            ["/usr/lib/cni", "/data/containerd/net.d"].map(Path::new),
+            "overlayfs",
+            true,
+        );
         let paths: Vec<_> = text.lines().filter_map(|line| line.split_once(" = \"/")).collect();
-        assert_eq!(paths.len(), 5, "{paths:?}");
+        assert_eq!(paths.len(), 6, "{paths:?}");
         for (key, path) in paths {
             assert!(key == "bin_dir" || path.starts_with("data/containerd/"), "{key} {path}");
         }

@@ -61,7 +61,8 @@ impl Tools {
     }
 }
 
-fn find(name: &str) -> Option<PathBuf> {
+/// The path of an installed program.
+pub fn find(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(SYSTEM_DIRECTORIES.iter().map(PathBuf::from));
     folders

@@ -1,0 +1,61 @@
+//! Limits the provisioner of a machine to local volumes of its own node. With other PersistentVolumes, a compromised machine
+//! could attract pods, or gain access to Secrets and to the files of other nodes.
+
+use crate::registry::{Cx, Kind, Registry};
+use api_machinery::status::Status;
+use api_machinery::{machines, meta, value};
+use api_storage::ReadRevision;
+use serde_json::{Value, json};
+
+const PROVISIONER: &str = "raftsman.io/local-path";
+
+/// Checks a new volume: a claim must wait for it on this node.
+pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, volume: &Value) -> Result<(), Status> {
+    let Some(node) = node_of(kind, cx) else { return Ok(()) };
+    touch(kind, cx, volume)?;
+    let [namespace, name] = ["namespace", "name"].map(|key| value::str_or_empty(volume, &["spec", "claimRef", key]));
+    let claims = registry.kinds().stored("", "persistentvolumeclaims").ok_or_else(Status::unknown_resource)?;
+    let stored = claims.store()?.get(Some(namespace), name, ReadRevision::Consistent).await;
+    let claim = stored.and_then(|stored| stored.decode()).map_err(|error| claims.status(&error, name))?;
+    require(is_awaited(node, volume, &claim), kind, volume, "can only create volumes for claims that wait on its node")
+}
+
+/// Checks that a volume belongs to the machine.
+pub(super) fn touch(kind: &Kind, cx: &Cx<'_>, volume: &Value) -> Result<(), Status> {
+    let is_allowed = node_of(kind, cx).is_none_or(|node| is_own(node, volume));
+    require(is_allowed, kind, volume, "can only write provisioned local volumes of its own node")
+}
+
+pub(super) fn update(kind: &Kind, cx: &Cx<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+    let is_allowed = node_of(kind, cx).is_none() || value::semantic_eq(new.get("spec"), old.get("spec"));
+    require(is_allowed, kind, old, "cannot change the spec of a volume")
+}
+
+/// The node of the machine that writes a volume; `None` for other users and kinds.
+fn node_of<'a>(kind: &Kind, cx: &Cx<'a>) -> Option<&'a str> {
+    let node = cx.user.name.strip_prefix(machines::USER_PREFIX)?;
+    (kind.info.group.is_empty() && kind.info.resource == "persistentvolumes").then_some(node)
+}
+
+fn require(is_allowed: bool, kind: &Kind, volume: &Value, rule: &str) -> Result<(), Status> {
+    if is_allowed {
+        return Ok(());
+    }
+    Err(Status::forbidden(kind.resource(), meta::name(volume), format!("a machine {rule}")))
+}
+
+/// Validation rejects a second source beside `local`.
+fn is_own(node: &str, volume: &Value) -> bool {
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    volume["spec"]["local"].is_object()
+        && volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"] == json!([term])
+        && volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
+}
+
+fn is_awaited(node: &str, volume: &Value, claim: &Value) -> bool {
+    let (annotations, uid) = (&claim["metadata"]["annotations"], value::str_or_empty(claim, &["metadata", "uid"]));
+    annotations["volume.kubernetes.io/selected-node"] == node
+        && annotations["volume.kubernetes.io/storage-provisioner"] == PROVISIONER
+        && volume["spec"]["claimRef"]["uid"] == uid
+        && meta::name(volume).strip_prefix("pvc-") == Some(uid)
+}

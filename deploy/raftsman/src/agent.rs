@@ -1,0 +1,138 @@
+//! `raftsman agent`: runs this machine as a node of a cluster whose servers are elsewhere.
+//!
+//! ```text
+//! DATA_DIR/agent/ca.crt        the cluster CA; two certificates while it is replaced
+//! DATA_DIR/agent/node.pem      client certificate and key of system:node:NAME
+//! DATA_DIR/agent/machine.pem   the same for raftsman:machine:NAME, which keeps routes and local volumes
+//! DATA_DIR/agent/serving.pem   the same for the node's server
+//! DATA_DIR/agent/*.key         keys whose certificates are requested
+//! DATA_DIR/agent/servers       addresses of the API servers, one per line
+//! ```
+
+mod certificates;
+mod join;
+mod link;
+mod request;
+mod servers;
+mod settings;
+
+pub(crate) use settings::{Arguments, DATA_DIR};
+
+use crate::config::{Config, Settings};
+use crate::server::{DEFAULT_LOG_FILTER, nodes, systemd};
+use crate::{backup, check, files, open_files, runtimes};
+use anyhow::{Context, Result, bail, ensure};
+use api_machinery::machines::AGENT_LABEL;
+use certificates::Certificates;
+use daemon::{OnError, Supervisor, TaskKind, logs, signals};
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use kube::{Api, Client};
+use link::Link;
+use node::pod_network::Peers;
+use request::Identity;
+use settings::Cluster;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Folder of the agent in the data directory. A running agent has locked it.
+pub(crate) const FOLDER: &str = "agent";
+/// Time for all tasks to end.
+const STOP_MAX: Duration = Duration::from_secs(15);
+/// Time limit of the agent's own requests.
+const REQUEST_MAX: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let (cluster, settings) = arguments.read()?;
+    let config = settings.clone().resolve()?;
+    logs::init(config.log_format, DEFAULT_LOG_FILTER);
+    open_files::raise_limit();
+    let data_dir = &config.data_dir;
+    ensure!(!data_dir.join("pki").exists(), "{} belongs to a server: choose another --data-dir", data_dir.display());
+    files::claim_data_dir(data_dir)?;
+    files::create_private_folder(&data_dir.join(FOLDER))?;
+    let _lock = files::lock(&data_dir.join(FOLDER), || format!("an agent is running on {}", data_dir.display()))?;
+    files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    runtimes::one()?.block_on(async {
+        let supervisor = Supervisor::new();
+        let outcome = tokio::select! {
+            signal = signals::shut_down_on_signal(&supervisor) => signal.context("cannot handle signals"),
+            Err(error) = start(&cluster, &settings, config.clone(), &supervisor) => Err(error),
+        };
+        supervisor.shut_down();
+        let late = supervisor.wait(STOP_MAX).await;
+        if !late.is_empty() {
+            tracing::warn!(?late, "tasks did not end in time");
+        }
+        match supervisor.failure() {
+            Some(failure) => bail!(failure),
+            None => outcome,
+        }
+    })
+}
+
+async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervisor: &Supervisor) -> Result<()> {
+    // Before the name of the node is reserved.
+    check::require(check::node(&config).await)?;
+    let folder = config.data_dir.join(FOLDER);
+    let link = Link::new(join::first_contact(cluster, &folder).await?);
+    servers::follow(&link, &folder, supervisor);
+    config.advertise_address = match given.advertise_address.or(given.bind_address).filter(|ip| !ip.is_unspecified()) {
+        Some(address) => address,
+        None => retry("find the address of this machine", async || join::own_address(&link.server()).await).await,
+    };
+    config.bind_address = given.bind_address.unwrap_or(config.advertise_address);
+    let listen = SocketAddr::new(config.bind_address, config.node.port);
+    check::require(vec![check::port("--kubelet-port", listen)])?;
+
+    let is_raftsman = matches!(cluster, Cluster::Raftsman { .. });
+    let certificates = Certificates::open(&config, link.clone(), is_raftsman)?;
+    certificates.obtain().await?;
+    certificates.keep(supervisor);
+    let client = link.client(Identity::Node);
+    let peers = if is_raftsman {
+        let machine = link.client(Identity::Machine);
+        config.service_cidr = retry("read the network of Services", async || service_network(&machine).await).await;
+        let volumes = [(config.node.name.clone(), Some(config.data_dir.join("node/storage")))];
+        node::provisioner::start(machine.clone(), volumes.into(), supervisor);
+        Peers::All(machine)
+    } else {
+        Peers::None(client.clone())
+    };
+    let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()))?;
+    options.labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());
+    node::start_real(client, options, nodes::engine(&config, peers)?, supervisor).await;
+    tracing::info!(node = config.node.name, address = %config.advertise_address, "ready");
+    systemd::report_ready();
+    Ok(())
+}
+
+async fn service_network(client: &Client) -> Result<ipnet::IpNet> {
+    let found = Api::<ServiceCIDR>::all(client.clone()).get("kubernetes").await?;
+    Ok(found.spec.and_then(|spec| spec.cidrs?.into_iter().next()).context("the ServiceCIDR is empty")?.parse()?)
+}
+
+/// Repeats an attempt until it succeeds. An agent may start long before its servers.
+async fn retry<T>(action: &str, attempt: impl AsyncFn() -> Result<T>) -> T {
+    loop {
+        match in_time(attempt()).await {
+            Ok(value) => return value,
+            Err(error) => tracing::warn!(error = crate::message(&error), "failed to {action}; retrying"),
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(REQUEST_MAX, request).await.context("no response in time")?
+}
+
+/// Runs a task until the shutdown. The agent ends if it panics.
+fn spawn(supervisor: &Supervisor, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    let token = supervisor.token().clone();
+    supervisor.spawn(TaskKind { name, on_error: OnError::ShutDown }, async move {
+        token.run_until_cancelled(task).await;
+        Ok::<(), Infallible>(())
+    });
+}

@@ -1,0 +1,210 @@
+//! Gets the certificates of an agent, and renews them when a third of their lifetime is left or the cluster has a new CA.
+
+use super::link::Link;
+use super::request::{self, Identity, Outcome};
+use super::{FOLDER, in_time, retry, spawn};
+use crate::config::Config;
+use crate::files;
+use crate::pki::Facts;
+use anyhow::{Context, Result, bail, ensure};
+use api::auth::authority::pem as to_pem;
+use api_machinery::certificates::pem;
+use api_machinery::machines;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use daemon::Supervisor;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use kube::config::AuthInfo;
+use rcgen::{KeyPair, PublicKeyData};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub(super) const CA_FILE: &str = "ca.crt";
+/// Interval at which the CA is read and the certificates are checked. Also the longest one for reading a pending request.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// First interval at which a pending request is read; doubled each time.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// Longest time between two renewals that fail, or that the old CA still signs.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);
+
+pub(super) struct Certificates {
+    folder: PathBuf,
+    node: String,
+    serving_names: Vec<String>,
+    /// Certificate and key of the node's server until its request is approved.
+    self_signed: String,
+    link: Link,
+    is_raftsman: bool,
+}
+
+impl Certificates {
+    pub(super) fn open(config: &Config, link: Link, is_raftsman: bool) -> Result<Arc<Self>> {
+        let node = config.node.name.clone();
+        let mut serving_names = vec![machines::serving_name(&node)];
+        if !is_raftsman {
+            serving_names.extend([node.clone(), config.advertise_address.to_string()]);
+        }
+        let own = rcgen::generate_simple_self_signed(serving_names.clone()).context("--node-name")?;
+        let self_signed = own.cert.pem() + &own.signing_key.serialize_pem();
+        Ok(Arc::new(Self { folder: config.data_dir.join(FOLDER), node, serving_names, self_signed, link, is_raftsman }))
+    }
+
+    /// Uses the stored certificates, and waits for those that are missing or have expired.
+    ///
+    /// # Errors
+    /// The cluster rejects the agent, or the stored certificates belong to another node.
+    pub(super) async fn obtain(&self) -> Result<()> {
+        // Other control planes leave serving certificates to an administrator.
+        for identity in self.identities().filter(|identity| self.is_raftsman || *identity == Identity::Node) {
+            match self.stored(identity)?.filter(|(_, facts)| !facts.remaining().is_zero()) {
+                Some((pem, facts)) => {
+                    let (folder, user) = (self.folder.display(), facts.common_name);
+                    ensure!(user == identity.user(&self.node), "{folder} belongs to {user}: change --node-name");
+                    self.install(identity, &pem);
+                }
+                None => self.renew(identity).await.context("failed to join the cluster")?,
+            }
+        }
+        if self.is_raftsman {
+            retry("read the CA of the cluster", async || self.follow_ca().await).await;
+        }
+        Ok(())
+    }
+
+    /// Renews until the shutdown.
+    pub(super) fn keep(self: &Arc<Self>, supervisor: &Supervisor) {
+        for identity in self.identities() {
+            spawn(supervisor, "renewal of a certificate", Arc::clone(self).keep_one(identity));
+        }
+        if self.is_raftsman {
+            spawn(supervisor, "changes of the CA", Arc::clone(self).keep_ca());
+        }
+    }
+
+    /// The present certificates of the node's server.
+    pub(super) fn serving(&self) -> Result<node::Certificates> {
+        let pem = self.stored(Identity::Serving)?.map_or_else(|| self.self_signed.clone(), |(pem, _)| pem).into_bytes();
+        let client_ca: String = self.link.authorities().iter().map(|der| to_pem(der)).collect();
+        Ok(node::Certificates { certificate_pem: pem.clone(), key_pem: pem, client_ca_pem: client_ca.into() })
+    }
+
+    fn identities(&self) -> impl Iterator<Item = Identity> {
+        [Identity::Node, Identity::Serving].into_iter().chain(self.is_raftsman.then_some(Identity::Machine))
+    }
+
+    async fn keep_one(self: Arc<Self>, identity: Identity) {
+        let mut backoff = CHECK_INTERVAL;
+        loop {
+            if self.is_due(identity)
+                && let Err(error) = self.renew(identity).await
+            {
+                tracing::warn!(?identity, error = crate::message(&error), "failed to renew a certificate; retrying");
+            }
+            let is_due = self.is_due(identity);
+            sleep(if is_due { backoff } else { CHECK_INTERVAL }).await;
+            backoff = if is_due { (backoff * 2).min(RENEWAL_INTERVAL_MAX) } else { CHECK_INTERVAL };
+        }
+    }
+
+    async fn keep_ca(self: Arc<Self>) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if let Err(error) = in_time(self.follow_ca()).await {
+                tracing::warn!(error = crate::message(&error), "failed to read the CA of the cluster; retrying");
+            }
+        }
+    }
+
+    async fn follow_ca(&self) -> Result<()> {
+        // Only administrators of the cluster can write to this namespace.
+        let maps: Api<ConfigMap> = Api::namespaced(self.link.client(Identity::Machine), "kube-system");
+        let published = maps.get("kube-root-ca.crt").await?.data.and_then(|mut data| data.remove("ca.crt"));
+        let (published, file) = (published.unwrap_or_default(), self.folder.join(CA_FILE));
+        if files::read(&file).is_ok_and(|saved| saved == published) {
+            return Ok(());
+        }
+        // A new CA is first published together with the old one. Anything else would cut the agent off for good.
+        let (new, old) = (authorities(&published), self.link.authorities());
+        ensure!(new.iter().any(|ca| old.contains(ca)), "kube-root-ca.crt has no CA that this agent trusts");
+        files::write_public(&file, published.as_bytes())?;
+        self.link.trust(new);
+        Ok(())
+    }
+
+    fn is_due(&self, identity: Identity) -> bool {
+        let Ok(Some((_, facts))) = self.stored(identity) else { return true };
+        // A server adds a new CA after the old one.
+        let authorities = self.link.authorities();
+        let successor = authorities.iter().skip(1).next_back().and_then(|der| Facts::of(&to_pem(der)).ok());
+        facts.is_due() || self.is_raftsman && successor.is_some_and(|ca| ca.subject != facts.issuer)
+    }
+
+    /// Requests a certificate for a new key, and waits for it without a limit: an administrator may have to approve it.
+    async fn renew(&self, identity: Identity) -> Result<()> {
+        // Stored first, because the cluster reserves the name of a new node for this key.
+        let key_file = self.file(identity).with_extension("key");
+        if !key_file.exists() {
+            files::write_private(&key_file, KeyPair::generate()?.serialize_pem().as_bytes())?;
+        }
+        let key = KeyPair::from_pem(&files::read_private(&key_file)?)?;
+        let csr = identity.request(&self.node, &self.serving_names, &key)?;
+        let (client, mut pause) = (self.link.client(Identity::Node), POLL_INTERVAL_MIN);
+        let outcome = loop {
+            match in_time(async { Ok(request::submit(client.clone(), &csr).await?) }).await {
+                Ok(Outcome::Issued(certificate)) => break Ok(certificate),
+                Ok(Outcome::Rejected(reason)) => break Err(reason),
+                Ok(Outcome::Pending(request)) if (CHECK_INTERVAL / 2..CHECK_INTERVAL).contains(&pause) => {
+                    tracing::info!(request, "waiting for the approval of a certificate signing request");
+                }
+                Ok(Outcome::Pending(_)) => {}
+                Err(error) => match error.downcast_ref() {
+                    Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
+                        bail!("the token or certificate is wrong or has expired: {}", status.message);
+                    }
+                    _ => tracing::warn!(error = crate::message(&error), "failed to request a certificate; retrying"),
+                },
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(CHECK_INTERVAL);
+        };
+        let is_own =
+            |pem: &&String| Facts::of(pem).is_ok_and(|facts| facts.public_key == key.subject_public_key_info());
+        let issued = outcome.as_ref().ok().filter(is_own).map(|pem| format!("{}\n{}", pem.trim(), key.serialize_pem()));
+        if let Some(pem) = &issued {
+            files::write_private(&self.file(identity), pem.as_bytes())?;
+            self.install(identity, pem);
+            tracing::info!(?identity, "received a certificate");
+        }
+        std::fs::remove_file(&key_file).with_context(|| format!("cannot delete {}", key_file.display()))?;
+        ensure!(issued.is_some(), outcome.err().unwrap_or_else(|| "the certificate is for another key".to_owned()));
+        Ok(())
+    }
+
+    fn install(&self, identity: Identity, pem: &str) {
+        let (chain, key) = pem.split_at(pem.rfind("-----BEGIN").unwrap_or_default());
+        let (client_certificate_data, client_key_data) =
+            (Some(STANDARD.encode(chain)), Some(STANDARD.encode(key).into()));
+        self.link
+            .use_certificate(identity, AuthInfo { client_certificate_data, client_key_data, ..AuthInfo::default() });
+    }
+
+    /// The certificate followed by its key, and its content.
+    fn stored(&self, identity: Identity) -> Result<Option<(String, Facts)>> {
+        let file = self.file(identity);
+        let Some(pem) = file.exists().then(|| files::read_private(&file)).transpose()? else { return Ok(None) };
+        let facts = Facts::of(&pem).with_context(|| format!("cannot read {}", file.display()))?;
+        Ok(Some((pem, facts)))
+    }
+
+    fn file(&self, identity: Identity) -> PathBuf {
+        self.folder.join(identity.name()).with_extension("pem")
+    }
+}
+
+/// The certificates of a PEM file, DER.
+pub(super) fn authorities(text: &str) -> Vec<Vec<u8>> {
+    pem::blocks(text.as_bytes()).map(|block| block.der).collect()
+}

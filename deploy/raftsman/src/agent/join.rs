@@ -1,0 +1,65 @@
+//! The first contact with a cluster: finds its CA and the address of this machine.
+
+use super::certificates::{CA_FILE, authorities};
+use super::link::SERVER_NAME;
+use super::retry;
+use super::settings::Cluster;
+use crate::join::{client, hash};
+use crate::token::Token;
+use crate::{files, kubeconfig};
+use anyhow::{Context, Result, anyhow};
+use daemon::Resolver;
+use http::Uri;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+const HTTPS_PORT: u16 = 443;
+
+/// The server, its CA, and the credentials with which the agent can request its first certificate.
+pub(super) async fn first_contact(cluster: &Cluster, folder: &Path) -> Result<kube::Config> {
+    let (server, token) = match cluster {
+        Cluster::Other { kubeconfig } => return kubeconfig::read(kubeconfig).await,
+        Cluster::Raftsman { server, token } => (server, token),
+    };
+    let mut config = kube::Config::new(server.clone());
+    config.tls_server_name = Some(SERVER_NAME.to_owned());
+    config.auth_info.token = token.as_ref().map(|token| token.bearer.clone().into());
+    config.root_cert = Some(if folder.join(CA_FILE).exists() {
+        authorities(&files::read(&folder.join(CA_FILE))?)
+    } else {
+        let token = token.as_ref().context("the first start needs --token, which `raftsman token create` prints")?;
+        vec![retry(&format!("connect to {server}"), async || pinned_ca(server, token).await).await?]
+    });
+    Ok(config)
+}
+
+/// Takes the CA from a TLS handshake, without sending the token. The inner error is that of a server of another cluster.
+async fn pinned_ca(server: &Uri, token: &Token) -> Result<Result<Vec<u8>>> {
+    let connection = TcpStream::connect(&*resolve(server).await?).await?;
+    match TlsConnector::from(client::tls(token.ca_hash)?).connect(SERVER_NAME.try_into()?, connection).await {
+        Ok(stream) => {
+            let mut chain = stream.get_ref().1.peer_certificates().into_iter().flatten();
+            Ok(chain.find(|one| hash(one) == token.ca_hash).map(|ca| ca.to_vec()).context("the server has sent no CA"))
+        }
+        Err(error) if error.kind() == ErrorKind::InvalidData => Ok(Err(anyhow!("failed to verify {server}: {error}"))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The source address of the route to the server. No packet is sent.
+pub(super) async fn own_address(server: &Uri) -> Result<IpAddr> {
+    // Pods have IPv4 addresses by default.
+    let server =
+        resolve(server).await?.into_iter().min_by_key(SocketAddr::is_ipv6).context("the server has no address")?;
+    let socket = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    socket.connect(server)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+async fn resolve(server: &Uri) -> Result<Vec<SocketAddr>> {
+    let host = server.host().unwrap_or_default().trim_matches(['[', ']']);
+    Ok(Resolver::new(1).resolve(host, server.port_u16().unwrap_or(HTTPS_PORT)).await?)
+}

@@ -1,0 +1,126 @@
+//! API clients whose server, CA and certificates can be replaced while they are in use.
+
+use super::request::Identity;
+use futures::stream;
+use http::header::USER_AGENT;
+use http::{HeaderValue, Request, Uri};
+use http_body_util::{BodyExt, StreamBody};
+use kube::client::Body;
+use kube::config::AuthInfo;
+use kube::{Client, Config};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use tower::BoxError;
+
+/// A name in the certificate of every API server, at whichever address it is reached.
+pub(super) const SERVER_NAME: &str = "kubernetes.default.svc";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const ABANDONED: &str = "the API server does not respond; connecting again";
+
+/// The agent's connections to the API servers. Clones share them.
+#[derive(Clone)]
+pub(super) struct Link(Arc<Mutex<State>>);
+
+struct State {
+    /// The server that the agent was started with, the CA, and the credentials of identities without a certificate.
+    given: Config,
+    certificates: HashMap<Identity, AuthInfo>,
+    server: Uri,
+    /// Cancelled when the agent leaves this server.
+    abandoned: CancellationToken,
+    /// Each has a pool of connections.
+    clients: HashMap<(Uri, Identity), Client>,
+}
+
+impl Link {
+    pub(super) fn new(mut given: Config) -> Self {
+        given.connect_timeout = Some(CONNECT_TIMEOUT);
+        given.default_retry = false;
+        given.headers.push((USER_AGENT, HeaderValue::from_static("kubelet")));
+        let (server, abandoned) = (given.cluster_url.clone(), CancellationToken::new());
+        Self(Arc::new(Mutex::new(State {
+            given,
+            certificates: HashMap::new(),
+            server,
+            abandoned,
+            clients: HashMap::new(),
+        })))
+    }
+
+    /// A client of whichever server is in use. Its requests and watches fail as soon as the agent leaves their server, since a
+    /// machine that has lost power closes no connection.
+    pub(super) fn client(&self, identity: Identity) -> Client {
+        let link = self.clone();
+        let send = move |request: Request<Body>| {
+            let mut state = link.0.lock();
+            let server = state.server.clone();
+            let (client, abandoned) = (state.client(server, identity), state.abandoned.clone());
+            async move {
+                let response = abandoned.run_until_cancelled(client?.send(request)).await.ok_or(ABANDONED)??;
+                let next = |(mut body, abandoned): (Body, CancellationToken)| async move {
+                    let frame = abandoned.run_until_cancelled(body.frame()).await.ok_or(ABANDONED)?.transpose()?;
+                    Ok::<_, BoxError>(frame.map(|frame| (frame, (body, abandoned))))
+                };
+                Ok::<_, BoxError>(response.map(|body| StreamBody::new(stream::try_unfold((body, abandoned), next))))
+            }
+        };
+        let service = tower::ServiceBuilder::new().layer(crate::server::clients::retries()).service_fn(send);
+        Client::new(service, "default")
+    }
+
+    /// A client of one server, with the present certificate. It repeats no request.
+    pub(super) fn client_of(&self, server: &Uri, identity: Identity) -> kube::Result<Client> {
+        self.0.lock().client(server.clone(), identity)
+    }
+
+    pub(super) fn server(&self) -> Uri {
+        self.0.lock().server.clone()
+    }
+
+    /// Ends all running requests, and sends further ones to this server.
+    pub(super) fn switch_to(&self, server: Uri) {
+        let mut state = self.0.lock();
+        state.server = server;
+        state.clients.clear();
+        std::mem::take(&mut state.abandoned).cancel();
+    }
+
+    /// The certificates of the cluster CA, DER.
+    pub(super) fn authorities(&self) -> Vec<Vec<u8>> {
+        self.0.lock().given.root_cert.clone().unwrap_or_default()
+    }
+
+    pub(super) fn trust(&self, authorities: Vec<Vec<u8>>) {
+        let mut state = self.0.lock();
+        state.given.root_cert = Some(authorities);
+        state.clients.clear();
+    }
+
+    pub(super) fn use_certificate(&self, identity: Identity, certificate: AuthInfo) {
+        let mut state = self.0.lock();
+        state.certificates.insert(identity, certificate);
+        state.clients.clear();
+    }
+}
+
+impl State {
+    fn client(&mut self, server: Uri, identity: Identity) -> kube::Result<Client> {
+        let key = (server.clone(), identity);
+        if let Some(client) = self.clients.get(&key) {
+            return Ok(client.clone());
+        }
+        let mut config = self.given.clone();
+        if server != config.cluster_url {
+            (config.cluster_url, config.tls_server_name) = (server, Some(SERVER_NAME.to_owned()));
+        }
+        if let Some(certificate) = self.certificates.get(&identity) {
+            config.auth_info = certificate.clone();
+        }
+        let client = Client::try_from(config)?;
+        self.clients.insert(key, client.clone());
+        Ok(client)
+    }
+}

@@ -1,0 +1,157 @@
+//! `raftsman check`: reports the requirements that this machine does not meet, without starting anything.
+
+mod disk;
+mod kernel;
+
+use crate::config::{Config, PodNetwork, Settings};
+use crate::{agent, runtimes};
+use anyhow::{Result, ensure};
+use clap::Args;
+use ipnet::IpNet;
+use node::pod_network::host;
+use node::{Tools, find_program};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
+
+/// Flags of `raftsman check`.
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// Check for `raftsman agent` instead of `raftsman server`
+    #[arg(long)]
+    agent: bool,
+    /// The configuration file of the server
+    #[arg(long, conflicts_with = "agent")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// The result of one check.
+pub(crate) struct Finding {
+    subject: String,
+    /// A description in both cases.
+    outcome: Result<String, String>,
+    /// False if a failure is only a warning.
+    is_required: bool,
+}
+
+impl Finding {
+    fn required(subject: &str, outcome: Result<String, String>) -> Self {
+        Self { subject: subject.to_owned(), outcome, is_required: true }
+    }
+
+    fn advised(subject: &str, outcome: Result<String, String>) -> Self {
+        Self { is_required: false, ..Self::required(subject, outcome) }
+    }
+}
+
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let file = arguments.config.as_deref().map(Settings::read).transpose()?.unwrap_or_default();
+    let mut settings = arguments.settings.or(file);
+    if arguments.agent {
+        settings.data_dir.get_or_insert_with(|| agent::DATA_DIR.into());
+        settings.bind_address.get_or_insert(Ipv4Addr::UNSPECIFIED.into());
+    }
+    let config = settings.resolve()?;
+    let at = |port| SocketAddr::new(config.bind_address, port);
+    let runtime = runtimes::one()?;
+    let mut findings = vec![disk::space(&config.data_dir)];
+    if !arguments.agent {
+        findings.extend([disk::sync_time(&config.data_dir), port("--secure-port", at(config.secure_port))]);
+        // A single server opens them only when another one is added.
+        let later = [port("--peer-port", at(config.peer_port)), port("--join-port", at(config.join_port))];
+        findings.extend(later.map(|finding| Finding { is_required: false, ..finding }));
+        findings.push(runtime.block_on(networks(&config)));
+    }
+    if config.node.is_wanted {
+        findings.push(port("--kubelet-port", at(config.node.port)));
+        findings.extend(runtime.block_on(node(&config)));
+    }
+    for Finding { subject, outcome, is_required } in &findings {
+        let (level, text) = match outcome {
+            Ok(text) => ("ok", text),
+            Err(text) => (if *is_required { "error" } else { "warning" }, text),
+        };
+        println!("{level:8} {subject:18} {text}");
+    }
+    require(findings)
+}
+
+/// Logs the warnings.
+///
+/// # Errors
+/// All required checks that have failed.
+pub(crate) fn require(findings: Vec<Finding>) -> Result<()> {
+    let mut errors = Vec::new();
+    for Finding { subject, outcome, is_required } in findings {
+        match outcome {
+            Ok(_) => {}
+            Err(text) if is_required => errors.push(format!("{subject}: {text}")),
+            Err(text) => tracing::warn!("{subject}: {text}"),
+        }
+    }
+    ensure!(errors.is_empty(), "this machine does not meet the requirements: {}", errors.join("; "));
+    Ok(())
+}
+
+/// Checks the kernel and the programs that containers need.
+pub(crate) async fn node(config: &Config) -> Vec<Finding> {
+    let mut findings = kernel::findings();
+    if let Some(socket) = &config.node.runtime_socket {
+        let connected = tokio::net::UnixStream::connect(socket).await;
+        let outcome = connected.map(|_| "listens".to_owned()).map_err(|error| format!("{}: {error}", socket.display()));
+        // It may start later.
+        findings.push(Finding::advised("container runtime", outcome));
+        return findings;
+    }
+    let tools = Tools::find().map(|_| "containerd, runc and CNI plugins".to_owned());
+    findings.push(Finding::required("container runtime", tools.map_err(|missing| missing.to_string())));
+    if config.node.pod_network != PodNetwork::Cni {
+        let path =
+            |name| find_program(name).map(|path| path.display().to_string()).ok_or("is not installed".to_owned());
+        findings.extend([Finding::required("ip", path("ip")), Finding::advised("iptables", path("iptables"))]);
+        let tables = host::run("nft", &["list", "tables"], "").await;
+        findings
+            .push(Finding::advised("nftables", tables.map(|_| "works".to_owned()).map_err(|error| error.to_string())));
+    }
+    findings
+}
+
+pub(crate) fn port(flag: &str, address: SocketAddr) -> Finding {
+    let bound = TcpListener::bind(address).map(|_| format!("{address} is free"));
+    Finding::required(flag, bound.map_err(|error| format!("cannot listen on {address}: {error}")))
+}
+
+/// Pods and Services would hide machines that have the same addresses.
+async fn networks(config: &Config) -> Finding {
+    let outcome = host::interfaces().await.map_err(|error| error.to_string()).and_then(|interfaces| {
+        let own: Vec<IpNet> = config.pod_pools.iter().map(|pool| pool.network()).chain([config.service_cidr]).collect();
+        let foreign = interfaces.iter().filter(|interface| !interface.name.starts_with("raftsman"));
+        let overlaps = |network: &&IpNet| own.iter().any(|own| own.contains(*network) || network.contains(own));
+        match foreign.flat_map(|interface| &interface.addresses).find(overlaps) {
+            Some(network) => Err(format!("{network} of this machine overlaps --cluster-cidr or --service-cidr")),
+            None => Ok("pods and Services have their own".to_owned()),
+        }
+    });
+    Finding::advised("networks", outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // proves: DI-24
+    #[test]
+    fn all_failed_requirements_are_named_and_warnings_are_no_failure() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let warning = || Finding::advised("slow", Err(String::new()));
+        require(vec![warning(), port("--free", "127.0.0.1:0".parse().unwrap())]).unwrap();
+        let findings =
+            vec![port("--used", listener.local_addr().unwrap()), warning(), disk::sync_time("/proc/a".as_ref())];
+        let error = require(findings).unwrap_err().to_string();
+        assert!(
+            error.contains("--used: cannot listen on") && error.contains("; disk speed: cannot write to /proc"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,150 @@
+//! `raftsman token`: the tokens with which agents join. They are bootstrap tokens of Kubernetes, stored as Secrets.
+
+use crate::join::{hash, hex, unhex};
+use crate::{config, data_dir, kubeconfig, runtimes};
+use anyhow::{Context, Result};
+use api_machinery::machines::TOKEN_GROUP;
+use clap::{Args, Subcommand};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::{Api, Client};
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+const TYPE: &str = "bootstrap.kubernetes.io/token";
+const ID_CHARACTERS: usize = 6;
+const SECRET_CHARACTERS: usize = 16;
+const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Flags of `raftsman token`.
+#[derive(Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    /// The server's data directory [default: /var/lib/raftsman or that of deploy/up]
+    #[arg(long, global = true)]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Print a new token, which any number of agents can use
+    Create {
+        /// Time after which the token is deleted; 0 keeps it
+        #[arg(long, default_value = "24h")]
+        ttl: String,
+        /// A text that `raftsman token list` shows
+        #[arg(long, default_value = "")]
+        description: String,
+        /// Print the whole command for a new machine
+        #[arg(long)]
+        print_join_command: bool,
+    },
+    /// Show all tokens, without their secret part
+    List,
+    /// Delete a token; agents that have joined with it keep running
+    Delete {
+        /// The token or its id
+        token: String,
+    },
+}
+
+/// The text that an agent needs to join: `ID.SECRET.HASH`.
+#[derive(Clone)]
+pub(crate) struct Token {
+    /// `ID.SECRET`, which a kubelet can use too.
+    pub(crate) bearer: String,
+    /// SHA-256 of the cluster's CA certificate.
+    pub(crate) ca_hash: [u8; 32],
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let limited = async { tokio::time::timeout(TIMEOUT, execute(arguments)).await };
+    runtimes::one()?.block_on(limited).context("the server does not respond")?
+}
+
+async fn execute(arguments: &Arguments) -> Result<()> {
+    let data_dir = arguments.data_dir.clone().unwrap_or_else(data_dir::existing);
+    let cluster = kubeconfig::read(&kubeconfig::path(&data_dir)).await?;
+    let client = Client::try_from(cluster.clone())?;
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    match &arguments.command {
+        Command::Create { ttl, description, print_join_command } => {
+            let ca = cluster.root_cert.iter().flatten().next().context("the kubeconfig has no CA")?;
+            let (id, secret) = (random(ID_CHARACTERS), random(SECRET_CHARACTERS));
+            let stored = stored(&id, &secret, config::parse_duration("--ttl", ttl)?, description)?;
+            // Servers without a node have not created it.
+            node::provisioner::create_class(&client).await.context("failed to create the default StorageClass")?;
+            secrets.create(&PostParams::default(), &stored).await.context("failed to store the token")?;
+            if *print_join_command {
+                print!("raftsman agent --server {} --token ", cluster.cluster_url.to_string().trim_end_matches('/'));
+            }
+            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hash: hash(ca) });
+        }
+        Command::List => {
+            let listed = secrets.list(&ListParams::default().fields(&format!("type={TYPE}"))).await?;
+            println!("ID       EXPIRES                DESCRIPTION");
+            for data in listed.into_iter().filter_map(|secret| secret.data) {
+                let text = |key: &str| data.get(key).and_then(|bytes| str::from_utf8(&bytes.0).ok());
+                let [id, description] = ["token-id", "description"].map(|key| text(key).unwrap_or_default());
+                println!("{id:8} {:22} {description}", text("expiration").unwrap_or("never"));
+            }
+        }
+        Command::Delete { token } => {
+            let id =
+                token.split('.').next().filter(|id| is_part(id, ID_CHARACTERS)).context("not the id of a token")?;
+            secrets.delete(&format!("bootstrap-token-{id}"), &DeleteParams::default()).await?;
+            println!("token {id} deleted");
+        }
+    }
+    Ok(())
+}
+
+fn stored(id: &str, secret: &str, ttl: Duration, description: &str) -> Result<Secret> {
+    let expiration = format!("{:.0}", Timestamp::now().checked_add(ttl).context("--ttl")?);
+    let data = [
+        ("token-id", id),
+        ("token-secret", secret),
+        ("description", description),
+        ("usage-bootstrap-authentication", "true"),
+        ("auth-extra-groups", TOKEN_GROUP),
+    ];
+    let data = data.into_iter().chain((!ttl.is_zero()).then_some(("expiration", expiration.as_str())));
+    let string_data = Some(data.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+    let mut stored = Secret { type_: Some(TYPE.to_owned()), string_data, ..Secret::default() };
+    stored.metadata.name = Some(format!("bootstrap-token-{id}"));
+    Ok(stored)
+}
+
+fn random(characters: usize) -> String {
+    (0..characters).map(|_| char::from(ALPHABET[rand::random_range(..ALPHABET.len())])).collect()
+}
+
+fn is_part(text: &str, characters: usize) -> bool {
+    text.len() == characters && text.bytes().all(|byte| ALPHABET.contains(&byte))
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}.{}", self.bearer, hex(&self.ca_hash))
+    }
+}
+
+impl FromStr for Token {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let parse = || {
+            let (bearer, ca_hash) = text.trim().rsplit_once('.')?;
+            bearer
+                .split_once('.')
+                .filter(|(id, secret)| is_part(id, ID_CHARACTERS) && is_part(secret, SECRET_CHARACTERS))?;
+            Some(Self { bearer: bearer.to_owned(), ca_hash: unhex(ca_hash)? })
+        };
+        parse().context("--token: not a token that `raftsman token create` printed")
+    }
+}

@@ -1,0 +1,147 @@
+//! The built-in network of pods: a bridge with the node's range, and routes to the ranges of the other nodes.
+//!
+//! Packets go directly to nodes in the same network, and through VXLAN to all others. The state of the kernel stays when the
+//! agent stops, because the pods keep running.
+
+pub mod host;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use crate::tasks::spawn;
+use api_client::{Delta, Informer, Key};
+use daemon::{OnError, Supervisor, TaskKind};
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::WatchParams;
+use kube::{Api, Client};
+use node_cri::Runtime;
+use node_cri::supervise::{BRIDGE, Bridge, Containerd, find_program};
+use plan::{Peer, Plan};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Label of a node. With the value `vxlan`, other nodes of the same network do not reach its pods directly.
+pub const MODE_LABEL: &str = "raftsman.io/pod-network";
+
+const TASK: TaskKind = TaskKind { name: "pod network", on_error: OnError::Log };
+/// Time after which routes and rules are written again, in case another program has removed them.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Shortest time between two syncs, so that many changes of nodes are applied together.
+const SYNC_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// Access to the nodes whose pods are connected.
+#[derive(Clone)]
+pub enum Peers {
+    /// A client that may watch all nodes.
+    All(Client),
+    /// A client that may watch only this node. Another program has to add the routes.
+    None(Client),
+}
+
+struct Network {
+    node: Key,
+    nodes: Arc<Informer<Node>>,
+    changed: Arc<Notify>,
+    containerd: Containerd,
+    runtime: node_cri::Client,
+}
+
+/// Keeps the network until the supervisor stops. The runtime reports a ready network once the node has a range.
+pub(crate) fn start(
+    peers: Peers,
+    node: &str,
+    containerd: Containerd,
+    runtime: node_cri::Client,
+    supervisor: &Supervisor,
+) {
+    let (client, params) = match peers {
+        Peers::All(client) => (client, WatchParams::default()),
+        Peers::None(client) => (client, WatchParams::default().fields(&format!("metadata.name={node}"))),
+    };
+    let nodes = Informer::start(Api::<Node>::all(client), params.labels("type!=hollow"), supervisor);
+    let changed = Arc::new(Notify::new());
+    let notified = Arc::clone(&changed);
+    nodes.on_change(move |delta| match delta {
+        Delta::Applied { old, new } if old.as_deref().and_then(Peer::of) == Peer::of(new) => {}
+        _ => notified.notify_one(),
+    });
+    let network = Arc::new(Network { node: Key::new("", node), nodes, changed, containerd, runtime });
+    spawn(supervisor, TASK, move || Arc::clone(&network).run());
+}
+
+impl Network {
+    async fn run(self: Arc<Self>) {
+        self.nodes.synced().await;
+        let mut checked_ranges = Vec::new();
+        loop {
+            let pause = match self.sync(&mut checked_ranges).await {
+                Ok(()) => REPAIR_INTERVAL,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to configure the network of pods; retrying");
+                    RETRY_INTERVAL
+                }
+            };
+            tokio::time::sleep(SYNC_INTERVAL_MIN).await;
+            let _ = tokio::time::timeout(pause, self.changed.notified()).await;
+        }
+    }
+
+    /// `checked_ranges` are those that the addresses of running pods were last compared with.
+    async fn sync(&self, checked_ranges: &mut Vec<IpNet>) -> io::Result<()> {
+        let Some(own) = self.nodes.index().get(&self.node).as_deref().and_then(Peer::of) else { return Ok(()) };
+        let mut nodes = self.nodes.index().list();
+        nodes.sort_by_key(|node| node.metadata.creation_timestamp.clone());
+        let peers: Vec<Peer> = nodes.iter().filter_map(|node| Peer::of(node)).collect();
+        let plan = Plan::new(&own, &peers, &host::interfaces().await?, &host::routes().await?);
+        let filtered = host::run("nft", &["-f", "-"], &plan.rules).await;
+        // Without nftables the CNI plugin masquerades, also connections to pods of other nodes.
+        let bridge = Bridge { ranges: own.ranges.clone(), mtu: plan.mtu, masquerades: filtered.is_err() };
+        let routed = async {
+            host::batch("ip", &plan.ip_commands).await.and(host::batch("bridge", &plan.bridge_commands).await)
+        };
+        let routed = routed.await;
+        self.containerd.use_bridge(&bridge)?;
+        if *checked_ranges != own.ranges {
+            self.stop_pods_outside(&own.ranges).await.map_err(io::Error::other)?;
+            *checked_ranges = own.ranges;
+        }
+        allow_forwarding().await?;
+        match filtered {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => routed,
+        }
+    }
+
+    /// A node that was deleted and has registered again has a new range. Its pods are started again with new addresses.
+    async fn stop_pods_outside(&self, ranges: &[IpNet]) -> Result<(), node_cri::Error> {
+        for sandbox in self.runtime.list_pod_sandboxes(None).await?.into_iter().filter(|sandbox| sandbox.ready) {
+            let status = self.runtime.pod_sandbox_status(&sandbox.id).await?;
+            let mut addresses = status.ips.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+            if addresses.any(|address| !ranges.iter().any(|range| range.contains(&address))) {
+                tracing::info!(pod = sandbox.name, "stopping a pod whose address is not in the range of this node");
+                self.runtime.stop_pod_sandbox(&sandbox.id).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Accepts the packets of pods if iptables drops forwarded packets by default, as it does on machines with Docker.
+async fn allow_forwarding() -> io::Result<()> {
+    if find_program("iptables").is_none() {
+        return Ok(());
+    }
+    let rules = host::run("iptables", &["-w", "-S", "FORWARD"], "").await?;
+    for direction in ["-i", "-o"] {
+        let arguments = ["-w", "-A", "FORWARD", direction, BRIDGE, "-j", "ACCEPT"];
+        if rules.contains("-P FORWARD DROP") && !rules.contains(&arguments[1..].join(" ")) {
+            host::run("iptables", &arguments, "").await?;
+        }
+    }
+    Ok(())
+}

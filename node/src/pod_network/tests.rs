@@ -1,0 +1,40 @@
+use super::host::Interface;
+use super::plan::{Peer, Plan};
+
+fn peer(address: &str, range: &str) -> Peer {
+    Peer { address: address.parse().unwrap(), ranges: vec![range.parse().unwrap()], needs_vxlan: false }
+}
+
+/// The commands for routes on a node in 192.0.2.0/24 that has a route to 10.42.1.0/24.
+fn routes(peers: &[Peer]) -> Vec<String> {
+    let uplink = Interface { mtu: 1500, addresses: vec!["192.0.2.1/24".parse().unwrap()], ..Interface::default() };
+    let existing = [("10.42.1.0/24".parse().unwrap(), "eth0".to_owned())];
+    let plan = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), peers, &[uplink], &existing);
+    let routes = plan.ip_commands.iter().filter_map(|line| line.strip_prefix("route ")?.strip_suffix(" proto 114"));
+    routes.map(str::to_owned).collect()
+}
+
+#[test]
+fn vxlan_is_used_for_other_networks_for_the_other_family_and_on_request() {
+    let peers = [
+        peer("192.0.2.2", "10.42.1.0/24"),
+        peer("198.51.100.1", "10.42.2.0/24"),
+        Peer { needs_vxlan: true, ..peer("192.0.2.3", "10.42.3.0/24") },
+        peer("192.0.2.4", "fd00::/64"),
+    ];
+    let expected = [
+        "replace 10.42.1.0/24 via 192.0.2.2",
+        "replace 10.42.2.0/24 via 10.42.2.0 dev raftsman-vxlan onlink",
+        "replace 10.42.3.0/24 via 10.42.3.0 dev raftsman-vxlan onlink",
+        "replace fd00::/64 via fd00:: dev raftsman-vxlan onlink",
+    ];
+    assert_eq!(routes(&peers), expected);
+}
+
+#[test]
+fn a_later_node_cannot_take_the_packets_of_others() {
+    for range in ["0.0.0.0/0", "10.42.0.128/25", "10.42.3.0/24", "10.42.3.64/26", "10.42.2.0/23", "192.0.2.0/25"] {
+        let peers = [peer("192.0.2.2", "10.42.3.0/24"), peer("192.0.2.3", range), peer("127.0.0.1", "10.42.9.0/24")];
+        assert_eq!(routes(&peers), ["delete 10.42.1.0/24", "replace 10.42.3.0/24 via 192.0.2.2"], "{range}");
+    }
+}
