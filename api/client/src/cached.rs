@@ -2,9 +2,11 @@
 //!
 //! An object that was trimmed must never be written back as a whole: patch it.
 
+use crate::volumes::inline_disk;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, PodCertificateRequest};
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, ClusterTrustBundle, PodCertificateRequest};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, ContainerState, ContainerStateTerminated, ContainerStatus, Endpoints, Namespace, Node,
@@ -15,7 +17,13 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
+use k8s_openapi::api::resource::v1::{
+    DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
+};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
+};
+use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use kube::api::DynamicObject;
@@ -68,11 +76,28 @@ impl Cached for ServiceCIDR {}
 impl Cached for StatefulSet {}
 impl Cached for VolumeAttributesClass {}
 impl Cached for StorageClass {}
+impl Cached for Node {}
+impl Cached for CSIDriver {}
+impl Cached for CSINode {}
+impl Cached for CSIStorageCapacity {}
+impl Cached for ClusterTrustBundle {}
+impl Cached for DeviceClass {}
+impl Cached for DeviceTaintRule {}
+impl Cached for HorizontalPodAutoscaler {}
+impl Cached for ResourceClaim {}
+impl Cached for ResourceClaimTemplate {}
+impl Cached for StorageVersionMigration {}
 
-impl Cached for Node {
-    fn trim(&mut self) {
-        self.metadata.managed_fields = None;
-        self.status.iter_mut().for_each(|status| status.images = None);
+impl Cached for VolumeAttachment {
+    fn node(&self) -> Option<&str> {
+        Some(&self.spec.node_name)
+    }
+}
+
+impl Cached for ResourceSlice {
+    /// Slices that are not local to one node are found under the empty name.
+    fn node(&self) -> Option<&str> {
+        Some(self.spec.node_name.as_deref().unwrap_or_default())
     }
 }
 
@@ -98,17 +123,19 @@ impl Cached for Pod {
     }
 }
 
-/// Containers keep their name, ports, resources and restart policy. Volumes are kept only if they must be bound before the
-/// pod can run.
+/// Containers keep their name, image, ports, resources and restart policy. Volumes are kept only if they restrict the
+/// nodes of the pod.
 fn trim_spec(spec: &mut PodSpec) {
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-        let Container { name, ports, resources, restart_policy, .. } = std::mem::take(container);
-        *container = Container { name, ports, resources, restart_policy, ..Container::default() };
+        let Container { name, image, ports, resources, restart_policy, .. } = std::mem::take(container);
+        *container = Container { name, image, ports, resources, restart_policy, ..Container::default() };
     }
     spec.containers.shrink_to_fit();
     spec.ephemeral_containers = None;
     if let Some(volumes) = &mut spec.volumes {
-        volumes.retain(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
+        volumes.retain(|volume| {
+            volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() || inline_disk(volume).is_some()
+        });
         volumes.shrink_to_fit();
     }
 }
@@ -116,11 +143,22 @@ fn trim_spec(spec: &mut PodSpec) {
 /// Of the containers, only those that were restarted are kept. The policies of a Job need all conditions and the exit codes
 /// of all containers of its pods.
 fn trim_status(status: &mut PodStatus, is_of_job: bool) {
-    let PodStatus { phase, reason, pod_ip, pod_ips, conditions, container_statuses, init_container_statuses, .. } =
-        std::mem::take(status);
+    let PodStatus {
+        phase,
+        reason,
+        start_time,
+        nominated_node_name,
+        resource_claim_statuses,
+        pod_ip,
+        pod_ips,
+        conditions,
+        container_statuses,
+        init_container_statuses,
+        ..
+    } = std::mem::take(status);
     let conditions = conditions.map(|mut conditions| {
         if is_of_job {
-            conditions.iter_mut().for_each(trim_condition);
+            conditions.iter_mut().filter(|one| !POD_CONDITIONS.contains(&one.type_.as_str())).for_each(trim_condition);
         } else {
             conditions.retain(|condition| POD_CONDITIONS.contains(&condition.type_.as_str()));
         }
@@ -141,6 +179,9 @@ fn trim_status(status: &mut PodStatus, is_of_job: bool) {
     *status = PodStatus {
         phase,
         reason,
+        start_time,
+        nominated_node_name,
+        resource_claim_statuses,
         pod_ip,
         pod_ips,
         conditions,
@@ -191,7 +232,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_trimmed_pod_keeps_its_ports_resources_and_readiness_but_not_its_images() {
+    fn a_trimmed_pod_keeps_its_ports_resources_and_readiness_but_not_its_environment() {
         let condition = |type_: &str| json!({ "type": type_, "status": "True" });
         let container = |name: &str, restarts: i32| json!({ "name": name, "image": "i", "imageID": "i", "ready": true, "restartCount": restarts });
         let mut pod: Pod = serde_json::from_value(json!({
@@ -226,7 +267,7 @@ mod tests {
                 "spec": {
                     "nodeName": "n",
                     "containers": [{
-                        "name": "c", "ports": [{ "containerPort": 80 }], "resources": { "requests": { "cpu": "1" } },
+                        "name": "c", "image": "i", "ports": [{ "containerPort": 80 }], "resources": { "requests": { "cpu": "1" } },
                     }],
                     "initContainers": [{ "name": "s", "restartPolicy": "Always" }],
                     "volumes": [{ "name": "y", "persistentVolumeClaim": { "claimName": "z" } }],

@@ -20,6 +20,12 @@ pub fn matches_labels(selector: Option<&LabelSelector>, labels: Option<&Labels>)
         })
 }
 
+/// True if the selector has no requirements.
+pub fn selects_all(selector: &LabelSelector) -> bool {
+    selector.match_labels.as_ref().is_none_or(Labels::is_empty)
+        && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
+}
+
 /// True if the node has the labels of the pod's `nodeSelector` and matches a required term of its node affinity.
 pub fn matches_node(pod: &PodSpec, node: &Node) -> bool {
     let affinity = pod.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());

@@ -3,7 +3,7 @@
 
 use crate::selector::{matches_labels, matches_term};
 use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -235,6 +235,17 @@ fn has_same_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
     let own = volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
     let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
     own.unwrap_or_default() == wanted.unwrap_or_default()
+}
+
+/// The identity of a network disk that a pod names directly, and true if the pod can share it with other readers.
+pub fn inline_disk(volume: &Volume) -> Option<(String, bool)> {
+    let (identity, is_read_only) = match volume {
+        Volume { iscsi: Some(disk), .. } => (format!("iscsi/{}", disk.iqn), disk.read_only),
+        Volume { gce_persistent_disk: Some(disk), .. } => (format!("gce/{}", disk.pd_name), disk.read_only),
+        Volume { aws_elastic_block_store: Some(disk), .. } => (format!("aws/{}", disk.volume_id), None),
+        _ => return None,
+    };
+    Some((identity, is_read_only == Some(true)))
 }
 
 #[cfg(test)]

@@ -157,6 +157,7 @@ fn set_scheduled(pod: &mut Value, cx: &Cx<'_>) {
     let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null,
         "lastTransitionTime": api_machinery::time::format_seconds(cx.now)});
     let status = value::map_mut(pod, &["status"]);
+    status.retain(|field, _| field != "nominatedNodeName");
     let Some(conditions) = status.entry("conditions").or_insert_with(|| json!([])).as_array_mut() else { return };
     match conditions.iter_mut().find(|condition| condition["type"] == "PodScheduled") {
         Some(existing) if existing["status"] == "True" => {}

@@ -45,21 +45,22 @@ pub(crate) fn pod(name: &str) -> Bytes {
     Bytes::from(object.to_string())
 }
 
-/// A small pod to be scheduled.
-pub(crate) fn plain_pod(name: &str) -> Bytes {
+/// A small pod to be scheduled. A container is added to `spec`.
+pub(crate) fn plain_pod(name: &str, app: &str, mut spec: Value) -> Bytes {
     let requests = json!({ "cpu": "10m", "memory": "10Mi" });
+    spec["containers"] = json!([{ "name": "c", "image": "plain", "resources": { "requests": requests } }]);
     let object = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "labels": { "app": "plain" } },
-        "spec": { "containers": [{ "name": "c", "image": "plain", "resources": { "requests": requests } }] },
+        "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "labels": { "app": app } },
+        "spec": spec,
     });
     Bytes::from(object.to_string())
 }
 
 /// A ready node with capacity for 110 pods.
-pub(crate) fn node(name: &str) -> Bytes {
+pub(crate) fn node(name: &str, labels: &Value) -> Bytes {
     let capacity = json!({ "cpu": "32", "memory": "64Gi", "pods": "110" });
     let object = json!({
-        "apiVersion": "v1", "kind": "Node", "metadata": { "name": name },
+        "apiVersion": "v1", "kind": "Node", "metadata": { "name": name, "labels": labels },
         "status": { "capacity": capacity, "allocatable": capacity, "conditions": [{ "type": "Ready", "status": "True" }] },
     });
     Bytes::from(object.to_string())

@@ -9,8 +9,9 @@ use crate::report::{MEBIBYTE, microseconds_each};
 use crate::server::{NAMESPACE, Server, ServerArguments};
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use http::Method;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -24,6 +25,11 @@ const CONNECTIONS: usize = 4;
 const BOUND_SECONDS_MAX: u64 = 300;
 /// Time before memory is measured, in which the allocator returns what was needed only for a moment.
 const SETTLE_SECONDS: u64 = 20;
+/// Pods with the same labels, to which their affinity or spreading refers.
+const GROUP_PODS: u64 = 500;
+const ZONES: u64 = 10;
+const HOST: &str = "kubernetes.io/hostname";
+const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Flags of `load schedule`.
 #[derive(Args)]
@@ -36,13 +42,25 @@ pub(crate) struct Arguments {
     /// Pods to schedule
     #[arg(long, default_value_t = 10_000)]
     pods: u64,
+    /// Rules of the pods, which form groups of 500
+    #[arg(long, value_enum, default_value_t = Placement::Plain)]
+    placement: Placement,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Placement {
+    Plain,
+    /// Required anti-affinity by host and preferred affinity by zone; needs 500 nodes
+    Affinity,
+    /// Required spreading over zones and preferred spreading over hosts
+    Spread,
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let server = Server::start(&arguments.server).await?;
     println!(
-        "schedule: 1 member, fsync on, TLS, HTTP/2, client certificate; {} plain pods for {} nodes",
-        arguments.pods, arguments.nodes
+        "schedule: 1 member, fsync on, TLS, HTTP/2, client certificate; {} pods ({:?}) for {} nodes",
+        arguments.pods, arguments.placement, arguments.nodes
     );
     let mut drivers = JoinSet::new();
     let connections = Connection::open_many(&server.target, CONNECTIONS, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
@@ -61,7 +79,12 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let rss_before = settled_rss_bytes(&server).await?;
     let cpu_before = server.cpu_seconds()?;
     let started = Instant::now();
-    let create = Request { method: Method::POST, path: pods, accept: JSON, body: pod };
+    let body: fn(u64, usize) -> Bytes = match arguments.placement {
+        Placement::Plain => |at, _| pod(at, |_| json!({})),
+        Placement::Affinity => |at, _| pod(at, affinity),
+        Placement::Spread => |at, _| pod(at, spread),
+    };
+    let create = Request { method: Method::POST, path: pods, accept: JSON, body };
     let created = Phase::new("create Pod", arguments.pods, CREATORS, create).run(&server, &connections, 0).await?;
     println!("{created}");
     let all = bound.join_next().await.context("one watcher was started")??;
@@ -102,9 +125,25 @@ async fn until_bound(mut lines: Lines, count: u64) -> Result<()> {
 }
 
 fn node(at: u64, _value_bytes: usize) -> Bytes {
-    objects::node(&format!("node-{at:05}"))
+    let name = format!("node-{at:05}");
+    objects::node(&name, &json!({ HOST: name, ZONE: format!("zone-{}", at % ZONES) }))
 }
 
-fn pod(at: u64, _value_bytes: usize) -> Bytes {
-    objects::plain_pod(&format!("pod-{at:06}"))
+/// `rules` returns fields of the spec for the selector of the pod's group.
+fn pod(at: u64, rules: fn(&Value) -> Value) -> Bytes {
+    let app = format!("group-{}", at / GROUP_PODS);
+    objects::plain_pod(&format!("pod-{at:06}"), &app, rules(&json!({ "matchLabels": { "app": app } })))
+}
+
+fn affinity(selector: &Value) -> Value {
+    let term = |key| json!({ "topologyKey": key, "labelSelector": selector });
+    json!({ "affinity": {
+        "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term(HOST)] },
+        "podAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 1, "podAffinityTerm": term(ZONE) }] },
+    } })
+}
+
+fn spread(selector: &Value) -> Value {
+    let rule = |key, action| json!({ "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": action, "labelSelector": selector });
+    json!({ "topologySpreadConstraints": [rule(ZONE, "DoNotSchedule"), rule(HOST, "ScheduleAnyway")] })
 }

@@ -1,13 +1,13 @@
 //! Writes the results of scheduling to the API server, outside of the scheduling cycle.
 
-use crate::framework::Unschedulable;
-use crate::pod_info::PodInfo;
+use crate::plugins::default_preemption::PREEMPTION_REASON;
+use crate::pod_info::{PodInfo, nominated_node};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Binds a pod to a node (`POST pods/NAME/binding`).
 ///
@@ -30,17 +30,8 @@ pub async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(), kube
             ..ObjectReference::default()
         },
     };
-    let _: serde_json::Value =
-        pods(client, pod).create_subresource("binding", name, &PostParams::default(), &binding).await?;
+    let _: Value = pods(client, pod).create_subresource("binding", name, &PostParams::default(), &binding).await?;
     Ok(())
-}
-
-/// Sets the condition `PodScheduled` to false, with the reason, unless the pod already has this condition.
-///
-/// # Errors
-/// The server rejected the request or could not be reached.
-pub async fn mark_unschedulable(client: &Client, pod: &PodInfo, outcome: &Unschedulable) -> Result<(), kube::Error> {
-    mark(client, pod, "Unschedulable", &outcome.message()).await
 }
 
 /// Sets the condition `PodScheduled` of a pod that has scheduling gates.
@@ -48,16 +39,30 @@ pub async fn mark_unschedulable(client: &Client, pod: &PodInfo, outcome: &Unsche
 /// # Errors
 /// The server rejected the request or could not be reached.
 pub async fn mark_gated(client: &Client, pod: &PodInfo) -> Result<(), kube::Error> {
-    mark(client, pod, "SchedulingGated", "Scheduling is blocked due to non-empty scheduling gates").await
+    mark(
+        client,
+        pod,
+        "SchedulingGated",
+        "Scheduling is blocked due to non-empty scheduling gates",
+        nominated_node(&pod.pod),
+    )
+    .await
 }
 
-async fn mark(client: &Client, pod: &PodInfo, reason: &str, message: &str) -> Result<(), kube::Error> {
-    let conditions = pod.pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let current = conditions.iter().find(|condition| condition.type_ == "PodScheduled");
+/// Sets the condition `PodScheduled` to false, and the nominated node, unless the pod already has both.
+pub(crate) async fn mark(
+    client: &Client,
+    pod: &PodInfo,
+    reason: &str,
+    message: &str,
+    nominated: Option<&str>,
+) -> Result<(), kube::Error> {
+    let current = pod.condition("PodScheduled");
     let same = |text: &Option<String>, wanted: &str| text.as_deref() == Some(wanted);
-    if current.is_some_and(|current| {
+    let is_marked = current.is_some_and(|current| {
         current.status == "False" && same(&current.reason, reason) && same(&current.message, message)
-    }) {
+    });
+    if is_marked && nominated == nominated_node(&pod.pod) {
         return Ok(());
     }
     let since =
@@ -66,15 +71,46 @@ async fn mark(client: &Client, pod: &PodInfo, reason: &str, message: &str) -> Re
         "type": "PodScheduled", "status": "False", "reason": reason, "message": message,
         "lastTransitionTime": since.unwrap_or(Time(Timestamp::now())), "observedGeneration": pod.pod.metadata.generation,
     });
-    let name = pod.pod.metadata.name.as_deref().unwrap_or_default();
-    let patch = json!({ "metadata": { "uid": pod.uid() }, "status": { "conditions": [condition] } });
-    match pods(client, pod).patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+    let mut metadata = json!({ "uid": pod.uid() });
+    if reason == "SchedulerError" {
+        // A binding that returned an error may still have taken effect.
+        metadata["resourceVersion"] = json!(pod.pod.metadata.resource_version);
+    }
+    let status = json!({ "conditions": [condition], "nominatedNodeName": nominated });
+    patch_status(client, pod, json!({ "metadata": metadata, "status": status })).await
+}
+
+pub(crate) async fn clear_nomination(client: &Client, pod: &PodInfo) -> Result<(), kube::Error> {
+    patch_status(client, pod, json!({ "metadata": { "uid": pod.uid() }, "status": { "nominatedNodeName": null } }))
+        .await
+}
+
+/// Sets the condition `DisruptionTarget` of a victim and deletes it with its own grace period.
+pub(crate) async fn preempt(client: &Client, victim: &PodInfo, profile: &str) -> Result<(), kube::Error> {
+    let condition = json!({
+        "type": "DisruptionTarget", "status": "True", "reason": PREEMPTION_REASON,
+        "message": format!("{profile}: preempting to accommodate a higher priority pod"),
+        "lastTransitionTime": Time(Timestamp::now()), "observedGeneration": victim.pod.metadata.generation,
+    });
+    let patch = json!({ "metadata": { "uid": victim.uid() }, "status": { "conditions": [condition] } });
+    patch_status(client, victim, patch).await?;
+    let same_pod = Preconditions { uid: victim.pod.metadata.uid.clone(), resource_version: None };
+    unless_outdated(pods(client, victim).delete(victim.name(), &DeleteParams::default().preconditions(same_pod)).await)
+}
+
+async fn patch_status(client: &Client, pod: &PodInfo, patch: Value) -> Result<(), kube::Error> {
+    unless_outdated(pods(client, pod).patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await)
+}
+
+/// Ignores the error of a pod that is gone or was replaced.
+fn unless_outdated<T>(response: Result<T, kube::Error>) -> Result<(), kube::Error> {
+    match response {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-fn pods(client: &Client, pod: &PodInfo) -> Api<Pod> {
+pub(crate) fn pods(client: &Client, pod: &PodInfo) -> Api<Pod> {
     Api::namespaced(client.clone(), pod.pod.metadata.namespace.as_deref().unwrap_or_default())
 }

@@ -18,6 +18,8 @@ pub struct Cache {
     /// Name of the node of each pod, by uid of the pod.
     node_by_pod: HashMap<String, String>,
     assumed: BTreeSet<String>,
+    /// Name of the nominated node, by uid of the pod.
+    nominations: HashMap<String, String>,
     dirty: BTreeSet<String>,
 }
 
@@ -45,17 +47,38 @@ impl Cache {
         }
     }
 
-    /// Records a pod on the node that the API server shows.
-    pub fn confirm(&mut self, pod: Arc<PodInfo>) {
+    /// Records a pod on the node that the API server shows. Returns its previous state.
+    pub fn confirm(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         self.assumed.remove(pod.uid());
         let node = pod.node_name().to_owned();
-        self.put_on_node(pod, &node);
+        self.put_on_node(pod, &node)
     }
 
     /// Removes a pod that is gone or finished.
-    pub fn remove_pod(&mut self, uid: &str) {
+    pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.assumed.remove(uid);
-        self.remove_from_node(uid);
+        self.remove_from_node(uid)
+    }
+
+    /// Sets or removes the nominated node of a waiting pod. Returns the previous one.
+    pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) -> Option<String> {
+        let old = self.nominations.remove(pod.uid());
+        if let Some(old) = &old {
+            self.change(old, |info| info.set_nominated(pod.uid(), None));
+        }
+        if let Some(node) = node {
+            self.nominations.insert(pod.uid().to_owned(), node.to_owned());
+            self.change(node, |info| info.set_nominated(pod.uid(), Some(pod)));
+        }
+        old
+    }
+
+    pub fn nomination(&self, uid: &str) -> Option<&str> {
+        self.nominations.get(uid).map(String::as_str)
+    }
+
+    pub fn nominated_for(&self, node: &str) -> Vec<Arc<PodInfo>> {
+        self.nodes.get(node).into_iter().flat_map(|info| info.nominated.values().cloned()).collect()
     }
 
     /// True if the pod is assumed on a node and not confirmed.
@@ -72,36 +95,32 @@ impl Cache {
     pub fn refresh(&mut self, snapshot: &mut Snapshot) {
         for name in std::mem::take(&mut self.dirty) {
             match self.nodes.get(&name).filter(|info| info.node.is_some()) {
-                Some(info) => snapshot.put(&name, Arc::clone(info)),
+                Some(info) => snapshot.put(&name, info),
                 None => snapshot.remove(&name),
             }
         }
     }
 
-    fn put_on_node(&mut self, pod: Arc<PodInfo>, node: &str) {
-        let uid = pod.uid().to_owned();
-        if self.node_by_pod.get(&uid).is_some_and(|current| current != node) {
-            self.remove_from_node(&uid);
-        }
-        self.node_by_pod.insert(uid, node.to_owned());
+    fn put_on_node(&mut self, pod: Arc<PodInfo>, node: &str) -> Option<Arc<PodInfo>> {
+        let old = self.remove_from_node(pod.uid());
+        self.node_by_pod.insert(pod.uid().to_owned(), node.to_owned());
         self.change(node, |info| info.add_pod(pod));
+        old
     }
 
-    fn remove_from_node(&mut self, uid: &str) {
-        if let Some(node) = self.node_by_pod.remove(uid) {
-            self.change(&node, |info| {
-                info.remove_pod(uid);
-            });
-        }
+    fn remove_from_node(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        let node = self.node_by_pod.remove(uid)?;
+        self.change(&node, |info| info.remove_pod(uid))
     }
 
     /// Changes a node. A node that does not exist is kept only while pods name it, since any user can create such pods.
-    fn change(&mut self, node: &str, change: impl FnOnce(&mut NodeInfo)) {
+    fn change<T>(&mut self, node: &str, change: impl FnOnce(&mut NodeInfo) -> T) -> T {
         let info = Arc::make_mut(self.nodes.entry(node.to_owned()).or_default());
-        change(info);
-        if info.node.is_none() && info.pods.is_empty() {
+        let result = change(info);
+        if info.node.is_none() && info.pods.is_empty() && info.nominated.is_empty() {
             self.nodes.remove(node);
         }
         self.dirty.insert(node.to_owned());
+        result
     }
 }

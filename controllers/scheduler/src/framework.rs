@@ -8,16 +8,16 @@ pub mod binding;
 pub mod cycle;
 pub mod hint;
 pub mod points;
-pub mod registry;
+pub mod profile;
 pub mod rejection;
 
 pub use binding::{Failure, Permission, Permit, Step};
-pub use cycle::CycleState;
+pub use cycle::{Cycle, CycleState};
 pub use hint::{ClusterEvent, Hint};
-pub use registry::{Profile, default_profile};
-pub use rejection::{PluginRejection, Rejection, Unschedulable};
+pub use profile::{DEFAULT_PROFILE, ExtensionPoint, Profile};
+pub use rejection::{PluginRejection, Rejection, Remedy, Unschedulable};
 
-use crate::node_info::NodeInfo;
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use std::cmp::Ordering;
@@ -30,6 +30,12 @@ pub const SCORE_MAX: i64 = 100;
 pub trait Plugin: Send + Sync {
     /// Name of the plugin, as in kube-scheduler.
     fn name(&self) -> &'static str;
+
+    /// True if equal pods share the results of `filter` and `score`. These may then depend only on the one node and on the
+    /// fields of the pod that `algorithm/classes.rs` compares.
+    fn is_shared(&self) -> bool {
+        false
+    }
 
     /// Rejects a pod that must not be queued yet.
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection> {
@@ -46,29 +52,28 @@ pub trait Plugin: Send + Sync {
         Ok(())
     }
 
+    /// False if `filter` accepts every node of the snapshot, so that it can be skipped.
+    fn needs_filter(&self, state: &CycleState, pod: &PodInfo) -> bool {
+        true
+    }
+
     /// Rejects a node on which the pod cannot run.
-    fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
+    fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
         Ok(())
     }
 
-    /// Called if no node fits. It may free resources for a later attempt, and returns a message for the pod's event.
-    fn post_filter(
-        &self,
-        state: &CycleState,
-        pod: &PodInfo,
-        snapshot: &Snapshot,
-        unschedulable: &Unschedulable,
-    ) -> Option<String> {
-        None
+    /// Called if no node fits. Returns a message for the pod's event, and a way to help a later attempt.
+    fn post_filter(&self, cycle: &Cycle, rejected: &Unschedulable) -> (String, Remedy) {
+        (String::new(), Remedy::None)
     }
 
     /// Prepares the scores. False skips [`Self::score`] for this pod.
-    fn pre_score(&self, state: &mut CycleState, pod: &PodInfo) -> bool {
+    fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot, feasible: &[usize]) -> bool {
         false
     }
 
     /// Rates how well the pod fits on the node, in any range (see [`Self::normalize`]).
-    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> i64 {
+    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> i64 {
         0
     }
 
@@ -100,6 +105,11 @@ pub trait Plugin: Send + Sync {
 
     /// Called after the pod was bound.
     fn post_bind(&self, pod: &PodInfo, node: &str) {}
+
+    /// True if `hint` needs [`ClusterEvent::PodAdded`], the most frequent event.
+    fn awaits_pods(&self) -> bool {
+        false
+    }
 
     /// Reports whether the event may make a pod schedulable that this plugin rejected.
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {

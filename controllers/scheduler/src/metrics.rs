@@ -2,12 +2,11 @@
 
 use crate::framework::rejection::PluginRejection;
 use prometheus::core::Collector;
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, exponential_buckets};
+use prometheus::{
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, exponential_buckets,
+};
 use std::sync::OnceLock;
 use tokio::time::Instant;
-
-/// Label `profile`: the `schedulerName` of the pods that this scheduler handles.
-pub const PROFILE: &str = "default-scheduler";
 
 pub struct Metrics {
     /// `scheduler_schedule_attempts_total` by result.
@@ -28,30 +27,35 @@ pub struct Metrics {
     pub unschedulable: IntGaugeVec,
     /// `scheduler_scheduler_cache_size` by type.
     pub cache_size: IntGaugeVec,
+    /// `scheduler_preemption_attempts_total`.
+    pub preemption_attempts: IntCounter,
+    /// `scheduler_preemption_victims`.
+    pub preemption_victims: Histogram,
 }
 
 impl Metrics {
     /// Counts an attempt that began at `since` and ends now.
-    pub fn attempt(&self, result: &str, since: Instant) {
-        self.attempts.with_label_values(&[PROFILE, result]).inc();
-        self.attempt_seconds.with_label_values(&[PROFILE, result]).observe(since.elapsed().as_secs_f64());
+    pub fn attempt(&self, profile: &str, result: &str, since: Instant) {
+        self.attempts.with_label_values(&[profile, result]).inc();
+        self.attempt_seconds.with_label_values(&[profile, result]).observe(since.elapsed().as_secs_f64());
     }
 }
 
 /// Measures one run of all plugins at an extension point.
 pub(crate) struct Point {
+    profile: &'static str,
     name: &'static str,
     since: Instant,
 }
 
 impl Point {
-    pub(crate) fn start(name: &'static str) -> Self {
-        Self { name, since: Instant::now() }
+    pub(crate) fn start(profile: &'static str, name: &'static str) -> Self {
+        Self { profile, name, since: Instant::now() }
     }
 
     pub(crate) fn end(self, status: &str) {
         let seconds = self.since.elapsed().as_secs_f64();
-        metrics().point_seconds.with_label_values(&[self.name, PROFILE, status]).observe(seconds);
+        metrics().point_seconds.with_label_values(&[self.name, self.profile, status]).observe(seconds);
     }
 
     /// Ends the measurement with the status of `outcome`, which is returned.
@@ -122,8 +126,13 @@ pub fn metrics() -> &'static Metrics {
                 &["type"],
             )
             .expect(VALID),
+            preemption_attempts: IntCounter::with_opts(options("preemption_attempts_total", "Number of attempts to preempt pods."))
+                .expect(VALID),
+            preemption_victims: histogram("preemption_victims", "Number of victims per preemption.", (1.0, 2.0, 7)),
         };
-        let collectors: [Box<dyn Collector>; 9] = [
+        let collectors: [Box<dyn Collector>; 11] = [
+            Box::new(metrics.preemption_attempts.clone()),
+            Box::new(metrics.preemption_victims.clone()),
             Box::new(metrics.attempts.clone()),
             Box::new(metrics.attempt_seconds.clone()),
             Box::new(metrics.algorithm_seconds.clone()),

@@ -1,10 +1,10 @@
 //! A node with the sums over its pods.
 
 use crate::host_ports::HostPorts;
-use crate::pod_info::{PodInfo, Resources};
+use crate::pod_info::{Labels, PodInfo, Resources};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// State of a node, including assumed pods.
@@ -21,15 +21,34 @@ pub struct NodeInfo {
     /// Sum of the pods' requests as used for scores.
     pub scored: Resources,
     /// Pods by uid.
-    pub pods: HashMap<String, Arc<PodInfo>>,
+    pub pods: HashMap<Arc<str>, Arc<PodInfo>>,
     /// Ports that the pods use on the node.
     pub host_ports: HostPorts,
+    /// Pods that wait for the end of their victims on this node, by uid. They are not part of the sums.
+    pub nominated: BTreeMap<String, Arc<PodInfo>>,
+    /// Sizes in bytes by name.
+    pub images: Arc<HashMap<String, i64>>,
+    /// Number of affinity terms by topology key, including those of nominated pods.
+    terms: BTreeMap<String, i64>,
 }
 
 impl NodeInfo {
     /// Name of the node; empty while only its pods are known.
     pub fn name(&self) -> &str {
         self.node.as_ref().and_then(|node| node.metadata.name.as_deref()).unwrap_or_default()
+    }
+
+    pub fn labels(&self) -> Option<&Labels> {
+        self.node.as_ref()?.metadata.labels.as_ref()
+    }
+
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.labels()?.get(key).map(String::as_str)
+    }
+
+    /// Topology keys of the pods' affinity terms. Terms with a key that the node lacks have no effect.
+    pub fn term_keys(&self) -> impl Iterator<Item = &str> {
+        self.terms.keys().map(String::as_str).filter(|key| self.label(key).is_some())
     }
 
     pub fn taints(&self) -> &[Taint] {
@@ -41,14 +60,22 @@ impl NodeInfo {
         self.node.as_ref().and_then(|node| node.spec.as_ref()?.unschedulable).unwrap_or(false)
     }
 
-    /// Replaces the node object and reads its resources.
+    /// Replaces the node object and reads its resources and images.
     pub fn set_node(&mut self, node: Arc<Node>) {
+        let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
+        let sizes = images
+            .flat_map(|image| image.names.iter().flatten().map(|name| (name.clone(), image.size_bytes.unwrap_or(0))));
+        self.images = Arc::new(sizes.collect());
+        self.set_resources(&node);
+        self.node = Some(node);
+    }
+
+    pub(crate) fn set_resources(&mut self, node: &Node) {
         let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
         self.allocatable = Resources::read(allocatable);
         self.pods_max = allocatable
             .and_then(|list| list.get("pods"))
             .map_or(0, |amount| amount.0.parse().map_or(0, Quantity::value));
-        self.node = Some(node);
     }
 
     /// Adds a pod; one with the same uid is replaced.
@@ -57,15 +84,39 @@ impl NodeInfo {
         self.requested.add(&pod.requests, 1);
         self.scored.add(&pod.scored, 1);
         pod.host_ports.iter().for_each(|port| self.host_ports.add(port));
-        self.pods.insert(pod.uid().to_owned(), pod);
+        self.count_terms(&pod, 1);
+        self.pods.insert(pod.uid().into(), pod);
     }
 
-    /// Removes a pod. Returns false if it was not on this node.
-    pub fn remove_pod(&mut self, uid: &str) -> bool {
-        let Some(pod) = self.pods.remove(uid) else { return false };
+    pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        let pod = self.pods.remove(uid)?;
         self.requested.add(&pod.requests, -1);
         self.scored.add(&pod.scored, -1);
         pod.host_ports.iter().for_each(|port| self.host_ports.remove(port));
-        true
+        self.count_terms(&pod, -1);
+        Some(pod)
+    }
+
+    /// Adds, replaces or removes a nominated pod.
+    pub fn set_nominated(&mut self, uid: &str, pod: Option<&Arc<PodInfo>>) {
+        if let Some(old) = self.nominated.remove(uid) {
+            self.count_terms(&old, -1);
+        }
+        if let Some(pod) = pod {
+            self.count_terms(pod, 1);
+            self.nominated.insert(uid.to_owned(), Arc::clone(pod));
+        }
+    }
+
+    fn count_terms(&mut self, pod: &PodInfo, sign: i64) {
+        pod.terms.iter().for_each(|term| count(&mut self.terms, &term.key, sign));
+    }
+}
+
+/// Changes a counter, and removes it at 0.
+pub(crate) fn count(counters: &mut BTreeMap<String, i64>, key: &str, change: i64) {
+    let (key, value) = counters.remove_entry(key).unwrap_or_else(|| (key.to_owned(), 0));
+    if value + change != 0 {
+        counters.insert(key, value + change);
     }
 }

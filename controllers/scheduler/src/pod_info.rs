@@ -1,7 +1,10 @@
 //! Requests, host ports and other requirements of a pod, computed once for the scheduler.
 
+use crate::topology::Term;
 use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{
+    Container, NodeAffinity, Pod, PodCondition, PodSpec, Toleration, TopologySpreadConstraint,
+};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +17,8 @@ const DEFAULT_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 /// Largest amount of a resource; larger ones count as this: 2^47, which is 128 TiB of memory. No node has as much, and the
 /// sum over all pods of a node stays exact.
 const AMOUNT_MAX: i64 = 1 << 47;
+
+pub type Labels = BTreeMap<String, String>;
 
 /// Amounts of resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +49,15 @@ impl Resources {
             }
         }
         resources
+    }
+
+    pub fn get(&self, name: &str) -> i64 {
+        match name {
+            "cpu" => self.milli_cpu,
+            "memory" => self.memory_bytes,
+            "ephemeral-storage" => self.ephemeral_storage_bytes,
+            _ => self.extended.get(name).copied().unwrap_or(0),
+        }
     }
 
     /// Adds `other`, or subtracts it if `sign` is -1. Subtracting an added amount restores the sum, even after an overflow.
@@ -97,6 +111,8 @@ pub struct PodInfo {
     pub scored: Resources,
     /// Ports that the pod uses on its node.
     pub host_ports: Vec<HostPort>,
+    /// Terms of inter-pod affinity and anti-affinity.
+    pub terms: Vec<Term>,
 }
 
 impl PodInfo {
@@ -115,7 +131,7 @@ impl PodInfo {
             requests
         });
         let host_ports = host_ports(spec);
-        Self { requests, scored, host_ports, pod }
+        Self { requests, scored, host_ports, terms: Term::all_of(&pod), pod }
     }
 
     /// The spec; empty for a pod without one.
@@ -139,10 +155,51 @@ impl PodInfo {
         self.spec().node_name.as_deref().unwrap_or_default()
     }
 
+    pub fn name(&self) -> &str {
+        self.pod.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.pod.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    pub fn labels(&self) -> Option<&Labels> {
+        self.pod.metadata.labels.as_ref()
+    }
+
+    pub fn is_terminating(&self) -> bool {
+        self.pod.metadata.deletion_timestamp.is_some()
+    }
+
+    pub fn tolerations(&self) -> &[Toleration] {
+        self.spec().tolerations.as_deref().unwrap_or_default()
+    }
+
+    pub fn node_affinity(&self) -> Option<&NodeAffinity> {
+        self.spec().affinity.as_ref()?.node_affinity.as_ref()
+    }
+
+    pub fn spread_constraints(&self) -> &[TopologySpreadConstraint] {
+        self.spec().topology_spread_constraints.as_deref().unwrap_or_default()
+    }
+
+    pub fn images(&self) -> impl Iterator<Item = &str> {
+        let containers = self.spec().init_containers.iter().flatten().chain(&self.spec().containers);
+        containers.filter_map(|container| container.image.as_deref())
+    }
+
+    pub fn condition(&self, type_: &str) -> Option<&PodCondition> {
+        self.pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
+    }
+
     /// The uid; empty for a pod that no server sent.
     pub fn uid(&self) -> &str {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
     }
+}
+
+pub(crate) fn nominated_node(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
 }
 
 /// Total requests of a pod: its containers run together, ordinary init containers one after another before them, and

@@ -3,7 +3,7 @@
 //! ```text
 //! gated          rejected by PreEnqueue; waits until the pod changes
 //! active         ready to be scheduled, highest priority first
-//! backoff        failed recently; waits 1 s, then twice as long each time, at most 10 s
+//! backoff        failed recently; by default waits 1 s, then twice as long each time, at most 10 s
 //! unschedulable  rejected by plugins; waits for an event that may help, at most 5 min
 //! ```
 //! The time is an argument, and no function waits. Only events check all unschedulable pods; the cost of other calls does
@@ -11,7 +11,7 @@
 
 mod rank;
 
-use crate::framework::{ClusterEvent, Hint, Profile};
+use crate::framework::{ClusterEvent, Hint, Plugin, Profile};
 use crate::metrics::metrics;
 use crate::pod_info::PodInfo;
 use rank::Rank;
@@ -20,15 +20,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// First delay after a failure (kube-scheduler: `podInitialBackoffSeconds`).
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Longest delay (kube-scheduler: `podMaxBackoffSeconds`).
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for an event. Plugins may misjudge events, so every pod is retried after this time (kube-scheduler: 5 min).
 const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Events kept for the pods in flight. A pod that missed more is retried as if one of them could help it.
 const MISSED_EVENTS_MAX: usize = 10_000;
+
+/// Delays after failures (kube-scheduler: `podInitialBackoffSeconds`, `podMaxBackoffSeconds`).
+#[derive(Clone, Copy, Debug)]
+pub struct Backoff {
+    pub initial: Duration,
+    pub max: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self { initial: Duration::from_secs(1), max: Duration::from_secs(10) }
+    }
+}
+
+impl Backoff {
+    fn after(self, attempts: u32) -> Duration {
+        match attempts {
+            0 => Duration::ZERO,
+            _ => self.initial.saturating_mul(2u32.saturating_pow(attempts - 1)).min(self.max),
+        }
+    }
+}
 
 /// A pod in the queue.
 #[derive(Clone, Debug)]
@@ -58,11 +76,15 @@ enum Stage {
 
 /// The queue. Each pod is in exactly one stage.
 pub struct SchedulingQueue {
-    profile: Profile,
+    /// At least one profile. The first one sorts.
+    profiles: Vec<Profile>,
+    delays: Backoff,
     pods: HashMap<String, (Queued, Stage)>,
     active: BTreeMap<Rank, String>,
     backoff: BTreeSet<(Instant, String)>,
     unschedulable: BTreeSet<(Instant, String)>,
+    /// The unschedulable pods that a new pod on a node may help.
+    awaiting_pods: BTreeSet<(Instant, String)>,
     gated: HashSet<String>,
     /// Pods that are being scheduled or bound.
     in_flight: HashMap<String, InFlight>,
@@ -85,9 +107,11 @@ struct InFlight {
 }
 
 impl SchedulingQueue {
-    pub fn new(profile: Profile) -> Self {
+    pub fn new(profiles: Vec<Profile>, delays: Backoff) -> Self {
         Self {
-            profile,
+            profiles,
+            delays,
+            awaiting_pods: BTreeSet::new(),
             pods: HashMap::new(),
             active: BTreeMap::new(),
             backoff: BTreeSet::new(),
@@ -101,9 +125,14 @@ impl SchedulingQueue {
         }
     }
 
+    /// False for pods of other schedulers.
+    pub fn accepts(&self, pod: &PodInfo) -> bool {
+        Profile::of(&self.profiles, pod).is_some()
+    }
+
     /// Adds or updates a pod without a node. Returns the reason if the pod is gated.
     pub fn put(&mut self, pod: Arc<PodInfo>, now: Instant) -> Option<String> {
-        let gate = self.profile.pre_enqueue(&pod).err();
+        let gate = Profile::of(&self.profiles, &pod)?.pre_enqueue(&pod).err();
         let uid = pod.uid().to_owned();
         if let Some((queued, stage)) = self.pods.get_mut(&uid) {
             let is_changed = !queued.pod.has_same_requirements(&pod);
@@ -203,7 +232,9 @@ impl SchedulingQueue {
                 self.dropped = self.missed.pop_front().map_or(0, |(number, _)| number);
             }
         }
-        let waiting = self.unschedulable.iter().map(|(_, uid)| uid);
+        let waiting =
+            if matches!(event, ClusterEvent::PodAdded(_)) { &self.awaiting_pods } else { &self.unschedulable };
+        let waiting = waiting.iter().map(|(_, uid)| uid);
         let helped: Vec<String> = waiting
             .filter(|uid| self.pods.get(*uid).is_some_and(|(queued, _)| self.helps(queued, event)))
             .cloned()
@@ -226,16 +257,22 @@ impl SchedulingQueue {
         if matches!(event, ClusterEvent::PodGone(gone) if gone.uid() == queued.pod.uid()) {
             return false;
         }
-        let plugins = queued.rejected_by.iter().filter_map(|name| self.profile.plugin(name));
-        plugins.into_iter().any(|plugin| plugin.hint(&queued.pod, event) == Hint::Queue)
+        let is_new_pod = matches!(event, ClusterEvent::PodAdded(_));
+        let mut plugins = self.rejecting_plugins(queued).filter(|plugin| !is_new_pod || plugin.awaits_pods());
+        plugins.any(|plugin| plugin.hint(&queued.pod, event) == Hint::Queue)
+    }
+
+    fn rejecting_plugins(&self, queued: &Queued) -> impl Iterator<Item = &Arc<dyn Plugin>> {
+        let profile = Profile::of(&self.profiles, &queued.pod);
+        queued.rejected_by.iter().filter_map(move |name| profile?.plugin(name))
     }
 
     fn activate_or_back_off(&mut self, queued: Queued, now: Instant, event: &str) {
-        let until = queued.since + backoff(queued.attempts);
+        let until = queued.since + self.delays.after(queued.attempts);
         let stage = if until > now {
             Stage::Backoff(until)
         } else {
-            Stage::Active(Rank::new(&self.profile, &queued.pod, queued.arrival))
+            Stage::Active(Rank::new(&self.profiles[0], &queued.pod, queued.arrival))
         };
         self.insert(queued, stage, event);
     }
@@ -273,6 +310,9 @@ impl SchedulingQueue {
             }
             Stage::Unschedulable(since) => {
                 self.unschedulable.insert((*since, uid.clone()));
+                if self.rejecting_plugins(&queued).any(|plugin| plugin.awaits_pods()) {
+                    self.awaiting_pods.insert((*since, uid.clone()));
+                }
                 "unschedulable"
             }
             Stage::InFlight => "in flight",
@@ -290,16 +330,20 @@ impl SchedulingQueue {
             Stage::Gated => drop(self.gated.remove(uid)),
             Stage::Active(rank) => drop(self.active.remove(&rank)),
             Stage::Backoff(at) => drop(self.backoff.remove(&(at, uid.to_owned()))),
-            Stage::Unschedulable(since) => drop(self.unschedulable.remove(&(since, uid.to_owned()))),
+            Stage::Unschedulable(since) => {
+                let entry = (since, uid.to_owned());
+                self.unschedulable.remove(&entry);
+                self.awaiting_pods.remove(&entry);
+            }
             Stage::InFlight => drop(self.in_flight.remove(uid)),
         }
         Some(queued)
     }
 
     fn count_rejections(&self, queued: &Queued, stage: &Stage, change: i64) {
-        if matches!(stage, Stage::Unschedulable(_)) {
+        if let (Stage::Unschedulable(_), Some(profile)) = (stage, Profile::of(&self.profiles, &queued.pod)) {
             for plugin in &queued.rejected_by {
-                metrics().unschedulable.with_label_values(&[plugin, crate::metrics::PROFILE]).add(change);
+                metrics().unschedulable.with_label_values(&[plugin, profile.name]).add(change);
             }
         }
     }
@@ -313,18 +357,10 @@ impl SchedulingQueue {
     }
 }
 
-fn backoff(attempts: u32) -> Duration {
-    match attempts {
-        0 => Duration::ZERO,
-        _ => BACKOFF_MIN.saturating_mul(1 << (attempts - 1).min(10)).min(BACKOFF_MAX),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::framework::default_profile;
-    use crate::testing::{node, pod};
+    use crate::testing::{node, pod, queue};
 
     fn event() -> ClusterEvent {
         ClusterEvent::Node { old: None, new: node("a") }
@@ -332,7 +368,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn events_are_kept_only_for_the_pods_that_have_not_seen_them() {
-        let (mut queue, now) = (SchedulingQueue::new(default_profile()), Instant::now());
+        let (mut queue, now) = (queue(), Instant::now());
         queue.put(pod("p0"), now);
         queue.pop(now).unwrap();
         // As under load, there is always a pod in flight.
@@ -349,7 +385,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pod_that_missed_too_many_events_is_tried_again() {
-        let (mut queue, now) = (SchedulingQueue::new(default_profile()), Instant::now());
+        let (mut queue, now) = (queue(), Instant::now());
         queue.put(pod("p cpu=9"), now);
         queue.pop(now).unwrap();
         (0..MISSED_EVENTS_MAX).for_each(|_| queue.handle_event(&event(), now));

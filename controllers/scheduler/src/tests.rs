@@ -1,86 +1,87 @@
 //! Tests of whole scheduling cycles, of the queue and of the cache.
 
+mod config;
 mod points;
+mod preemption;
+mod topology;
+mod volumes;
 
-use crate::algorithm::Algorithm;
-use crate::framework::{ClusterEvent, Hint, default_profile};
+use crate::framework::{ClusterEvent, Hint};
 use crate::queue::SchedulingQueue;
 use crate::snapshot::Snapshot;
-use crate::testing::{cluster, node, pod};
+use crate::testing::{Bench, cluster, node, pod, queue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-fn schedule(nodes: &[&str], running: &[&str], wanted: &str) -> Result<String, String> {
-    let mut snapshot = Snapshot::default();
-    cluster(nodes, running).refresh(&mut snapshot);
-    let outcome = Algorithm::default().schedule(&default_profile(), &snapshot, &pod(wanted));
-    outcome.map_err(|unschedulable| unschedulable.message())
+#[track_caller]
+fn check(nodes: &[&str], running: &[&str], wanted: &str, expected: &str) {
+    assert_eq!(Bench::new(nodes, running).schedule(wanted), expected);
 }
 
-fn check_node(nodes: &[&str], running: &[&str], wanted: &str, expected: &str) {
-    assert_eq!(schedule(nodes, running, wanted).as_deref(), Ok(expected), "{wanted} on {nodes:?} with {running:?}");
-}
-
-fn check_rejection(nodes: &[&str], running: &[&str], wanted: &str, expected: &str) {
-    let outcome = schedule(nodes, running, wanted);
-    assert_eq!(outcome.as_ref().map_err(String::as_str), Err(expected), "{wanted} on {nodes:?} with {running:?}");
+// proves: SC-09
+#[test]
+fn present_images_and_balanced_resources_outweigh_a_little_more_load() {
+    let nodes = ["a", "b image=host:5000/big:latest"];
+    check(&nodes, &["r cpu=1 node=b"], "p image=host:5000/big", "b");
+    check(&nodes, &["r cpu=1 node=b"], "p image=host:5000/big:2", "a");
+    check(&["a", "b"], &["r cpu=1 memory=0 node=a", "s cpu=0 memory=3Gi node=b"], "p cpu=1500m memory=0", "b");
 }
 
 // proves: SC-04
 #[test]
 fn a_pod_is_scheduled_to_the_node_where_it_fits_best() {
-    check_node(&["a", "b"], &["r cpu=2 node=a"], "p cpu=1", "b");
-    check_node(&["a cpu=1", "b cpu=4"], &[], "p cpu=2", "b");
-    check_node(&["a example.com/gpu=1", "b"], &["r cpu=3 node=a"], "p example.com/gpu=1", "a");
-    check_rejection(
+    check(&["a", "b"], &["r cpu=2 node=a"], "p cpu=1", "b");
+    check(&["a cpu=1", "b cpu=4"], &[], "p cpu=2", "b");
+    check(&["a example.com/gpu=1", "b"], &["r cpu=3 node=a"], "p example.com/gpu=1", "a");
+    check(
         &["a cpu=1", "b cpu=1"],
         &[],
         "p cpu=2",
         "0/2 nodes are available: 2 Insufficient cpu. preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.",
     );
-    check_rejection(
+    check(
         &["a cpu=1 memory=1Gi", "b cpu=1"],
         &[],
         "p cpu=2 memory=2Gi",
         "0/2 nodes are available: 1 Insufficient memory, 2 Insufficient cpu. preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.",
     );
-    check_rejection(
+    check(
         &["a pods=1"],
         &["r node=a"],
         "p",
         "0/1 nodes are available: 1 Too many pods. preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
-    check_rejection(&[], &[], "p", "no nodes available to schedule pods");
+    check(&[], &[], "p", "no nodes available to schedule pods");
 }
 
 // proves: SC-05
 #[test]
 fn nodes_are_filtered_by_selector_port_cordon_and_taint() {
-    check_node(&["a label=zone:z1", "b label=zone:z2"], &[], "p select=zone:z2", "b");
-    check_node(&["a label=zone:z1", "b label=zone:z2"], &[], "p prefer=zone:z2", "b");
-    check_node(&["a", "b"], &["r port=80 node=a"], "p port=80", "b");
-    check_node(&["a cordoned", "b"], &[], "p", "b");
-    check_rejection(
+    check(&["a label=zone:z1", "b label=zone:z2"], &[], "p select=zone:z2", "b");
+    check(&["a label=zone:z1", "b label=zone:z2"], &[], "p prefer=zone:z2", "b");
+    check(&["a", "b"], &["r port=80 node=a"], "p port=80", "b");
+    check(&["a cordoned", "b"], &[], "p", "b");
+    check(
         &["a cordoned"],
         &[],
         "p",
         "0/1 nodes are available: 1 node(s) were unschedulable. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
-    check_rejection(
+    check(
         &["a"],
         &["r port=80 node=a"],
         "p port=80",
         "0/1 nodes are available: 1 node(s) didn't have free ports for the requested pod ports. preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
-    check_rejection(
+    check(
         &["a cpu=1", "b taint=key:value:NoSchedule", "c taint=key:value:NoSchedule"],
         &["r cpu=1 node=a"],
         "p cpu=1",
         "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint(s). preemption: 0/3 nodes are available: 1 No preemption victims found for incoming pod, 2 Preemption is not helpful for scheduling.",
     );
-    check_rejection(
+    check(
         &["a"],
         &[],
         "p select=zone:z2",
@@ -95,8 +96,8 @@ fn affinity_to_a_node_name_rejects_all_other_nodes() {
         let term = format!(r#"{{"nodeSelectorTerms":[{{"matchFields":[{field}]}}]}}"#);
         format!(r#"{{"nodeAffinity":{{"requiredDuringSchedulingIgnoredDuringExecution":{term}}}}}"#)
     };
-    check_node(&["a", "b"], &[], &format!(r#"p spec={{"affinity":{}}}"#, named("b")), "b");
-    check_rejection(
+    check(&["a", "b"], &[], &format!(r#"p spec={{"affinity":{}}}"#, named("b")), "b");
+    check(
         &["a cordoned", "b", "c"],
         &[],
         &format!(r#"p spec={{"affinity":{},"nodeSelector":{{"x":"y"}}}}"#, named("b")),
@@ -108,54 +109,34 @@ fn affinity_to_a_node_name_rejects_all_other_nodes() {
 #[test]
 fn taints_reject_pods_that_do_not_tolerate_them() {
     let tainted = "a taint=key:value:NoSchedule";
-    check_rejection(
+    check(
         &[tainted],
         &[],
         "p",
         "0/1 nodes are available: 1 node(s) had untolerated taint(s). preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
-    check_node(&[tainted], &[], "p tolerate=key:NoSchedule", "a");
-    check_node(&["a taint=key:value:PreferNoSchedule", "b"], &["r cpu=1 node=b"], "p", "b");
+    check(&[tainted], &[], "p tolerate=key:NoSchedule", "a");
+    check(&["a taint=key:value:PreferNoSchedule", "b"], &["r cpu=1 node=b"], "p", "b");
 }
 
 #[test]
 fn unsupported_features_are_rejected_by_name() {
-    for (spec, what) in [
-        (r#"{"affinity":{"podAntiAffinity":{}}}"#, "inter-pod affinity (spec.affinity.podAffinity, podAntiAffinity)"),
-        (
-            r#"{"topologySpreadConstraints":[{"maxSkew":1,"topologyKey":"zone","whenUnsatisfiable":"DoNotSchedule"}]}"#,
-            "topology spreading (spec.topologySpreadConstraints)",
-        ),
-    ] {
-        let expected = format!(
-            "0/1 nodes are available: pod asks for {what}, which this scheduler does not support yet. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-        );
-        check_rejection(&["a"], &[], &format!("p spec={spec}"), &expected);
-    }
-    check_rejection(
-        &["a cpu=1"],
-        &["r cpu=1 priority=1 node=a"],
-        "p cpu=1 priority=2",
-        "0/1 nodes are available: 1 Insufficient cpu. preemption: not supported by this scheduler yet.",
-    );
+    let message = Bench::new(&["a"], &[]).schedule(r#"p spec={"schedulingGroup":{}}"#);
+    assert!(message.contains("pod asks for gang scheduling (spec.schedulingGroup), which this scheduler does not"));
 }
 
 // proves: SC-03
 #[test]
 fn an_assumed_pod_counts_until_it_is_forgotten() {
-    let mut cache = cluster(&["a cpu=1"], &[]);
-    let (mut snapshot, mut algorithm, profile) = (Snapshot::default(), Algorithm::default(), default_profile());
-    cache.assume(pod("p cpu=1"), "a");
-    cache.refresh(&mut snapshot);
-    assert!(algorithm.schedule(&profile, &snapshot, &pod("q cpu=1")).is_err());
-    cache.forget("p");
-    cache.refresh(&mut snapshot);
-    assert_eq!(algorithm.schedule(&profile, &snapshot, &pod("q cpu=1")).as_deref(), Ok("a"));
-    cache.assume(pod("p cpu=1"), "a");
-    cache.confirm(pod("p cpu=1 node=a"));
-    cache.forget("p");
-    cache.refresh(&mut snapshot);
-    assert!(algorithm.schedule(&profile, &snapshot, &pod("q cpu=1")).is_err(), "a confirmed pod is not forgotten");
+    let mut bench = Bench::new(&["a cpu=1"], &[]);
+    bench.cache.assume(pod("p cpu=1"), "a");
+    assert_eq!(bench.feasible("q cpu=1"), "");
+    bench.cache.forget("p");
+    assert_eq!(bench.feasible("q cpu=1"), "a");
+    bench.cache.assume(pod("p cpu=1"), "a");
+    bench.cache.confirm(pod("p cpu=1 node=a"));
+    bench.cache.forget("p");
+    assert_eq!(bench.feasible("q cpu=1"), "", "a confirmed pod is not forgotten");
 }
 
 #[test]
@@ -180,8 +161,8 @@ fn huge_requests_fit_on_no_node_and_keep_the_sums_correct() {
     let mut snapshot = Snapshot::default();
     cache.refresh(&mut snapshot);
     assert_eq!(snapshot.node("a").unwrap().requested, pod("r cpu=1").requests);
-    assert!(schedule(&["a"], &[], &format!("p {huge}")).is_err());
-    assert!(schedule(&["a"], &[&pods[0]], "p cpu=1").is_err());
+    assert_eq!(Bench::new(&["a"], &[]).feasible(&format!("p {huge}")), "");
+    assert_eq!(Bench::new(&["a"], &[&pods[0]]).feasible("p cpu=1"), "");
 }
 
 #[test]
@@ -189,34 +170,28 @@ fn a_snapshot_shares_unchanged_nodes_with_the_previous_one() {
     let mut cache = cluster(&["a", "b", "c"], &[]);
     let mut snapshot = Snapshot::default();
     cache.refresh(&mut snapshot);
-    let before = snapshot.clone();
+    let before = snapshot.nodes().to_vec();
     cache.confirm(pod("p cpu=1 node=b"));
     cache.remove_node("a");
     cache.refresh(&mut snapshot);
     assert!(snapshot.node("a").is_none());
-    assert!(Arc::ptr_eq(snapshot.node("c").unwrap(), before.node("c").unwrap()));
+    assert!(Arc::ptr_eq(snapshot.node("c").unwrap(), &before[2]));
     assert_eq!(snapshot.node("b").unwrap().requested.milli_cpu, 1000);
-    assert_eq!(before.node("b").unwrap().requested.milli_cpu, 0);
+    assert_eq!(before[1].requested.milli_cpu, 0);
 }
 
 #[test]
 fn identical_pods_spread_over_identical_nodes() {
     let names: Vec<String> = (0..10).map(|number| format!("n{number}")).collect();
-    let mut cache = cluster(&names.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
-    let (mut snapshot, mut algorithm, profile) = (Snapshot::default(), Algorithm::default(), default_profile());
+    let mut bench = Bench::new(&names.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
     let mut counts: BTreeMap<String, u32> = BTreeMap::new();
     for number in 0..100 {
-        cache.refresh(&mut snapshot);
-        let wanted = pod(&format!("p{number} cpu=100m"));
-        let chosen = algorithm.schedule(&profile, &snapshot, &wanted).unwrap();
-        cache.assume(wanted, &chosen);
+        let wanted = format!("p{number} cpu=100m memory=200Mi");
+        let chosen = bench.schedule(&wanted);
+        bench.cache.assume(pod(&wanted), &chosen);
         *counts.entry(chosen).or_default() += 1;
     }
     assert!(counts.values().all(|count| *count == 10), "{counts:?}");
-}
-
-fn queue() -> SchedulingQueue {
-    SchedulingQueue::new(default_profile())
 }
 
 fn pop(queue: &mut SchedulingQueue) -> Option<String> {
@@ -266,7 +241,7 @@ async fn a_rejected_pod_waits_for_an_event_that_can_help() {
 
 #[test]
 fn a_changed_node_retries_a_pod_only_if_it_may_fit_now() {
-    let profile = default_profile();
+    let profile = Bench::new(&[], &[]).profiles.remove(0);
     for (plugin, wanted, old, new, expected) in [
         ("TaintToleration", "p", "a taint=k:v:NoSchedule", "a taint=k:v:NoSchedule cpu=9", Hint::Skip),
         ("TaintToleration", "p", "a taint=k:v:NoSchedule", "a", Hint::Queue),

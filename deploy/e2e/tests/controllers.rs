@@ -2,6 +2,8 @@
 
 #[path = "controllers/limits.rs"]
 mod limits;
+#[path = "controllers/scheduling.rs"]
+mod scheduling;
 
 use anyhow::{Context, Result, ensure};
 use e2e::Server;

@@ -149,6 +149,9 @@ pub(crate) struct Settings {
     /// Controllers to run, comma-separated: * for all, NAME for one, -NAME to leave one out [default: *]
     #[arg(long, value_delimiter = ',', allow_hyphen_values = true)]
     pub(crate) controllers: Vec<String>,
+    /// File with a KubeSchedulerConfiguration: profiles, plugins and extenders of the scheduler
+    #[arg(long)]
+    pub(crate) scheduler_config: Option<PathBuf>,
     /// Component that does not run here, because another program takes its place; may be repeated
     #[arg(long, value_delimiter = ',')]
     pub(crate) disable: Vec<Component>,
@@ -204,6 +207,7 @@ pub(crate) struct Config {
     pub(crate) node: NodeConfig,
     pub(crate) pod_pools: Vec<controllers::node_ipam::Pool>,
     pub(crate) controllers: controllers::Selection,
+    pub(crate) scheduler_config: Option<PathBuf>,
     pub(crate) disabled: Vec<Component>,
     pub(crate) backups: BackupConfig,
     pub(crate) log_format: daemon::logs::Format,
@@ -299,6 +303,7 @@ impl Settings {
             kubelet_port: self.kubelet_port.or(other.kubelet_port),
             hollow_nodes: self.hollow_nodes.or(other.hollow_nodes),
             controllers: if self.controllers.is_empty() { other.controllers } else { self.controllers },
+            scheduler_config: self.scheduler_config.or(other.scheduler_config),
             disable: if self.disable.is_empty() { other.disable } else { self.disable },
             backup_dir: self.backup_dir.or(other.backup_dir),
             backup_interval: self.backup_interval.or(other.backup_interval),
@@ -358,6 +363,7 @@ impl Settings {
             },
             controllers: controllers::Selection::parse(self.controllers.iter().map(String::as_str))
                 .context("--controllers")?,
+            scheduler_config: self.scheduler_config,
             disabled: self.disable,
             settings_toml,
             data_dir,

@@ -31,6 +31,14 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// Converts the error of a request for the pod itself.
+    pub fn of_pod_request(error: kube::Error) -> Self {
+        match error {
+            kube::Error::Api(status) => Self { pod_is_gone: status.code == 404, message: status.message },
+            error => Self::new(error.to_string()),
+        }
+    }
+
     /// Creates the error of a pod that still exists.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), pod_is_gone: false }

@@ -1,19 +1,66 @@
-//! State that plugins pass from one extension point to the next.
+//! The scheduling cycle of one pod, and the state that plugins pass from one extension point to the next.
 
-use crate::plugins::volume_binding::PodClaims;
-use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, Toleration};
+use super::{ExtensionPoint, PluginRejection, Profile};
+use crate::node_view::NodeView;
+use crate::plugins::{inter_pod_affinity, node_volume_limits, pod_topology_spread, volume_binding, volume_zone};
+use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
+use crate::topology::Counts;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-/// State of the scheduling cycle of one pod. Plugins share few values, so these are fields instead of a map.
-#[derive(Clone, Debug, Default)]
+pub struct Cycle<'a> {
+    pub profile: &'a Profile,
+    pub snapshot: &'a Snapshot,
+    pub pod: &'a Arc<PodInfo>,
+    /// Position of the node on which pods were preempted for this pod.
+    pub nominated: Option<usize>,
+    pub state: CycleState,
+}
+
+impl<'a> Cycle<'a> {
+    pub fn new(profile: &'a Profile, snapshot: &'a Snapshot, pod: &'a Arc<PodInfo>, nominated: Option<&str>) -> Self {
+        let nominated = nominated.and_then(|name| snapshot.position(name));
+        Self { profile, snapshot, pod, nominated, state: CycleState::default() }
+    }
+
+    /// Runs all filters for a node.
+    ///
+    /// Pods of at least the same priority that are nominated for the node may run there or not. The pod must fit in both cases:
+    /// it must neither take their resources nor rely on them for its affinity.
+    ///
+    /// # Errors
+    /// The first rejection.
+    pub fn filter(&self, node: &mut NodeView) -> Result<(), PluginRejection> {
+        let run = |node: &NodeView| {
+            self.profile.first_rejection(ExtensionPoint::Filter, |plugin| plugin.filter(&self.state, self.pod, node))
+        };
+        let nominated = node.info.nominated.values();
+        let nominated =
+            nominated.filter(|other| other.priority() >= self.pod.priority() && other.uid() != self.pod.uid());
+        if nominated.clone().next().is_some() {
+            nominated.clone().for_each(|other| node.add(other));
+            let outcome = run(node);
+            nominated.for_each(|other| node.remove(other));
+            outcome?;
+        }
+        run(node)
+    }
+}
+
+/// Data that plugins prepare once per cycle. The set of plugins is fixed, so these are fields instead of a map.
+#[derive(Debug, Default)]
 pub struct CycleState {
     /// The only nodes on which the pod can run, and the plugin that determined them. Other nodes are not filtered
     /// (kube-scheduler: `PreFilterResult`).
     pub only_nodes: Option<(&'static str, BTreeSet<String>)>,
-    /// TaintToleration: tolerations that apply to `PreferNoSchedule`.
-    pub preferred_tolerations: Vec<Toleration>,
-    /// VolumeBinding: the claims of the pod.
-    pub claims: Option<PodClaims>,
-    /// NodeAffinity: preferred terms of the pod.
-    pub preferred_terms: Vec<PreferredSchedulingTerm>,
+    pub affinity: inter_pod_affinity::State,
+    pub spread: pod_topology_spread::State,
+    /// ImageLocality: images of the pod, with the share of nodes that have each.
+    pub images: Vec<(String, f64)>,
+    pub claims: Option<volume_binding::PodClaims>,
+    /// VolumeRestrictions: other users of the pod's claims with the mode `ReadWriteOncePod`.
+    pub claim_users: Option<Arc<Counts>>,
+    pub csi_volumes: BTreeSet<node_volume_limits::CsiVolume>,
+    pub zones: Vec<volume_zone::Requirement>,
 }

@@ -2,6 +2,7 @@
 
 use crate::pod_info::PodInfo;
 use api_client::Key;
+use api_client::volumes::claims_of_pod;
 use k8s_openapi::api::core::v1::Node;
 use std::sync::Arc;
 
@@ -14,20 +15,39 @@ pub enum ClusterEvent {
         old: Option<Arc<Node>>,
         new: Arc<Node>,
     },
-    /// A pod on a node was deleted or has finished.
+    NodeGone,
+    /// A pod was bound to a node, or has changed there.
+    PodAdded(Arc<PodInfo>),
+    /// A pod no longer counts on a node in this form: it has ended or changed, or lost its nomination.
     PodGone(Arc<PodInfo>),
-    /// A claim has changed, or, without a key, a PersistentVolume or a StorageClass.
+    /// A claim has changed, or, without a key, another object that concerns volumes.
     Storage(Option<Key>),
     /// The waiting pod itself changed.
     Updated,
 }
 
 impl ClusterEvent {
+    /// True for a new node, and for a node with other labels.
+    pub fn changes_node_labels(&self) -> bool {
+        let Self::Node { old, new } = self else { return false };
+        old.as_ref().is_none_or(|old| old.metadata.labels != new.metadata.labels)
+    }
+
+    /// True if the event may concern the volumes of the pod.
+    pub fn changes_storage_of(&self, pod: &PodInfo) -> bool {
+        let is_own = |claim: &Key| {
+            pod.namespace() == claim.namespace && claims_of_pod(&pod.pod).any(|own| own.claim == claim.name)
+        };
+        matches!(self, Self::Storage(claim) if claim.as_ref().is_none_or(is_own))
+    }
+
     /// Name of the event in kube-scheduler, for metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Node { old: None, .. } => "NodeAdd",
             Self::Node { old: Some(_), .. } => "NodeUpdate",
+            Self::NodeGone => "NodeDelete",
+            Self::PodAdded(_) => "AssignedPodAdd",
             Self::PodGone(_) => "AssignedPodDelete",
             Self::Storage(Some(_)) => "PersistentVolumeClaimUpdate",
             Self::Storage(None) => "PersistentVolumeUpdate",
@@ -43,4 +63,10 @@ pub enum Hint {
     Queue,
     /// It cannot help.
     Skip,
+}
+
+impl Hint {
+    pub fn queue_if(helps: bool) -> Self {
+        if helps { Self::Queue } else { Self::Skip }
+    }
 }

@@ -1,6 +1,9 @@
 //! Runs the plugins of a profile at each extension point and measures the duration of each point.
 
-use super::{CycleState, Failure, Permission, Permit, PluginRejection, Profile, Rejection, Unschedulable};
+use super::ExtensionPoint::{self, Bind, PostBind, PostFilter, PreBind, PreEnqueue, PreFilter, Reserve};
+use super::{
+    Cycle, CycleState, Failure, Permission, Permit, PluginRejection, Profile, Rejection, Remedy, Unschedulable,
+};
 use crate::metrics::Point;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
@@ -19,7 +22,7 @@ impl Profile {
     /// # Errors
     /// The first rejection.
     pub fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), PluginRejection> {
-        self.first_rejection(|plugin| plugin.pre_enqueue(pod))
+        self.first_rejection(PreEnqueue, |plugin| plugin.pre_enqueue(pod))
     }
 
     /// Rejects the pod for all nodes, or prepares data for the filters.
@@ -32,23 +35,29 @@ impl Profile {
         pod: &PodInfo,
         snapshot: &Snapshot,
     ) -> Result<(), PluginRejection> {
-        let point = Point::start("PreFilter");
-        point.end_with(self.first_rejection(|plugin| plugin.pre_filter(state, pod, snapshot)))
+        let point = Point::start(self.name, "PreFilter");
+        point.end_with(self.first_rejection(PreFilter, |plugin| plugin.pre_filter(state, pod, snapshot)))
     }
 
-    /// Runs `PostFilter` after no node was found. Returns the messages of all plugins, joined.
-    pub fn post_filter(
-        &self,
-        state: &CycleState,
-        pod: &PodInfo,
-        snapshot: &Snapshot,
-        unschedulable: &Unschedulable,
-    ) -> String {
-        let point = Point::start("PostFilter");
-        let texts: Vec<String> =
-            self.plugins().filter_map(|plugin| plugin.post_filter(state, pod, snapshot, unschedulable)).collect();
-        point.end("Unschedulable");
-        texts.join(", ")
+    /// Runs `PostFilter` until a plugin has a remedy, and adds the messages to `rejected`.
+    pub fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> Remedy {
+        let point = Point::start(self.name, "PostFilter");
+        let (mut messages, mut remedy) = (Vec::new(), Remedy::None);
+        for plugin in self.plugins(PostFilter) {
+            let (message, own) = plugin.post_filter(cycle, rejected);
+            messages.extend(Some(message).filter(|message| !message.is_empty()));
+            match own {
+                Remedy::None => {}
+                Remedy::ClearNomination => remedy = own,
+                Remedy::Preempt(_) | Remedy::Repair(_) => {
+                    remedy = own;
+                    break;
+                }
+            }
+        }
+        point.end(if matches!(remedy, Remedy::Preempt(_)) { "Success" } else { "Unschedulable" });
+        rejected.post_filter_message = messages.join(", ");
+        remedy
     }
 
     /// Runs `Reserve` of all plugins. A rejection releases what was reserved.
@@ -56,8 +65,8 @@ impl Profile {
     /// # Errors
     /// The first rejection.
     pub fn reserve(&self, pod: &PodInfo, node: &str) -> Result<(), PluginRejection> {
-        let point = Point::start("Reserve");
-        let outcome = point.end_with(self.first_rejection(|plugin| plugin.reserve(pod, node)));
+        let point = Point::start(self.name, "Reserve");
+        let outcome = point.end_with(self.first_rejection(Reserve, |plugin| plugin.reserve(pod, node)));
         if outcome.is_err() {
             self.unreserve(pod, node);
         }
@@ -66,8 +75,8 @@ impl Profile {
 
     /// Runs `Unreserve` of all plugins, in reverse order.
     pub fn unreserve(&self, pod: &PodInfo, node: &str) {
-        let point = Point::start("Unreserve");
-        self.weighted().iter().rev().for_each(|weighted| weighted.plugin.unreserve(pod, node));
+        let point = Point::start(self.name, "Unreserve");
+        self.plugins(Reserve).rev().for_each(|plugin| plugin.unreserve(pod, node));
         point.end("Success");
     }
 
@@ -76,9 +85,9 @@ impl Profile {
     /// # Errors
     /// The first rejection.
     pub fn permit(&self, pod: &PodInfo, node: &str) -> Result<Vec<Waiting>, PluginRejection> {
-        let point = Point::start("Permit");
+        let point = Point::start(self.name, "Permit");
         let mut waiting = Vec::new();
-        for plugin in self.plugins() {
+        for plugin in self.plugins(ExtensionPoint::Permit) {
             match plugin.permit(pod, node) {
                 Ok(Permit::Allow) => {}
                 Ok(Permit::Wait { permission, timeout }) => {
@@ -115,16 +124,16 @@ impl Profile {
             message: format!("running {what} plugin {plugin:?}: {}", failure.message),
             ..failure
         };
-        let point = Point::start("PreBind");
-        for plugin in self.plugins() {
+        let point = Point::start(self.name, "PreBind");
+        for plugin in self.plugins(PreBind) {
             if let Err(failure) = plugin.pre_bind(pod, node).await {
                 point.end("Error");
                 return Err(at("PreBind", plugin.name(), failure));
             }
         }
         point.end("Success");
-        let point = Point::start("Bind");
-        let Some((plugin, step)) = self.plugins().find_map(|plugin| Some((plugin.name(), plugin.bind(pod, node)?)))
+        let point = Point::start(self.name, "Bind");
+        let Some((plugin, step)) = self.plugins(Bind).find_map(|plugin| Some((plugin.name(), plugin.bind(pod, node)?)))
         else {
             point.end("Skip");
             return Err(Failure::new("no plugin of the profile can bind pods"));
@@ -134,17 +143,18 @@ impl Profile {
             return Err(at("Bind", plugin, failure));
         }
         point.end("Success");
-        let point = Point::start("PostBind");
-        self.plugins().for_each(|plugin| plugin.post_bind(pod, node));
+        let point = Point::start(self.name, "PostBind");
+        self.plugins(PostBind).for_each(|plugin| plugin.post_bind(pod, node));
         point.end("Success");
         Ok(())
     }
 
-    fn first_rejection(
+    pub(super) fn first_rejection(
         &self,
+        point: ExtensionPoint,
         mut ask: impl FnMut(&dyn super::Plugin) -> Result<(), Rejection>,
     ) -> Result<(), PluginRejection> {
-        for plugin in self.plugins() {
+        for plugin in self.plugins(point) {
             ask(plugin.as_ref()).map_err(|rejection| (plugin.name(), rejection))?;
         }
         Ok(())

@@ -1,24 +1,27 @@
 //! Rejections of nodes and pods, and the message that results from them.
 
+use super::Step;
+use crate::plugins::default_preemption::Candidate;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Rejection of a pod for one node or for all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     /// Messages for events, which contain the number of nodes per message.
-    pub reasons: Vec<String>,
+    pub reasons: Vec<Cow<'static, str>>,
     /// True if removing pods from the node cannot help (kube-scheduler: `UnschedulableAndUnresolvable`).
     pub is_final: bool,
 }
 
 impl Rejection {
     /// A rejection that the removal of other pods could resolve.
-    pub fn resolvable(reason: impl Into<String>) -> Self {
+    pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self { reasons: vec![reason.into()], is_final: false }
     }
 
     /// A rejection that the removal of other pods cannot resolve.
-    pub fn unresolvable(reason: impl Into<String>) -> Self {
+    pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self { reasons: vec![reason.into()], is_final: true }
     }
 }
@@ -31,8 +34,8 @@ pub type PluginRejection = (&'static str, Rejection);
 pub struct Unschedulable {
     /// Number of nodes in the snapshot.
     pub nodes: usize,
-    /// Number of nodes on which the removal of other pods would not help.
-    pub nodes_unresolvable: usize,
+    /// Positions of the nodes on which the removal of other pods could help.
+    pub resolvable: Vec<usize>,
     /// Reason for which `PreFilter` rejected the pod; empty if nodes were filtered one by one.
     pub pod_rejection: String,
     /// Number of rejected nodes by reason.
@@ -41,11 +44,34 @@ pub struct Unschedulable {
     pub post_filter_message: String,
     /// Names of the plugins that rejected.
     pub plugins: BTreeSet<&'static str>,
-    /// True if evicting pods of lower priority could help on a node.
-    pub could_preempt: bool,
+}
+
+/// Action of `PostFilter` for a pod that fits on no node.
+pub enum Remedy {
+    None,
+    /// Preemption cannot help, so the pod's nominated node is released.
+    ClearNomination,
+    /// Preempt on the best of these nodes.
+    Preempt(Vec<Candidate>),
+    /// Change objects that block the pod.
+    Repair(Step<'static>),
 }
 
 impl Unschedulable {
+    /// Counts the rejection of a number of nodes.
+    pub fn count(&mut self, (plugin, rejection): &PluginRejection, nodes: usize) {
+        self.plugins.insert(plugin);
+        rejection.reasons.iter().for_each(|reason| self.count_reason(reason, nodes));
+    }
+
+    pub fn count_reason(&mut self, reason: &str, nodes: usize) {
+        if let Some(count) = self.reasons.get_mut(reason) {
+            *count += nodes;
+        } else if nodes > 0 {
+            self.reasons.insert(reason.to_owned(), nodes);
+        }
+    }
+
     /// Message of the event and of the condition (kube-scheduler: `FitError`).
     pub fn message(&self) -> String {
         if self.nodes == 0 {

@@ -16,11 +16,6 @@ impl Plugin for DefaultBinder {
     }
 
     fn bind<'a>(&'a self, pod: &'a PodInfo, node: &'a str) -> Option<Step<'a>> {
-        Some(Box::pin(async move {
-            bind::bind(&self.client, pod, node).await.map_err(|error| match error {
-                kube::Error::Api(status) => Failure { pod_is_gone: status.code == 404, message: status.message },
-                error => Failure::new(error.to_string()),
-            })
-        }))
+        Some(Box::pin(async move { bind::bind(&self.client, pod, node).await.map_err(Failure::of_pod_request) }))
     }
 }

@@ -2,23 +2,33 @@
 
 use super::normalize;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
-use crate::node_info::NodeInfo;
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::selector::{NODE_NAME, matches_node, matches_term};
-use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm};
+use k8s_openapi::api::core::v1::{self, Node, NodeSelector, NodeSelectorTerm, PreferredSchedulingTerm};
+use serde::Deserialize;
 use std::collections::BTreeSet;
 
-pub struct NodeAffinity;
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct NodeAffinity {
+    /// Applies to all pods of the profile, in addition to their own affinity.
+    added_affinity: Option<v1::NodeAffinity>,
+}
 
 impl Plugin for NodeAffinity {
     fn name(&self) -> &'static str {
         "NodeAffinity"
     }
 
+    fn is_shared(&self) -> bool {
+        true
+    }
+
     /// If every term names nodes, no other nodes are filtered.
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
-        let Some(required) = required(pod) else { return Ok(()) };
+        let Some(required) = required(pod.node_affinity()) else { return Ok(()) };
         let named: Option<Vec<BTreeSet<&str>>> = required.node_selector_terms.iter().map(named_nodes).collect();
         let Some(named) = named.filter(|named| !named.is_empty()) else { return Ok(()) };
         let nodes: BTreeSet<String> = named.into_iter().flatten().map(str::to_owned).collect();
@@ -29,25 +39,24 @@ impl Plugin for NodeAffinity {
         Ok(())
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        if node.node.as_ref().is_some_and(|node| matches_node(pod.spec(), node)) {
+    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        if node.info.node.as_ref().is_some_and(|node| !self.allows(node)) {
+            return Err(Rejection::unresolvable("node(s) didn't match scheduler-enforced node affinity"));
+        }
+        if node.info.node.as_ref().is_some_and(|node| matches_node(pod.spec(), node)) {
             return Ok(());
         }
         Err(Rejection::unresolvable("node(s) didn't match Pod's node affinity/selector"))
     }
 
-    fn pre_score(&self, state: &mut CycleState, pod: &PodInfo) -> bool {
-        let preferred =
-            affinity(pod).and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.clone());
-        state.preferred_terms = preferred.unwrap_or_default();
-        !state.preferred_terms.is_empty()
+    fn pre_score(&self, _: &mut CycleState, pod: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {
+        self.preferred(pod).next().is_some()
     }
 
-    fn score(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo) -> i64 {
-        let matching = state
-            .preferred_terms
-            .iter()
-            .filter(|term| node.node.as_ref().is_some_and(|node| matches_term(&term.preference, node)));
+    fn score(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> i64 {
+        let matching = self
+            .preferred(pod)
+            .filter(|term| node.info.node.as_ref().is_some_and(|node| matches_term(&term.preference, node)));
         matching.map(|term| i64::from(term.weight)).sum()
     }
 
@@ -58,21 +67,29 @@ impl Plugin for NodeAffinity {
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
         match event {
             ClusterEvent::Node { old, new } => {
-                let matched = old.as_ref().is_some_and(|old| matches_node(pod.spec(), old));
-                if matches_node(pod.spec(), new) && !matched { Hint::Queue } else { Hint::Skip }
+                let fits = |node: &Node| self.allows(node) && matches_node(pod.spec(), node);
+                Hint::queue_if(fits(new) && !old.as_deref().is_some_and(fits))
             }
-            ClusterEvent::PodGone(_) | ClusterEvent::Storage(_) => Hint::Skip,
             ClusterEvent::Updated => Hint::Queue,
+            _ => Hint::Skip,
         }
     }
 }
 
-fn affinity(pod: &PodInfo) -> Option<&k8s_openapi::api::core::v1::NodeAffinity> {
-    pod.spec().affinity.as_ref()?.node_affinity.as_ref()
+impl NodeAffinity {
+    fn allows(&self, node: &Node) -> bool {
+        let added = required(self.added_affinity.as_ref());
+        added.is_none_or(|added| added.node_selector_terms.iter().any(|term| matches_term(term, node)))
+    }
+
+    fn preferred<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = &'a PreferredSchedulingTerm> {
+        let affinities = self.added_affinity.iter().chain(pod.node_affinity());
+        affinities.flat_map(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten())
+    }
 }
 
-fn required(pod: &PodInfo) -> Option<&NodeSelector> {
-    affinity(pod)?.required_during_scheduling_ignored_during_execution.as_ref()
+pub(crate) fn required(affinity: Option<&v1::NodeAffinity>) -> Option<&NodeSelector> {
+    affinity?.required_during_scheduling_ignored_during_execution.as_ref()
 }
 
 /// The nodes that a term names, or `None` if it does not select by name.

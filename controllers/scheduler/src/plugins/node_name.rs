@@ -1,7 +1,7 @@
 //! NodeName: a pod with a `nodeName` fits only that node.
 
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
-use crate::node_info::NodeInfo;
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 
 pub struct NodeName;
@@ -11,8 +11,12 @@ impl Plugin for NodeName {
         "NodeName"
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        if pod.node_name().is_empty() || pod.node_name() == node.name() {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        if pod.node_name().is_empty() || pod.node_name() == node.info.name() {
             return Ok(());
         }
         Err(Rejection::unresolvable("node(s) didn't match the requested node name"))

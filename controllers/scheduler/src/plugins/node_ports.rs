@@ -2,7 +2,7 @@
 
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::host_ports::HostPorts;
-use crate::node_info::NodeInfo;
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 
 pub struct NodePorts;
@@ -12,8 +12,18 @@ impl Plugin for NodePorts {
         "NodePorts"
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        if pod.host_ports.iter().any(|wanted| node.host_ports.conflict(wanted)) {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        let is_taken = if node.is_trial() && !pod.host_ports.is_empty() {
+            let wanted = HostPorts::of(&pod.host_ports);
+            node.pods().flat_map(|other| &other.host_ports).any(|taken| wanted.conflict(taken))
+        } else {
+            pod.host_ports.iter().any(|wanted| node.info.host_ports.conflict(wanted))
+        };
+        if is_taken {
             return Err(Rejection::resolvable("node(s) didn't have free ports for the requested pod ports"));
         }
         Ok(())
@@ -25,8 +35,8 @@ impl Plugin for NodePorts {
                 let freed = HostPorts::of(&gone.host_ports);
                 if pod.host_ports.iter().any(|wanted| freed.conflict(wanted)) { Hint::Queue } else { Hint::Skip }
             }
-            ClusterEvent::Node { old: Some(_), .. } | ClusterEvent::Storage(_) => Hint::Skip,
-            _ => Hint::Queue,
+            ClusterEvent::Node { old: None, .. } | ClusterEvent::Updated => Hint::Queue,
+            _ => Hint::Skip,
         }
     }
 }

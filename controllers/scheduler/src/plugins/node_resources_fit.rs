@@ -1,27 +1,28 @@
 //! NodeResourcesFit: rejects nodes that lack resources for the pod, and scores the others by a strategy.
 
-use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection, SCORE_MAX};
+mod scoring;
+
+pub use scoring::{ScoredResource, Scoring, Strategy, cpu_and_memory};
+
+use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::node_info::NodeInfo;
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::Node;
-use std::sync::Arc;
+use serde::Deserialize;
+use std::collections::BTreeSet;
 
-/// Strategy to score nodes that fit.
-#[derive(Clone, Debug, Default)]
-pub enum Strategy {
-    /// Prefers nodes with more free resources.
-    #[default]
-    LeastAllocated,
-    /// Prefers nodes with fewer free resources.
-    MostAllocated,
-    /// Interpolates between points of (utilisation in percent, score from 0 to 10), in order of utilisation.
-    RequestedToCapacityRatio(Vec<(i64, i64)>),
-}
+const BUILT_IN: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
-/// CPU and memory have the same weight.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct NodeResourcesFit {
-    pub strategy: Strategy,
+    pub scoring_strategy: Scoring,
+    /// Extended resources that are not checked.
+    pub ignored_resources: BTreeSet<String>,
+    /// Domains of extended resources that are not checked.
+    pub ignored_resource_groups: BTreeSet<String>,
 }
 
 impl Plugin for NodeResourcesFit {
@@ -29,92 +30,58 @@ impl Plugin for NodeResourcesFit {
         "NodeResourcesFit"
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let short = insufficient(pod, node);
-        if short.is_empty() {
-            return Ok(());
-        }
-        Err(Rejection { reasons: short, is_final: exceeds_capacity(pod, node) })
-    }
-
-    fn pre_score(&self, _: &mut CycleState, _: &PodInfo) -> bool {
+    fn is_shared(&self) -> bool {
         true
     }
 
-    fn score(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> i64 {
-        let pairs = [
-            (node.scored.milli_cpu + pod.scored.milli_cpu, node.allocatable.milli_cpu),
-            (node.scored.memory_bytes + pod.scored.memory_bytes, node.allocatable.memory_bytes),
-        ];
-        let scores: Vec<i64> = pairs
-            .iter()
-            .filter(|(_, capacity)| *capacity > 0)
-            .map(|(used, capacity)| self.rate(*used, *capacity))
-            .collect();
-        let count = i64::try_from(scores.len()).unwrap_or(1).max(1);
-        scores.iter().sum::<i64>() / count
+    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        let mut rejection = Rejection { reasons: Vec::new(), is_final: false };
+        if node.pod_count() >= node.info.pods_max {
+            rejection.reasons.push("Too many pods".into());
+        }
+        let extended = pod.requests.extended.keys().map(String::as_str).filter(|name| !self.ignores(name));
+        for name in BUILT_IN.into_iter().chain(extended) {
+            let (wanted, offered) = (pod.requests.get(name), node.info.allocatable.get(name));
+            if wanted > 0 && wanted > offered.saturating_sub(node.requested().get(name)) {
+                rejection.reasons.push(format!("Insufficient {name}").into());
+                rejection.is_final |= wanted > offered;
+            }
+        }
+        if rejection.reasons.is_empty() { Ok(()) } else { Err(rejection) }
+    }
+
+    fn pre_score(&self, _: &mut CycleState, _: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {
+        true
+    }
+
+    fn score(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> i64 {
+        self.scoring_strategy.score(pod, node.info)
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
-        match event {
-            ClusterEvent::PodGone(gone) => {
-                let frees = gone.requests.milli_cpu > 0
-                    || gone.requests.memory_bytes > 0
-                    || gone.requests.ephemeral_storage_bytes > 0
-                    || gone.requests.extended.keys().any(|name| pod.requests.extended.contains_key(name));
-                // A pod without requests is rejected only for the number of pods on a node, which every deleted pod reduces.
-                if frees || pod.requests == crate::pod_info::Resources::default() { Hint::Queue } else { Hint::Skip }
-            }
+        Hint::queue_if(match event {
+            // Even a pod without requests frees a slot for a pod.
+            ClusterEvent::PodGone(_) | ClusterEvent::Updated => true,
             ClusterEvent::Node { old, new } => {
-                let (old, new) = (old.clone().map(empty_node), empty_node(Arc::clone(new)));
-                let helps = insufficient(pod, &new).is_empty() && old.is_none_or(|old| offers_more(pod, &old, &new));
-                if helps { Hint::Queue } else { Hint::Skip }
+                let (old, new) = (old.as_deref().map(empty_node), empty_node(new));
+                old.is_none_or(|old| offers_more(pod, &old, &new))
+                    && self.filter(&CycleState::default(), pod, &NodeView::new(&new, 0)).is_ok()
             }
-            ClusterEvent::Storage(_) => Hint::Skip,
-            ClusterEvent::Updated => Hint::Queue,
-        }
+            _ => false,
+        })
     }
 }
 
 impl NodeResourcesFit {
-    fn rate(&self, used: i64, capacity: i64) -> i64 {
-        match &self.strategy {
-            Strategy::LeastAllocated if used > capacity => 0,
-            Strategy::LeastAllocated => (capacity - used) * SCORE_MAX / capacity,
-            Strategy::MostAllocated => used.min(capacity) * SCORE_MAX / capacity,
-            Strategy::RequestedToCapacityRatio(points) => {
-                interpolate(points, used.min(capacity) * 100 / capacity) * (SCORE_MAX / 10)
-            }
-        }
+    fn ignores(&self, name: &str) -> bool {
+        let Some((group, _)) = name.split_once('/') else { return false };
+        self.ignored_resources.contains(name) || self.ignored_resource_groups.contains(group)
     }
 }
 
-/// Messages of kube-scheduler for the resources that are insufficient.
-fn insufficient(pod: &PodInfo, node: &NodeInfo) -> Vec<String> {
-    let mut short = Vec::new();
-    if i64::try_from(node.pods.len()).unwrap_or(i64::MAX) + 1 > node.pods_max {
-        short.push("Too many pods".to_owned());
-    }
-    let (wanted, taken, offered) = (&pod.requests, &node.requested, &node.allocatable);
-    let mut check = |name: &str, wanted: i64, taken: i64, offered: i64| {
-        if wanted > 0 && wanted > offered - taken {
-            short.push(format!("Insufficient {name}"));
-        }
-    };
-    check("cpu", wanted.milli_cpu, taken.milli_cpu, offered.milli_cpu);
-    check("memory", wanted.memory_bytes, taken.memory_bytes, offered.memory_bytes);
-    let storage = (wanted.ephemeral_storage_bytes, taken.ephemeral_storage_bytes, offered.ephemeral_storage_bytes);
-    check("ephemeral-storage", storage.0, storage.1, storage.2);
-    for (name, amount) in &wanted.extended {
-        let amount_in = |list: &std::collections::BTreeMap<String, i64>| list.get(name).copied().unwrap_or(0);
-        check(name, *amount, amount_in(&taken.extended), amount_in(&offered.extended));
-    }
-    short
-}
-
-fn empty_node(node: Arc<Node>) -> NodeInfo {
+fn empty_node(node: &Node) -> NodeInfo {
     let mut empty = NodeInfo::default();
-    empty.set_node(node);
+    empty.set_resources(node);
     empty
 }
 
@@ -127,21 +94,4 @@ fn offers_more(pod: &PodInfo, old: &NodeInfo, new: &NodeInfo) -> bool {
         || wanted.memory_bytes > 0 && now.memory_bytes > before.memory_bytes
         || wanted.ephemeral_storage_bytes > 0 && now.ephemeral_storage_bytes > before.ephemeral_storage_bytes
         || wanted.extended.keys().any(extended)
-}
-
-/// True if the pod would not even fit on the empty node.
-fn exceeds_capacity(pod: &PodInfo, node: &NodeInfo) -> bool {
-    let empty = NodeInfo { allocatable: node.allocatable.clone(), pods_max: node.pods_max, ..NodeInfo::default() };
-    !insufficient(pod, &empty).is_empty()
-}
-
-fn interpolate(points: &[(i64, i64)], utilisation: i64) -> i64 {
-    let Some(next) = points.iter().position(|(at, _)| utilisation <= *at) else {
-        return points.last().map_or(0, |(_, score)| *score);
-    };
-    if next == 0 {
-        return points[0].1;
-    }
-    let ((x0, y0), (x1, y1)) = (points[next - 1], points[next]);
-    y0 + (y1 - y0) * (utilisation - x0) / (x1 - x0).max(1)
 }

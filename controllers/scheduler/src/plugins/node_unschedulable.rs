@@ -1,7 +1,7 @@
 //! NodeUnschedulable: cordoned nodes accept only pods that tolerate the taint `node.kubernetes.io/unschedulable`.
 
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
-use crate::node_info::NodeInfo;
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use api_client::taints::tolerates;
 use k8s_openapi::api::core::v1::Taint;
@@ -13,8 +13,12 @@ impl Plugin for NodeUnschedulable {
         "NodeUnschedulable"
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        if !node.is_unschedulable() {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        if !node.info.is_unschedulable() {
             return Ok(());
         }
         let taint =

@@ -4,6 +4,9 @@ use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 
+/// Affinity terms and spread constraints of one pod. Each can cause a scan of all pods while other pods wait.
+const TERMS_MAX: usize = 100;
+
 /// This plugin does not exist in kube-scheduler.
 pub struct Unsupported;
 
@@ -28,12 +31,8 @@ impl Plugin for Unsupported {
 
 fn unsupported(pod: &PodInfo) -> Option<&'static str> {
     let spec = pod.spec();
-    let affinity = spec.affinity.as_ref();
-    if affinity.is_some_and(|affinity| affinity.pod_affinity.is_some() || affinity.pod_anti_affinity.is_some()) {
-        return Some("inter-pod affinity (spec.affinity.podAffinity, podAntiAffinity)");
-    }
-    if spec.topology_spread_constraints.as_ref().is_some_and(|constraints| !constraints.is_empty()) {
-        return Some("topology spreading (spec.topologySpreadConstraints)");
+    if pod.terms.len() + pod.spread_constraints().len() > TERMS_MAX {
+        return Some("more than 100 pod affinity terms and spread constraints");
     }
     if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
         return Some("dynamic resources (spec.resourceClaims)");

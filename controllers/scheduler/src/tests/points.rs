@@ -1,13 +1,14 @@
 //! Tests with a plugin that takes part in every extension point, and tests of the metrics.
 
-use crate::algorithm::Algorithm;
-use crate::framework::registry::Weighted;
-use crate::framework::{CycleState, Failure, Permit, Plugin, Profile, Rejection, Step, Unschedulable, default_profile};
-use crate::node_info::NodeInfo;
+use crate::framework::profile::Weighted;
+use crate::framework::{
+    Cycle, CycleState, DEFAULT_PROFILE, Failure, Permit, Plugin, Profile, Rejection, Remedy, Step, Unschedulable,
+};
+use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
-use crate::queue::SchedulingQueue;
+use crate::queue::{Backoff, SchedulingQueue};
 use crate::snapshot::Snapshot;
-use crate::testing::{cluster, pod};
+use crate::testing::{Bench, pod, queue};
 use parking_lot::Mutex;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -55,22 +56,22 @@ impl Plugin for RecordingPlugin {
         self.at("PreFilter")
     }
 
-    fn filter(&self, _: &CycleState, _: &PodInfo, _: &NodeInfo) -> Result<(), Rejection> {
+    fn filter(&self, _: &CycleState, _: &PodInfo, _: &NodeView) -> Result<(), Rejection> {
         self.at("Filter")
     }
 
-    fn post_filter(&self, _: &CycleState, _: &PodInfo, _: &Snapshot, _: &Unschedulable) -> Option<String> {
-        self.at("PostFilter").ok()?;
-        Some("nothing helps".to_owned())
+    fn post_filter(&self, _: &Cycle, _: &Unschedulable) -> (String, Remedy) {
+        let _ = self.at("PostFilter");
+        ("nothing helps".to_owned(), Remedy::None)
     }
 
-    fn pre_score(&self, _: &mut CycleState, _: &PodInfo) -> bool {
+    fn pre_score(&self, _: &mut CycleState, _: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {
         self.at("PreScore").is_ok()
     }
 
-    fn score(&self, _: &CycleState, _: &PodInfo, node: &NodeInfo) -> i64 {
+    fn score(&self, _: &CycleState, _: &PodInfo, node: &NodeView) -> i64 {
         let _ = self.at("Score");
-        if node.name() == "b" { 1 } else { 0 }
+        if node.info.name() == "b" { 1 } else { 0 }
     }
 
     fn normalize(&self, _: &mut [i64]) {
@@ -113,21 +114,24 @@ fn profile(rejects_at: &'static str) -> (Profile, Arc<Mutex<Vec<String>>>) {
         let plugin: Arc<dyn Plugin> = Arc::new(RecordingPlugin { name, log: Arc::clone(&log), rejects_at });
         Weighted { plugin, weight: 1 }
     };
-    (Profile::new(vec![recording("1", ""), recording("2", rejects_at)]), log)
+    (Profile::new(DEFAULT_PROFILE, |_| vec![recording("1", ""), recording("2", rejects_at)]), log)
 }
 
 /// Takes one pod from the queue to its node, with the same steps as the scheduler.
 async fn schedule_pod(profile: &Profile) -> Result<String, String> {
-    let mut queue = SchedulingQueue::new(profile.clone());
+    let mut queue = SchedulingQueue::new(vec![profile.clone()], Backoff::default());
     for name in ["p", "q"] {
         if let Some(reason) = queue.put(pod(name), Instant::now()) {
             return Err(reason);
         }
     }
     let queued = queue.pop(Instant::now()).unwrap();
-    let mut snapshot = Snapshot::default();
-    cluster(&["a", "b"], &[]).refresh(&mut snapshot);
-    let node = Algorithm::default().schedule(profile, &snapshot, &queued.pod).map_err(|why| why.message())?;
+    let mut bench = Bench::new(&["a", "b"], &[]);
+    bench.profiles = vec![profile.clone()];
+    let node = bench.schedule(queued.pod.name());
+    if bench.snapshot.node(&node).is_none() {
+        return Err(node);
+    }
     let text = |(plugin, rejection): (&str, Rejection)| format!("{plugin}: {}", rejection.reasons.join(" "));
     profile.reserve(&queued.pod, &node).map_err(text)?;
     let waiting = profile.permit(&queued.pod, &node).map_err(text)?;
@@ -194,8 +198,8 @@ async fn reservations_are_released_in_reverse_order() {
 // proves: SC-18
 #[tokio::test]
 async fn metrics_have_the_names_and_labels_of_kube_scheduler() {
-    crate::metrics::metrics().attempt("unschedulable", Instant::now());
-    let mut queue = SchedulingQueue::new(default_profile());
+    crate::metrics::metrics().attempt(DEFAULT_PROFILE, "unschedulable", Instant::now());
+    let mut queue = queue();
     queue.put(pod("metrics"), Instant::now());
     let (profile, _) = profile("");
     schedule_pod(&profile).await.unwrap();

@@ -3,7 +3,7 @@
 use super::clients;
 use crate::config::{Component, Config};
 use crate::pki::Pki;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use api::auth::authority::Authority;
 use api::auth::keys::SigningKey;
 use api::server::Handle;
@@ -62,11 +62,12 @@ pub(super) async fn start(
     if config.disabled.contains(&Component::Scheduler) {
         return Ok(());
     }
-    let handle = api.clone();
+    let (handle, settings) = (api.clone(), scheduler_config(config).await?);
     let scheduler = clients::component(api, SCHEDULER, &Fence::open());
     compete(&scheduler, "kube-scheduler", &config.name, supervisor, move |term, fence| {
         let (client, informers) = (clients::component(&handle, SCHEDULER, &fence), informers.clone());
-        async move { scheduler::start(client, &informers, scheduler::Options::default(), &term).await }
+        let settings = settings.clone();
+        async move { scheduler::start(client, &informers, settings, &term).await }
     });
     Ok(())
 }
@@ -77,6 +78,12 @@ fn sign(pki: &Pki, order: &Order) -> Result<String> {
     let usages = order.usages.iter().map(String::as_str);
     let authority = Authority::from_pem(&ca.certificate, &ca.key)?;
     Ok(authority.issue(&order.request, usages, order.valid_for, jiff::Timestamp::now())?)
+}
+
+async fn scheduler_config(config: &Config) -> Result<scheduler::Config> {
+    let Some(path) = &config.scheduler_config else { return Ok(scheduler::Config::default()) };
+    let flag = || format!("--scheduler-config {}", path.display());
+    scheduler::Config::parse(&std::fs::read_to_string(path).with_context(flag)?).await.with_context(flag)
 }
 
 async fn run_controllers(

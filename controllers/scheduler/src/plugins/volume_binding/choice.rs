@@ -1,15 +1,18 @@
 //! Decides on which nodes the claims of a pod are or can be bound. Pure.
 
+use api_client::selector::matches_labels;
 use api_client::volumes::{
     NO_PROVISIONER, PodClaim, SELECTED_NODE, annotation, belongs_to, best_match, check_owner, claim_of, claims_of_pod,
     class_of_claim, fits_node, is_bound, volume_name, waits_for_consumer,
 };
+use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use std::sync::Arc;
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
+const NO_CAPACITY: &str = "node(s) did not have enough free storage";
 const VOLUME_GONE: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
 /// The claims of a pod, sorted by what they require of a node.
@@ -21,6 +24,8 @@ pub struct PodClaims {
     is_volume_gone: bool,
     /// Claims that are bound when the pod is scheduled, with their classes.
     waiting: Vec<(Arc<PersistentVolumeClaim>, Arc<StorageClass>)>,
+    /// For each waiting claim, the capacities that are large enough, if its driver reports any.
+    capacities: Vec<Option<Vec<Arc<CSIStorageCapacity>>>>,
     /// Volumes that the waiting claims may get.
     free: Vec<Arc<PersistentVolume>>,
 }
@@ -39,6 +44,8 @@ pub trait Objects {
     fn claim(&self, name: &str) -> Option<Arc<PersistentVolumeClaim>>;
     fn volume(&self, name: &str) -> Option<Arc<PersistentVolume>>;
     fn class(&self, name: &str) -> Option<Arc<StorageClass>>;
+    /// Free storage of a class; `None` if its driver does not report it.
+    fn capacities(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>>;
     /// All volumes that are not promised to the claims of other pods.
     fn free_volumes(&self) -> Vec<Arc<PersistentVolume>>;
 }
@@ -80,7 +87,12 @@ impl PodClaims {
             }
             let class = objects.class(class_of_claim(&claim)).filter(|class| waits_for_consumer(class));
             match class.filter(|_| volume.is_empty()) {
-                Some(class) => claims.waiting.push((claim, class)),
+                Some(class) => {
+                    let sufficient =
+                        |all: Vec<Arc<_>>| all.into_iter().filter(|one| is_sufficient(one, &claim)).collect();
+                    claims.capacities.push(objects.capacities(&class).map(sufficient));
+                    claims.waiting.push((claim, class));
+                }
                 None => return Err("pod has unbound immediate PersistentVolumeClaims".to_owned()),
             }
         }
@@ -108,6 +120,13 @@ impl PodClaims {
         if choices.is_none() {
             reasons.push(NO_VOLUME);
         }
+        let is_near =
+            |one: &Arc<CSIStorageCapacity>| matches_labels(one.node_topology.as_ref(), node.metadata.labels.as_ref());
+        let mut provisioned =
+            choices.iter().flatten().zip(&self.capacities).filter(|(choice, _)| matches!(choice, Choice::Provision(_)));
+        if provisioned.any(|(_, capacities)| capacities.as_ref().is_some_and(|all| !all.iter().any(is_near))) {
+            reasons.push(NO_CAPACITY);
+        }
         if self.is_volume_gone {
             reasons.push(VOLUME_GONE);
         }
@@ -134,6 +153,13 @@ impl PodClaims {
         }
         Some(choices)
     }
+}
+
+fn is_sufficient(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim) -> bool {
+    let wanted = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    let offered = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
+    let [wanted, offered] = [wanted, offered].map(|amount| amount?.0.parse().ok().map(Quantity::value));
+    offered >= wanted
 }
 
 /// True if the class allows volumes on the node.
@@ -176,6 +202,9 @@ mod tests {
         }
         fn class(&self, name: &str) -> Option<Arc<StorageClass>> {
             self.classes.get(name).map(|one| object(name, one))
+        }
+        fn capacities(&self, _: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>> {
+            None
         }
         fn free_volumes(&self) -> Vec<Arc<PersistentVolume>> {
             self.volumes.iter().map(|(name, one)| object(name, one)).collect()

@@ -1,0 +1,75 @@
+//! Results that equal pods share. They are kept per node until the node changes.
+//!
+//! Pods are equal if the plugins with [`crate::framework::Plugin::is_shared`] cannot distinguish them. After a pod was placed,
+//! these plugins run on one node for the next pod of its class.
+
+use crate::framework::{Cycle, ExtensionPoint, PluginRejection};
+use crate::pod_info::PodInfo;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Classes whose results are kept; the least recently used one is dropped. Each takes about 100 bytes per node.
+const CLASSES_MAX: usize = 32;
+
+/// Recent classes, the most recent first.
+#[derive(Debug, Default)]
+pub(super) struct Classes {
+    classes: VecDeque<Class>,
+    epoch: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Class {
+    profile: &'static str,
+    example: Arc<PodInfo>,
+    pub(super) rejections: PerNode<Option<Box<PluginRejection>>>,
+    /// Scores before normalization, in the order of the profile's plugins.
+    pub(super) scores: Vec<PerNode<i64>>,
+}
+
+/// A result for each node, with the generation of the node for which it holds.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PerNode<T>(Vec<(u64, T)>);
+
+impl<T: Default> PerNode<T> {
+    pub(super) fn get_or_compute(&mut self, generations: &[u64], position: usize, compute: impl FnOnce() -> T) -> &T {
+        if self.0.is_empty() {
+            self.0.resize_with(generations.len(), Default::default);
+        }
+        let entry = &mut self.0[position];
+        if entry.0 != generations[position] {
+            *entry = (generations[position], compute());
+        }
+        &entry.1
+    }
+}
+
+impl Classes {
+    pub(super) fn of(&mut self, cycle: &Cycle) -> &mut Class {
+        if std::mem::replace(&mut self.epoch, cycle.snapshot.epoch()) != self.epoch {
+            self.classes.clear();
+        }
+        let is_member = |class: &Class| class.profile == cycle.profile.name && are_equal(&class.example, cycle.pod);
+        let known = self.classes.iter().position(is_member).and_then(|at| self.classes.remove(at));
+        self.classes.push_front(known.unwrap_or_else(|| Class {
+            profile: cycle.profile.name,
+            example: Arc::clone(cycle.pod),
+            rejections: PerNode::default(),
+            scores: vec![PerNode::default(); cycle.profile.weighted(ExtensionPoint::Score).len()],
+        }));
+        self.classes.truncate(CLASSES_MAX);
+        &mut self.classes[0]
+    }
+}
+
+/// Compares everything that shared plugins may read of a pod.
+fn are_equal(left: &PodInfo, right: &PodInfo) -> bool {
+    left.requests == right.requests
+        && left.scored == right.scored
+        && left.host_ports == right.host_ports
+        && left.images().eq(right.images())
+        && left.node_name() == right.node_name()
+        && left.spec().node_selector == right.spec().node_selector
+        && left.node_affinity() == right.node_affinity()
+        && left.tolerations() == right.tolerations()
+}

@@ -1,0 +1,78 @@
+//! A node as filters see it: the node of the snapshot, plus and minus the pods of a trial placement.
+//!
+//! Preemption asks whether a pod would fit without certain pods, and nominated pods count as if they were running. A view
+//! records only these differences; the node and the counts per topology are not copied.
+
+use crate::node_info::NodeInfo;
+use crate::pod_info::{PodInfo, Resources};
+use std::collections::BTreeMap;
+
+#[derive(Debug)]
+pub struct NodeView<'a> {
+    /// The node without the differences.
+    pub info: &'a NodeInfo,
+    /// Position in the snapshot.
+    pub position: usize,
+    trial: Option<Box<Trial<'a>>>,
+}
+
+#[derive(Debug)]
+struct Trial<'a> {
+    /// Added (1) and removed (-1) pods by uid.
+    differences: BTreeMap<&'a str, (&'a PodInfo, i64)>,
+    requested: Resources,
+    pod_count: i64,
+}
+
+impl<'a> NodeView<'a> {
+    pub fn new(info: &'a NodeInfo, position: usize) -> Self {
+        Self { info, position, trial: None }
+    }
+
+    /// Adds a pod that is not in the view.
+    pub fn add(&mut self, pod: &'a PodInfo) {
+        self.change(pod, 1);
+    }
+
+    /// Removes a pod that is in the view.
+    pub fn remove(&mut self, pod: &'a PodInfo) {
+        self.change(pod, -1);
+    }
+
+    /// Added (1) and removed (-1) pods.
+    pub fn differences(&self) -> impl Iterator<Item = (&'a PodInfo, i64)> {
+        self.trial.iter().flat_map(|trial| trial.differences.values().copied())
+    }
+
+    pub fn is_trial(&self) -> bool {
+        self.trial.is_some()
+    }
+
+    pub fn pods(&self) -> impl Iterator<Item = &'a PodInfo> {
+        let is_kept =
+            |pod: &&PodInfo| self.trial.as_ref().is_none_or(|trial| !trial.differences.contains_key(pod.uid()));
+        let added = self.differences().filter(|(_, sign)| *sign > 0).map(|(pod, _)| pod);
+        self.info.pods.values().map(AsRef::as_ref).filter(is_kept).chain(added)
+    }
+
+    pub fn pod_count(&self) -> i64 {
+        self.trial.as_ref().map_or(self.info.pods.len() as i64, |trial| trial.pod_count)
+    }
+
+    /// Sum of the pods' requests.
+    pub fn requested(&self) -> &Resources {
+        self.trial.as_ref().map_or(&self.info.requested, |trial| &trial.requested)
+    }
+
+    fn change(&mut self, pod: &'a PodInfo, sign: i64) {
+        let pod_count = self.pod_count();
+        let trial = self.trial.get_or_insert_with(|| {
+            Box::new(Trial { differences: BTreeMap::new(), requested: self.info.requested.clone(), pod_count })
+        });
+        trial.requested.add(&pod.requests, sign);
+        trial.pod_count += sign;
+        if trial.differences.remove(pod.uid()).is_none() {
+            trial.differences.insert(pod.uid(), (pod, sign));
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Selects the pods to preempt on one node, and the best of several nodes.
+
+use crate::framework::{Cycle, Rejection};
+use crate::pod_info::PodInfo;
+use api_client::selector::{matches_labels, selects_all};
+use api_client::{Index, Key};
+use jiff::Timestamp;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
+
+/// A node on which the pod fits once the victims are gone.
+#[derive(Clone, Debug)]
+pub struct Candidate {
+    pub node: String,
+    pub victims: Vec<Arc<PodInfo>>,
+    /// Number of victims that their PodDisruptionBudgets do not allow.
+    pub violations: usize,
+}
+
+impl Candidate {
+    /// Selects, in this order: the fewest violations, the lowest highest priority, the lowest sum of priorities, the fewest
+    /// victims, the latest start of the most important victim.
+    pub fn best(candidates: Vec<Self>) -> Option<Self> {
+        candidates.into_iter().min_by_key(|candidate| {
+            let (priority, age) = candidate.victims.iter().map(|victim| importance(victim)).max().unzip();
+            // Without the offset, another victim of negative priority would lower the sum.
+            let sum: i64 = candidate.victims.iter().map(|one| i64::from(one.priority()) - i64::from(i32::MIN)).sum();
+            (candidate.violations, priority, sum, candidate.victims.len(), age)
+        })
+    }
+}
+
+/// Removes all pods of lower priority, then keeps as many as possible: first those that a budget protects, then by importance.
+pub(super) fn select(
+    cycle: &Cycle,
+    position: usize,
+    budgets: &Index<PodDisruptionBudget>,
+) -> Result<Candidate, Rejection> {
+    let mut node = cycle.snapshot.view(position);
+    let mut lower: Vec<_> = node.info.pods.values().filter(|other| other.priority() < cycle.pod.priority()).collect();
+    if lower.is_empty() {
+        return Err(Rejection::unresolvable(NO_VICTIMS));
+    }
+    lower.iter().for_each(|other| node.remove(other));
+    cycle.filter(&mut node).map_err(|(_, rejection)| rejection)?;
+    lower.sort_by_key(|other| (Reverse(importance(other)), other.uid()));
+    let mut used = BTreeMap::new();
+    let mut lower: Vec<_> = lower.into_iter().map(|other| (other, exceeds_budget(other, budgets, &mut used))).collect();
+    lower.sort_by_key(|(_, is_protected)| !is_protected);
+    let mut candidate = Candidate { node: node.info.name().to_owned(), victims: Vec::new(), violations: 0 };
+    for (other, is_protected) in lower {
+        node.add(other);
+        if cycle.filter(&mut node).is_err() {
+            node.remove(other);
+            candidate.victims.push(Arc::clone(other));
+            candidate.violations += usize::from(is_protected);
+        }
+    }
+    if candidate.victims.is_empty() { Err(Rejection::unresolvable(NO_VICTIMS)) } else { Ok(candidate) }
+}
+
+/// Priority, then age. A pod that has not started is the youngest.
+fn importance(pod: &PodInfo) -> (i32, Reverse<Timestamp>) {
+    let start = pod.pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    (pod.priority(), Reverse(start.map_or(Timestamp::MAX, |time| time.0)))
+}
+
+/// Counts the pod in `used` for each of its budgets. True if one of them allows fewer disruptions.
+fn exceeds_budget(pod: &PodInfo, budgets: &Index<PodDisruptionBudget>, used: &mut BTreeMap<Key, i32>) -> bool {
+    let mut exceeds = false;
+    for budget in budgets.in_namespace(pod.namespace()) {
+        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|one| !selects_all(one));
+        let status = budget.status.as_ref();
+        let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
+        if matches_labels(selector, pod.labels()) && !disrupted.is_some_and(|pods| pods.contains_key(pod.name())) {
+            let used = used.entry(Key::of(budget.as_ref())).or_default();
+            *used += 1;
+            exceeds |= *used > status.and_then(|status| status.disruptions_allowed).unwrap_or(0);
+        }
+    }
+    exceeds
+}

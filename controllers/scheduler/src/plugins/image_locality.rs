@@ -1,0 +1,39 @@
+//! ImageLocality: prefers nodes that already have the images of a pod.
+
+use crate::framework::{CycleState, Plugin, SCORE_MAX};
+use crate::node_view::NodeView;
+use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
+
+/// Smaller sums of image sizes score 0, as in kube-scheduler.
+const SUM_BYTES_MIN: f64 = 23.0 * 1024.0 * 1024.0;
+/// This size per container gives the highest score.
+const CONTAINER_BYTES_MAX: f64 = 1000.0 * 1024.0 * 1024.0;
+
+pub struct ImageLocality;
+
+impl Plugin for ImageLocality {
+    fn name(&self) -> &'static str {
+        "ImageLocality"
+    }
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot, _: &[usize]) -> bool {
+        for image in pod.images() {
+            let image = if image.rfind(':') > image.rfind('/') { image.to_owned() } else { format!("{image}:latest") };
+            let share = snapshot.nodes_with_image(&image) as f64 / snapshot.nodes().len() as f64;
+            state.images.push((image, share));
+        }
+        state.images.iter().any(|(_, share)| *share > 0.0)
+    }
+
+    /// A rare image counts less, so that its pods do not all go to the first node that pulled it.
+    fn score(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> i64 {
+        let sizes = state.images.iter().filter_map(|(image, share)| Some(*node.info.images.get(image)? as f64 * share));
+        let range = CONTAINER_BYTES_MAX * state.images.len() as f64 - SUM_BYTES_MIN;
+        (((sizes.sum::<f64>() - SUM_BYTES_MIN) / range).clamp(0.0, 1.0) * SCORE_MAX as f64) as i64
+    }
+}

@@ -1,0 +1,89 @@
+//! NodeVolumeLimits: a node has at most as many volumes of a CSI driver as its CSINode allows.
+
+use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
+use crate::listers::Listers;
+use crate::node_view::NodeView;
+use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
+use api_client::Key;
+use api_client::volumes::{claims_of_pod, class_of_claim, volume_name};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub struct NodeVolumeLimits(pub Arc<Listers>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CsiVolume {
+    driver: String,
+    identity: Identity,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Identity {
+    Handle(String),
+    /// The volume will be provisioned for this claim.
+    Claim(Key),
+}
+
+impl Plugin for NodeVolumeLimits {
+    fn name(&self) -> &'static str {
+        "NodeVolumeLimits"
+    }
+
+    fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
+        state.csi_volumes = self.of_pod(pod).collect();
+        Ok(())
+    }
+
+    fn needs_filter(&self, state: &CycleState, _: &PodInfo) -> bool {
+        !state.csi_volumes.is_empty()
+    }
+
+    fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        if state.csi_volumes.is_empty() {
+            return Ok(());
+        }
+        let Some(csi_node) = self.0.csi_nodes.index().get(&Key::new("", node.info.name())) else { return Ok(()) };
+        let mut used: BTreeSet<CsiVolume> = node.pods().flat_map(|pod| self.of_pod(pod)).collect();
+        // A volume keeps its slot until it is detached, which can be long after the end of its pod.
+        let attachments = self.0.attachments.index().on_node(node.info.name());
+        used.extend(attachments.iter().filter_map(|one| self.named(one.spec.source.persistent_volume_name.as_ref()?)));
+        for driver in &csi_node.spec.drivers {
+            let Some(limit) = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count) else { continue };
+            let is_own = |volume: &&CsiVolume| volume.driver == driver.name;
+            let added = state.csi_volumes.difference(&used).filter(is_own).count();
+            if added > 0 && added + used.iter().filter(is_own).count() > usize::try_from(limit).unwrap_or(0) {
+                return Err(Rejection::resolvable("node(s) exceed max volume count"));
+            }
+        }
+        Ok(())
+    }
+
+    fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
+        Hint::queue_if(match event {
+            ClusterEvent::PodGone(gone) => claims_of_pod(&gone.pod).next().is_some(),
+            ClusterEvent::Node { old: None, .. } => true,
+            event => event.changes_storage_of(pod),
+        })
+    }
+}
+
+impl NodeVolumeLimits {
+    fn of_pod(&self, pod: &PodInfo) -> impl Iterator<Item = CsiVolume> {
+        claims_of_pod(&pod.pod).filter_map(|own| {
+            let key = Key::new(pod.namespace(), own.claim);
+            let claim = self.0.claims.index().get(&key)?;
+            if !volume_name(&claim).is_empty() {
+                return self.named(volume_name(&claim));
+            }
+            let class = self.0.classes.index().get(&Key::new("", class_of_claim(&claim)))?;
+            Some(CsiVolume { driver: class.provisioner.clone(), identity: Identity::Claim(key) })
+        })
+    }
+
+    fn named(&self, name: &str) -> Option<CsiVolume> {
+        let volume = self.0.volumes.index().get(&Key::new("", name))?;
+        let csi = volume.spec.as_ref()?.csi.as_ref()?;
+        Some(CsiVolume { driver: csi.driver.clone(), identity: Identity::Handle(csi.volume_handle.clone()) })
+    }
+}

@@ -1,0 +1,72 @@
+//! VolumeRestrictions: a claim with the mode `ReadWriteOncePod` has one user, and an inline disk has one writer per node.
+
+use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
+use crate::listers::Listers;
+use crate::node_view::NodeView;
+use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
+use crate::topology::{Nodes, Pods, Query};
+use api_client::Key;
+use api_client::volumes::{claims_of_pod, inline_disk};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const CLAIM_IN_USE: &str =
+    "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+
+pub struct VolumeRestrictions(pub Arc<Listers>);
+
+impl Plugin for VolumeRestrictions {
+    fn name(&self) -> &'static str {
+        "VolumeRestrictions"
+    }
+
+    fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot) -> Result<(), Rejection> {
+        let mut claims = BTreeSet::new();
+        for name in claims_of_pod(&pod.pod).filter(|own| !own.is_ephemeral).map(|own| own.claim) {
+            let key = Key::new(pod.namespace(), name);
+            let Some(claim) = self.0.claims.index().get(&key) else {
+                return Err(Rejection::unresolvable(format!("persistentvolumeclaim {:?} not found", key.name)));
+            };
+            let mut modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+            if modes.any(|mode| mode == "ReadWriteOncePod") {
+                claims.insert(key.name);
+            }
+        }
+        if !claims.is_empty() {
+            let pods = Pods::UsingClaims { namespace: pod.namespace().to_owned(), claims };
+            state.claim_users = Some(snapshot.counts(Query { key: None, pods, nodes: Nodes::default() }));
+        }
+        Ok(())
+    }
+
+    fn needs_filter(&self, state: &CycleState, pod: &PodInfo) -> bool {
+        state.claim_users.is_some() || disks(pod).next().is_some()
+    }
+
+    fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        let wanted: BTreeSet<(String, bool)> = disks(pod).collect();
+        let conflicts = |(disk, is_shared): (String, bool)| {
+            wanted.contains(&(disk.clone(), false)) || !is_shared && wanted.contains(&(disk, true))
+        };
+        if !wanted.is_empty() && node.pods().flat_map(disks).any(conflicts) {
+            return Err(Rejection::resolvable("node(s) had no available disk"));
+        }
+        if state.claim_users.as_ref().is_some_and(|users| users.total(node) > 0) {
+            return Err(Rejection::resolvable(CLAIM_IN_USE));
+        }
+        Ok(())
+    }
+
+    fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
+        Hint::queue_if(match event {
+            ClusterEvent::PodGone(gone) => gone.spec().volumes.iter().flatten().next().is_some(),
+            ClusterEvent::Node { old: None, .. } | ClusterEvent::NodeGone => true,
+            event => event.changes_storage_of(pod),
+        })
+    }
+}
+
+fn disks(pod: &PodInfo) -> impl Iterator<Item = (String, bool)> {
+    pod.spec().volumes.iter().flatten().filter_map(inline_disk)
+}

@@ -1,0 +1,182 @@
+//! Carries out the decision about a pod. The cache changes before the next cycle; the requests follow in the background.
+
+use super::Scheduler;
+use crate::bind;
+use crate::decide::Decision;
+use crate::framework::points::Waiting;
+use crate::framework::{ClusterEvent, Failure, PluginRejection, Profile, Remedy, Step, Unschedulable};
+use crate::metrics::metrics;
+use crate::plugins::default_preemption::Candidate;
+use crate::pod_info::PodInfo;
+use api_client::events::Level;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+pub(super) struct Attempt {
+    pub(super) scheduler: Arc<Scheduler>,
+    pub(super) profile: Profile,
+    pub(super) pod: Arc<PodInfo>,
+    /// Number of this attempt for the pod, from 1 on.
+    pub(super) number: u32,
+    /// Number of nodes in the snapshot.
+    pub(super) nodes: usize,
+    pub(super) since: Instant,
+}
+
+/// The part of a decision that needs requests.
+pub(super) enum Work {
+    Bind(String, Vec<Waiting>),
+    Reject(Unschedulable),
+    /// Preempt, and withdraw the nominations of these pods.
+    Preempt(Unschedulable, Candidate, Vec<Arc<PodInfo>>),
+    Repair(Unschedulable, Step<'static>),
+    Fail(Failure),
+}
+
+impl Attempt {
+    /// Records the decision in the cache.
+    pub(super) fn begin(&self, decision: Decision) -> Work {
+        let (outcome, candidate) = match decision {
+            Decision::Node(node) => return self.reserve(node),
+            Decision::Unschedulable(outcome, Remedy::None) => return Work::Reject(outcome),
+            Decision::Unschedulable(outcome, Remedy::Repair(step)) => return Work::Repair(outcome, step),
+            Decision::Unschedulable(outcome, Remedy::ClearNomination) => (outcome, None),
+            Decision::Unschedulable(outcome, Remedy::Preempt(candidates)) => (outcome, Candidate::best(candidates)),
+        };
+        let mut state = self.scheduler.state.lock();
+        // The pod may have been deleted or bound during the cycle.
+        let candidate = candidate.filter(|_| state.queue.is_in_flight(self.pod.uid()));
+        state.nominate(&self.pod, candidate.as_ref().map(|candidate| candidate.node.as_str()));
+        let Some(candidate) = candidate else { return Work::Reject(outcome) };
+        let mut displaced = state.cache.nominated_for(&candidate.node);
+        displaced.retain(|other| other.priority() < self.pod.priority());
+        displaced.iter().for_each(|other| state.nominate(other, None));
+        Work::Preempt(outcome, candidate, displaced)
+    }
+
+    /// Sends the requests. The pod stays in flight until they have ended, so it does not preempt twice at a time.
+    pub(super) async fn finish(self, work: Work, slot: OwnedSemaphorePermit) {
+        // A permission can take minutes: other pods are bound in the meantime.
+        let _slot = Some(slot).filter(|_| !matches!(&work, Work::Bind(_, waiting) if !waiting.is_empty()));
+        let outcome = match work {
+            Work::Bind(node, waiting) => return self.bind(&node, waiting).await,
+            Work::Reject(outcome) => Ok(outcome),
+            Work::Preempt(outcome, candidate, displaced) => {
+                self.preempt(&candidate, &displaced).await.map(|()| outcome)
+            }
+            Work::Repair(outcome, step) => step.await.map(|()| outcome),
+            Work::Fail(failure) => Err(failure),
+        };
+        match outcome {
+            Ok(outcome) => self.reject(outcome).await,
+            Err(failure) => self.fail(failure).await,
+        }
+    }
+
+    /// Assumes the pod on the node, reserves resources and asks for permission.
+    fn reserve(&self, node: String) -> Work {
+        {
+            let mut state = self.scheduler.state.lock();
+            if !state.queue.is_in_flight(self.pod.uid()) {
+                return Work::Fail(Failure { pod_is_gone: true, ..Failure::new("the pod no longer waits for a node") });
+            }
+            state.nominate(&self.pod, None);
+            state.cache.assume(Arc::clone(&self.pod), &node);
+        }
+        if let Err(rejection) = self.profile.reserve(&self.pod, &node) {
+            self.scheduler.state.lock().cache.forget(self.pod.uid());
+            return Work::Reject(self.rejected_on_node(&rejection));
+        }
+        match self.profile.permit(&self.pod, &node) {
+            Ok(waiting) => Work::Bind(node, waiting),
+            Err(rejection) => {
+                self.unreserve(&node);
+                Work::Reject(self.rejected_on_node(&rejection))
+            }
+        }
+    }
+
+    /// Reverts the decision, and retries pods that may fit now.
+    fn unreserve(&self, node: &str) {
+        self.profile.unreserve(&self.pod, node);
+        self.scheduler.change(|state| {
+            state.cache.forget(self.pod.uid());
+            state.handle_event(&ClusterEvent::PodGone(Arc::clone(&self.pod)));
+        });
+    }
+
+    async fn bind(&self, node: &str, waiting: Vec<Waiting>) {
+        let pod = &self.pod;
+        if let Err(rejection) = self.profile.permitted(waiting).await {
+            self.unreserve(node);
+            return self.reject(self.rejected_on_node(&rejection)).await;
+        }
+        if let Err(failure) = self.profile.bind(pod, node).await {
+            self.unreserve(node);
+            return self.fail(Failure { message: format!("binding rejected: {}", failure.message), ..failure }).await;
+        }
+        metrics().attempt(self.profile.name, "scheduled", self.since);
+        metrics().pod_attempts.observe(f64::from(self.number));
+        self.scheduler.state.lock().queue.remove(pod.uid());
+        let message = format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
+        self.record(pod, Level::Normal, "Scheduled", "Binding", message);
+    }
+
+    async fn preempt(&self, candidate: &Candidate, displaced: &[Arc<PodInfo>]) -> Result<(), Failure> {
+        let client = &self.scheduler.client;
+        metrics().preemption_victims.observe(candidate.victims.len() as f64);
+        for other in displaced {
+            if let Err(error) = bind::clear_nomination(client, other).await {
+                tracing::warn!(pod = other.name(), %error, "failed to remove the nominated node");
+            }
+        }
+        for victim in candidate.victims.iter().filter(|victim| !victim.is_terminating()) {
+            if let Err(error) = bind::preempt(client, victim, self.profile.name).await {
+                // With its nomination the pod would wait for the first victims and not delete the others.
+                self.scheduler.change(|state| state.nominate(&self.pod, None));
+                return Err(Failure::new(format!("failed to preempt pod {}: {error}", victim.uid())));
+            }
+            let message = format!("Preempted by pod {} on node {}", self.pod.uid(), candidate.node);
+            self.record(victim, Level::Normal, "Preempted", "Preempting", message);
+        }
+        Ok(())
+    }
+
+    async fn reject(&self, outcome: Unschedulable) {
+        metrics().attempt(self.profile.name, "unschedulable", self.since);
+        self.requeue("Unschedulable", outcome.message(), outcome.plugins).await;
+    }
+
+    async fn fail(&self, failure: Failure) {
+        metrics().attempt(self.profile.name, "error", self.since);
+        if failure.pod_is_gone {
+            return self.scheduler.state.lock().queue.remove(self.pod.uid());
+        }
+        tracing::warn!(pod = self.pod.name(), error = failure.message, "failed to schedule a pod; retrying");
+        self.requeue("SchedulerError", failure.message, BTreeSet::new()).await;
+    }
+
+    /// Writes the status before the pod returns to the queue, so that the write cannot overtake the next attempt.
+    async fn requeue(&self, reason: &str, message: String, rejected_by: BTreeSet<&'static str>) {
+        let Self { scheduler, pod, .. } = self;
+        let nominated = scheduler.state.lock().cache.nomination(pod.uid()).map(str::to_owned);
+        if let Err(error) = bind::mark(&scheduler.client, pod, reason, &message, nominated.as_deref()).await {
+            tracing::debug!(pod = pod.name(), %error, "failed to set the condition PodScheduled");
+        }
+        self.record(pod, Level::Warning, "FailedScheduling", "Scheduling", message);
+        scheduler.change(|state| state.queue.reject(pod.uid(), rejected_by, Instant::now()));
+    }
+
+    fn record(&self, pod: &PodInfo, level: Level, reason: &str, action: &'static str, message: String) {
+        self.scheduler.recorder.named(self.profile.name).action(pod.pod.as_ref(), level, reason, action, message);
+    }
+
+    /// Result for a pod whose selected node was rejected by a plugin later in the cycle.
+    fn rejected_on_node(&self, rejection: &PluginRejection) -> Unschedulable {
+        let mut outcome = Unschedulable { nodes: self.nodes, ..Unschedulable::default() };
+        outcome.count(rejection, 1);
+        outcome
+    }
+}

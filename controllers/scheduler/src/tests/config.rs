@@ -1,0 +1,112 @@
+//! Tests of the configuration file and of extenders.
+
+use crate::Config;
+use crate::testing::{Bench, pod};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+async fn parse(fields: &str) -> Result<Config, String> {
+    let text = format!("apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n{fields}");
+    Config::parse(&text).await.map_err(|error| error.to_string())
+}
+
+// proves: SC-16
+#[tokio::test]
+async fn each_profile_has_its_own_plugins_and_arguments() {
+    let text = "
+leaderElection: {leaderElect: true}
+profiles:
+- schedulerName: default-scheduler
+- schedulerName: packing
+  pluginConfig: [{name: NodeResourcesFit, args: {kind: NodeResourcesFitArgs, scoringStrategy: {type: MostAllocated}}}]
+- schedulerName: curve
+  pluginConfig:
+  - name: NodeResourcesFit
+    args:
+      scoringStrategy:
+        type: RequestedToCapacityRatio
+        requestedToCapacityRatio: {shape: [{utilization: 0, score: 0}, {utilization: 100, score: 10}]}
+- schedulerName: tolerant
+  plugins: {filter: {disabled: [{name: TaintToleration}]}}
+- schedulerName: minimal
+  plugins:
+    multiPoint: {disabled: [{name: '*'}], enabled: [{name: PrioritySort}, {name: DefaultBinder}]}
+    score: {enabled: [{name: NodeResourcesFit, weight: 2}]}
+";
+    let nodes = ["a", "b", "c taint=k:v:NoSchedule"];
+    let mut bench = Bench::with(parse(text).await.unwrap(), &nodes, &["x cpu=2 node=a", "y cpu=1 node=b"]);
+    for (name, expected) in
+        [("default-scheduler", "b"), ("packing", "a"), ("curve", "a"), ("tolerant", "c"), ("minimal", "c")]
+    {
+        assert_eq!(bench.schedule(&format!("p spec={}", json!({"schedulerName": name}))), expected, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn errors_in_the_file_name_the_field() {
+    for (fields, expected) in [
+        ("profile: []", "unknown field `profile`"),
+        ("podInitialBackoffSeconds: 11", "podMaxBackoffSeconds"),
+        ("profiles: [{}, {}]", "profiles[0].schedulerName: Required value"),
+        ("profiles: [{schedulerName: a}, {schedulerName: a}]", "profiles[1].schedulerName: Duplicate value"),
+        ("profiles: [{plugins: {scores: {}}}]", "`scores`"),
+        ("profiles: [{plugins: {score: {enabled: [{name: Other}]}}}]", "plugin \"Other\" does not exist"),
+        ("profiles: [{plugins: {score: {enabled: [{name: NodeName}]}}}]", "does not extend Score"),
+        ("profiles: [{plugins: {bind: {disabled: [{name: '*'}]}}}]", "Bind needs a plugin"),
+        (
+            "profiles: [{pluginConfig: [{name: InterPodAffinity, args: {hardPodAffinityWeight: 101}}]}]",
+            "pluginConfig[0]: hardPod",
+        ),
+        ("extenders: [{urlPrefix: 'http://x', prioritizeVerb: p}]", "extenders[0]: prioritizeVerb needs"),
+    ] {
+        let error = parse(fields).await.err().unwrap_or_default();
+        assert!(error.contains(expected), "{fields}: {error}");
+    }
+}
+
+/// An extender that rejects node a, prefers c, allows preemption only on b, and fails for the pod `bad`.
+async fn serve(listener: TcpListener) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        while stream.read_line(&mut head).await.unwrap() > 2 {}
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+        let mut body = vec![0; length.parse().unwrap()];
+        stream.read_exact(&mut body).await.unwrap();
+        let request: Value = serde_json::from_slice(&body).unwrap();
+        let response = match head.split(' ').nth(1).unwrap() {
+            _ if request["Pod"]["metadata"]["name"] == "bad" => json!({"error": "broken"}),
+            "/x/filter" => json!({"nodenames": ["b", "c"], "failedNodes": {"a": "too warm"}}),
+            "/x/score" => json!([{"Host": "c", "Score": 10}]),
+            "/x/preempt" => json!({"NodeNameToMetaVictims": {"b": request["NodeNameToMetaVictims"]["b"]}}),
+            path => json!({"Error": format!("{path} {}", request["Node"])}),
+        };
+        stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{response}").as_bytes()).await.unwrap();
+    }
+}
+
+// proves: SC-16
+#[tokio::test]
+async fn extenders_filter_score_preempt_and_bind() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/x", listener.local_addr().unwrap());
+    let start = async |ignorable: bool| {
+        let extender = json!({"urlPrefix": url, "filterVerb": "filter", "prioritizeVerb": "score", "preemptVerb": "preempt",
+            "bindVerb": "bind", "weight": 1, "nodeCacheCapable": true, "ignorable": ignorable, "httpTimeout": "90s"});
+        let running = ["x cpu=1 node=a", "y cpu=2 priority=1 node=b", "z cpu=3 node=c"];
+        Bench::with(parse(&format!("extenders: [{extender}]")).await.unwrap(), &["a", "b", "c"], &running)
+    };
+    let checks = async {
+        let mut bench = start(false).await;
+        assert_eq!(bench.decide("p").await, "c");
+        assert!(bench.decide("p cpu=3").await.starts_with("0/3 nodes are available: 1 too warm, 2 Insufficient cpu."));
+        assert_eq!(bench.decide("p cpu=4 priority=5").await, "preempt y on b");
+        assert_eq!(bench.decide("bad").await, format!("failed filter with extender at URL {url}: broken"));
+        assert!(bench.profiles[0].bind(&pod("p"), "c").await.unwrap_err().message.ends_with("/x/bind \"c\""));
+        assert_eq!(start(true).await.decide("bad").await, "a");
+    };
+    tokio::select! {
+        () = serve(listener) => panic!("the extender has ended"),
+        () = checks => {}
+    }
+}

@@ -1,0 +1,66 @@
+//! Tests of the choice of victims, and of nominated nodes.
+
+use super::topology::{required, spread};
+use crate::testing::{Bench, object, pod};
+use serde_json::json;
+
+// proves: SC-10
+#[test]
+fn the_fewest_and_least_important_pods_are_preempted() {
+    let apart = required("podAntiAffinity", "zone", json!({}));
+    let web = format!("label=app:web cpu=1 {}", spread("DoNotSchedule", json!({})));
+    let full = "z cpu=4 priority=9 node=b";
+    for (running, wanted, expected) in [
+        (["x cpu=2 priority=1 node=a", "y cpu=2 priority=2 node=a", full], "cpu=2", "preempt x on a"),
+        (["x cpu=1 priority=1 node=a", "y cpu=3 priority=2 node=a", full], "cpu=2", "preempt y on a"),
+        (["x cpu=2 node=a", "y cpu=2 node=a", "z cpu=4 priority=1 node=b"], "cpu=4", "preempt x y on a"),
+        (["x cpu=2 priority=-5 node=a", "y cpu=2 node=a", "z cpu=4 node=b"], "cpu=4", "preempt z on b"),
+        (["x node=a", "y port=80 node=a", full], "cpu=1 port=80", "preempt y on a"),
+        (["x node=a", "y label=app:web node=a", full], &format!("cpu=1 {apart}"), "preempt y on a"),
+        (["x node=a", &format!("y node=a {apart}"), full], "cpu=1 label=app:web", "preempt y on a"),
+        (["x node=a", "y label=app:web node=a", full], &web, "preempt y on a"),
+        (["x cpu=4 node=a", "y node=a", full], r#"cpu=1 spec={"preemptionPolicy":"Never"}"#, "preemptionPolicy=Never."),
+        (
+            ["x cpu=4 priority=5 node=a", "y node=a", full],
+            "cpu=1",
+            "preemption: 0/2 nodes are available: 1 Insufficient cpu, 1 No preemption victims found for incoming pod.",
+        ),
+    ] {
+        let found =
+            Bench::new(&["a label=zone:1", "b label=zone:2"], &running).schedule(&format!("p priority=5 {wanted}"));
+        assert!(found.ends_with(expected), "{running:?} {wanted}: {found}");
+    }
+}
+
+// proves: SC-10
+#[test]
+fn budgets_are_violated_only_if_nothing_else_helps() {
+    let running = ["x label=app:web cpu=2 node=a", "y cpu=2 priority=1 node=a", "z cpu=4 priority=3 node=b"];
+    for (allowed, wanted, expected) in [
+        (1, "p cpu=2 priority=5", "preempt x on a"),
+        (0, "p cpu=2 priority=5", "preempt y on a"),
+        (0, "p cpu=4 priority=5", "preempt z on b"),
+        (0, "p cpu=4 priority=2", "preempt x y on a"),
+    ] {
+        let mut bench = Bench::new(&["a", "b"], &running);
+        bench.listers.budgets.apply(object(json!({"metadata": {"name": "b", "namespace": "a"},
+            "spec": {"selector": {"matchLabels": {"app": "web"}}}, "status": {"disruptionsAllowed": allowed}})));
+        assert_eq!(bench.schedule(wanted), expected);
+    }
+}
+
+// proves: SC-10
+#[test]
+fn a_nominated_pod_waits_for_its_victims_and_keeps_their_resources() {
+    let mut bench = Bench::new(&["a", "b cpu=8"], &["x cpu=4 node=a deleted=PreemptionByScheduler", "y cpu=8 node=b"]);
+    let wanted = "p cpu=4 priority=5 label=app:web";
+    bench.cache.nominate(&pod(wanted), Some("a"));
+    assert!(bench.schedule(wanted).ends_with("not eligible due to a terminating pod on the nominated node."));
+    bench.cache.remove_pod("x");
+    bench.cache.remove_pod("y");
+    assert_eq!(bench.feasible("q cpu=1 priority=5"), "b");
+    assert_eq!(bench.feasible("q cpu=1 priority=6"), "a b");
+    assert_eq!(bench.schedule(wanted), "a", "although b has a better score");
+    bench.cache.nominate(&pod(wanted), None);
+    assert_eq!(bench.feasible("q cpu=1"), "a b");
+}

@@ -1,0 +1,173 @@
+//! Tests of inter-pod affinity and spreading, and of the results that outlive a cycle.
+
+use crate::algorithm::Algorithm;
+use crate::framework::{ClusterEvent, Cycle};
+use crate::snapshot::Snapshot;
+use crate::testing::{Bench, node, object, pod, queue};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+const NODES: &[&str] =
+    &["a label=zone:1 label=host:a", "b label=zone:1 label=host:b", "c label=zone:2 label=host:c", "d label=host:d"];
+const NEAR: &str = "podAffinity";
+const APART: &str = "podAntiAffinity";
+
+/// A term or constraint for the pods with the label `app: web`, with further fields.
+fn term(key: &str, mut fields: Value) -> Value {
+    fields["topologyKey"] = json!(key);
+    fields["labelSelector"] = json!({"matchLabels": {"app": "web"}});
+    fields
+}
+
+pub(super) fn required(kind: &str, key: &str, fields: Value) -> String {
+    format!(
+        "spec={}",
+        json!({"affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [term(key, fields)]}}})
+    )
+}
+
+fn preferred(kind: &str, key: &str) -> String {
+    let terms = json!([{"weight": 5, "podAffinityTerm": term(key, json!({}))}]);
+    format!("spec={}", json!({"affinity": {kind: {"preferredDuringSchedulingIgnoredDuringExecution": terms}}}))
+}
+
+pub(super) fn spread(action: &str, mut fields: Value) -> String {
+    (fields["maxSkew"], fields["whenUnsatisfiable"]) = (json!(1), json!(action));
+    format!("spec={}", json!({"topologySpreadConstraints": [term("zone", fields)]}))
+}
+
+#[track_caller]
+fn check(running: &[&str], wanted: &str, feasible: &str) {
+    let mut bench = Bench::new(NODES, running);
+    bench.listers.namespaces.apply(object(json!({"metadata": {"name": "x", "labels": {"team": "x"}}})));
+    assert_eq!(bench.feasible(wanted), feasible);
+}
+
+// proves: SC-07
+#[test]
+fn required_terms_of_new_and_existing_pods_select_domains() {
+    let web = "w label=app:web label=v:1 node=a";
+    let (near, apart) = (required(NEAR, "zone", json!({})), required(APART, "zone", json!({})));
+    check(&[web], &format!("p {near}"), "a b");
+    check(&[web], &format!("p {apart}"), "c d");
+    check(&[], &format!("p {near}"), "");
+    check(&[], &format!("p label=app:web {near}"), "a b c");
+    check(&[web], &format!("p label=app:web {near}"), "a b");
+    check(&[&format!("r node=c {apart}")], "p label=app:web", "a b d");
+    check(&[&format!("r node=c {apart}")], "p label=app:web namespace=x", "a b c d");
+    let team = |name: &str| json!({"namespaceSelector": {"matchLabels": {"team": name}}});
+    check(&[&format!("r node=c {}", required(APART, "zone", team("x")))], "p label=app:web namespace=x", "a b d");
+    for (fields, feasible) in [
+        (json!({}), "a b"),
+        (json!({"namespaces": ["x"]}), "c"),
+        (json!({"namespaceSelector": {}}), "a b c"),
+        (team("x"), "c"),
+        (team("y"), ""),
+        (json!({"matchLabelKeys": ["v"]}), "b"),
+        (json!({"mismatchLabelKeys": ["v"]}), "a"),
+    ] {
+        let running = [web, "v label=app:web label=v:2 node=b", "x label=app:web namespace=x node=c"];
+        check(&running, &format!("p label=v:2 {}", required(NEAR, "host", fields)), feasible);
+    }
+}
+
+// proves: SC-07
+#[test]
+fn preferred_terms_of_new_and_existing_pods_outweigh_free_resources() {
+    let place = |running: &[&str], wanted: &str| Bench::new(&NODES[..3], running).schedule(wanted);
+    assert_eq!(place(&["w label=app:web cpu=2 node=b"], &format!("p {}", preferred(NEAR, "host"))), "b");
+    assert_eq!(place(&["w label=app:web node=a", "r cpu=2 node=c"], &format!("p {}", preferred(APART, "zone"))), "c");
+    for rule in [preferred(NEAR, "host"), required(NEAR, "host", json!({}))] {
+        assert_eq!(place(&[&format!("r cpu=2 node=b {rule}")], "p label=app:web"), "b");
+    }
+}
+
+// proves: SC-08
+#[test]
+fn hard_constraints_limit_the_skew_between_counted_domains() {
+    let (in_1, in_2) = ("w label=app:web node=a", "v label=app:web node=c");
+    let wanted = |words: &str, fields| format!("p label=app:web {words} {}", spread("DoNotSchedule", fields));
+    check(&[in_1], &wanted("", json!({})), "c");
+    check(&[in_1, in_2], &wanted("", json!({})), "a b c");
+    check(&[in_1, in_2], &wanted("", json!({"minDomains": 3})), "");
+    check(&[in_1], &wanted("label=app:other", json!({})), "a b c");
+    check(&[in_1], &wanted("namespace=x", json!({})), "a b c");
+    check(&[in_1], &wanted("label=v:2", json!({"matchLabelKeys": ["v"]})), "a b c");
+    check(&[&format!("{in_1} deleted=EvictionByEvictionAPI")], &wanted("", json!({})), "a b c");
+    check(&[in_1], &wanted("select=zone:1", json!({})), "a b");
+    check(&[in_1], &wanted("select=zone:1", json!({"nodeAffinityPolicy": "Ignore"})), "");
+    let mut bench = Bench::new(&[NODES[0], "c label=zone:2 taint=k:v:NoSchedule"], &[in_1]);
+    assert_eq!(bench.feasible(&wanted("", json!({}))), "");
+    assert_eq!(bench.feasible(&wanted("", json!({"nodeTaintsPolicy": "Honor"}))), "a");
+}
+
+// proves: SC-08
+#[test]
+fn soft_and_default_constraints_prefer_domains_with_few_pods() {
+    let running = ["w label=app:web node=a", "r cpu=1 node=c"];
+    let wanted = format!("p label=app:web {}", spread("ScheduleAnyway", json!({})));
+    assert_eq!(Bench::new(NODES, &running).schedule(&wanted), "c");
+    let mut bench = Bench::new(&["a label=kubernetes.io/hostname:a", "c label=kubernetes.io/hostname:c"], &running);
+    assert_eq!(bench.schedule("p label=app:web"), "a");
+    let service = json!({"metadata": {"name": "s", "namespace": "a"}, "spec": {"selector": {"app": "web"}}});
+    bench.listers.services.apply(object(service));
+    assert_eq!(bench.schedule("p label=app:web"), "c");
+}
+
+#[test]
+fn only_a_matching_pod_retries_a_pod_that_waits_for_affinity() {
+    let (mut queue, now) = (queue(), Instant::now());
+    queue.put(pod(&format!("p {}", required(NEAR, "zone", json!({})))), now);
+    queue.pop(now).unwrap();
+    queue.reject("p", ["InterPodAffinity"].into(), now);
+    queue.handle_event(&ClusterEvent::PodAdded(pod("r node=a")), now);
+    assert_eq!(queue.lengths(), (0, 0, 1, 0));
+    queue.handle_event(&ClusterEvent::PodAdded(pod("w label=app:web node=a")), now);
+    assert_eq!(queue.lengths(), (0, 1, 0, 0));
+}
+
+#[test]
+fn kept_results_equal_those_computed_from_scratch_after_random_changes() {
+    let mut seed = 1u64;
+    let mut below = |limit: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) as usize % limit
+    };
+    let rules = [
+        String::new(),
+        required(APART, "host", json!({})),
+        required(NEAR, "zone", json!({})),
+        preferred(APART, "zone"),
+        spread("DoNotSchedule", json!({"nodeTaintsPolicy": "Honor"})),
+        spread("ScheduleAnyway", json!({})),
+    ];
+    let traits = ["", "cpu=2", "port=80", "select=zone:1", "prefer=zone:2", "tolerate=k:NoSchedule", "image=big"];
+    let mut bench = Bench::new(&[], &[]);
+    for step in 0..2000 {
+        let (host, uid) = (format!("n{}", below(8)), format!("p{}", below(20)));
+        let words = format!("{} {} label=app:{}", rules[below(6)], traits[below(7)], ["web", "db"][below(2)]);
+        match below(30) {
+            0 => bench.cache.remove_node(&host),
+            1..4 => {
+                let extra = ["", "cpu=2", "taint=k:v:NoSchedule", "image=big:latest"][below(4)];
+                bench.cache.set_node(node(&format!("{host} label=host:{host} label=zone:{} {extra}", below(3))));
+            }
+            4..12 => drop(bench.cache.remove_pod(&uid)),
+            _ => drop(bench.cache.confirm(pod(&format!("{uid} node={host} {words}")))),
+        }
+        bench.cache.refresh(&mut bench.snapshot);
+        let (mut fresh, wanted) = (Snapshot::default(), pod(&format!("new {words}")));
+        bench.snapshot.nodes().iter().for_each(|node| fresh.put(node.name(), node));
+        let results = |algorithm: &mut Algorithm, snapshot| {
+            let mut cycle = Cycle::new(&bench.profiles[0], snapshot, &wanted, None);
+            let mut found = algorithm.filter(&mut cycle, None);
+            found.feasible.sort_unstable();
+            (algorithm.score(&mut cycle, &found.feasible), found.feasible, found.rejected.reasons)
+        };
+        assert_eq!(
+            results(&mut bench.algorithm, &bench.snapshot),
+            results(&mut Algorithm::default(), &fresh),
+            "{step}"
+        );
+    }
+}

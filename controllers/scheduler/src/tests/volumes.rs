@@ -1,0 +1,61 @@
+//! Tests of the filters for volumes.
+
+use crate::testing::{Bench, object};
+use serde_json::{Value, json};
+
+fn using(claim: &str) -> String {
+    format!("spec={}", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}))
+}
+
+/// Adds a claim that is bound to a CSI volume of the same name.
+fn add_claim(bench: &Bench, name: &str, mode: &str, labels: &Value) {
+    let metadata = json!({"name": name, "namespace": "a", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+    bench
+        .listers
+        .claims
+        .apply(object(json!({"metadata": metadata, "spec": {"volumeName": name, "accessModes": [mode]}})));
+    let spec = json!({"csi": {"driver": "d", "volumeHandle": name}});
+    bench.listers.volumes.apply(object(json!({"metadata": {"name": name, "labels": labels}, "spec": spec})));
+}
+
+// proves: SC-12
+#[test]
+fn exclusive_claims_and_disks_have_one_user() {
+    let disk = |read_only| {
+        format!("spec={}", json!({"volumes": [{"name": "v", "iscsi": {"iqn": "i", "readOnly": read_only}}]}))
+    };
+    let mut bench =
+        Bench::new(&["a", "b"], &[&format!("x node=a {}", using("one")), &format!("y node=b {}", disk(true))]);
+    add_claim(&bench, "one", "ReadWriteOncePod", &json!({}));
+    assert_eq!(bench.feasible(&format!("p {}", using("one"))), "");
+    assert_eq!(bench.schedule(&format!("p priority=1 {}", using("one"))), "preempt x on a");
+    assert_eq!(bench.feasible(&format!("p {}", disk(true))), "a b");
+    assert_eq!(bench.feasible(&format!("p {}", disk(false))), "a");
+}
+
+// proves: SC-12
+#[test]
+fn zones_limits_and_capacities_of_volumes_reject_nodes() {
+    let zone = "topology.kubernetes.io/zone";
+    let nodes = [&format!("a label={zone}:1"), &format!("b label={zone}:2"), "c"];
+    let mut bench = Bench::new(&nodes, &[&format!("x node=a {}", using("zonal"))]);
+    add_claim(&bench, "zonal", "ReadWriteMany", &json!({zone: "1__3"}));
+    add_claim(&bench, "other", "ReadWriteMany", &json!({}));
+    let drivers = json!([{"name": "d", "allocatable": {"count": 1}}]);
+    bench.listers.csi_nodes.apply(object(json!({"metadata": {"name": "a"}, "spec": {"drivers": drivers}})));
+    assert_eq!(bench.feasible(&format!("p {}", using("zonal"))), "a c");
+    assert_eq!(bench.feasible(&format!("p {}", using("other"))), "b c");
+
+    let (listers, named) = (&bench.listers, json!({"name": "e"}));
+    listers
+        .classes
+        .apply(object(json!({"metadata": named, "provisioner": "e", "volumeBindingMode": "WaitForFirstConsumer"})));
+    listers.csi_drivers.apply(object(json!({"metadata": named, "spec": {"storageCapacity": true}})));
+    for size in ["1", "2"] {
+        listers.capacities.apply(object(json!({"metadata": {"name": size}, "storageClassName": "e", "capacity": size,
+            "nodeTopology": {"matchLabels": {zone: size}}})));
+    }
+    let spec = json!({"storageClassName": "e", "resources": {"requests": {"storage": "2"}}});
+    listers.claims.apply(object(json!({"metadata": {"name": "new", "namespace": "a"}, "spec": spec})));
+    assert_eq!(bench.feasible(&format!("p {}", using("new"))), "b");
+}

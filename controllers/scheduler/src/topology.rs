@@ -1,0 +1,121 @@
+//! Counts of pods per topology domain, which is the set of nodes with the same value of a label.
+//!
+//! Inter-pod affinity and spreading describe what they count as a [`Query`]. The first use of a query reads all pods. Later
+//! uses, also for other pods, read only the pods of the nodes that have changed.
+
+mod query;
+mod terms;
+
+pub use query::{Nodes, Pods, Query, Subject};
+pub use terms::{Effect, Term, with_label_keys};
+
+use crate::node_view::NodeView;
+use crate::snapshot::Snapshot;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+/// Queries whose counts are kept; the least recently used one is dropped. Each takes up to 34 bytes per node.
+const QUERIES_MAX: usize = 128;
+
+/// The counts of recent queries, the most recent first.
+#[derive(Debug, Default)]
+pub(crate) struct Registry(VecDeque<Arc<Counts>>);
+
+impl Registry {
+    pub(crate) fn get(&mut self, query: Query, snapshot: &Snapshot) -> Arc<Counts> {
+        let known = self.0.iter().position(|counts| counts.query == query).and_then(|at| self.0.remove(at));
+        let mut counts = known.unwrap_or_else(|| {
+            let same_key = self.0.iter().find(|counts| counts.query.key == query.key);
+            let domains = same_key.map(|counts| Arc::clone(&counts.domains));
+            let domains = domains.unwrap_or_else(|| number_domains(query.key.as_deref(), snapshot));
+            Arc::new(Counts::new(query, domains, snapshot))
+        });
+        // Cycles release their counts before the snapshot changes, so this does not copy.
+        Arc::make_mut(&mut counts).update(snapshot);
+        self.0.push_front(Arc::clone(&counts));
+        self.0.truncate(QUERIES_MAX);
+        counts
+    }
+}
+
+/// Result of a query.
+#[derive(Clone, Debug)]
+pub struct Counts {
+    query: Query,
+    /// Number of each node's domain; `None` if the node lacks the label.
+    domains: Arc<[Option<usize>]>,
+    is_node_counted: Vec<bool>,
+    is_domain_counted: Vec<bool>,
+    by_node: Vec<i64>,
+    by_domain: Vec<i64>,
+    total: i64,
+    /// Changes of nodes up to this generation are counted.
+    generation: u64,
+}
+
+impl Counts {
+    /// Number of the node's domain, which is less than the number of nodes.
+    pub fn domain(&self, position: usize) -> Option<usize> {
+        self.domains[position]
+    }
+
+    /// Count in the domain of the node; `None` if the node is in no domain.
+    pub fn around(&self, node: &NodeView) -> Option<i64> {
+        Some(self.by_domain[self.domain(node.position)?] + self.difference(node))
+    }
+
+    /// Count in all domains, with the differences of this view.
+    pub fn total(&self, node: &NodeView) -> i64 {
+        self.total + self.difference(node)
+    }
+
+    pub fn is_zero(&self) -> bool {
+        self.by_domain.iter().all(|count| *count == 0)
+    }
+
+    /// Numbers and counts of the domains that have a counted node.
+    pub fn by_domain(&self) -> impl Iterator<Item = (usize, i64)> {
+        self.by_domain.iter().copied().enumerate().filter(|(domain, _)| self.is_domain_counted[*domain])
+    }
+
+    fn difference(&self, node: &NodeView) -> i64 {
+        if !node.is_trial() || !self.is_node_counted[node.position] {
+            return 0;
+        }
+        node.differences().map(|(pod, sign)| sign * self.query.weight(pod)).sum()
+    }
+
+    fn new(query: Query, domains: Arc<[Option<usize>]>, snapshot: &Snapshot) -> Self {
+        let domain_count = domains.iter().flatten().max().map_or(0, |last| last + 1);
+        let (mut is_node_counted, mut is_domain_counted) = (vec![false; domains.len()], vec![false; domain_count]);
+        for (position, node) in snapshot.nodes().iter().enumerate() {
+            if let Some(domain) = domains[position].filter(|_| query.nodes.include(node)) {
+                is_node_counted[position] = true;
+                is_domain_counted[domain] = true;
+            }
+        }
+        let (by_node, by_domain) = (vec![0; domains.len()], vec![0; domain_count]);
+        Self { query, domains, is_node_counted, is_domain_counted, by_node, by_domain, total: 0, generation: 0 }
+    }
+
+    fn update(&mut self, snapshot: &Snapshot) {
+        let seen = self.generation;
+        for (position, generation) in snapshot.generations().iter().enumerate().filter(|(_, at)| **at > seen) {
+            self.generation = self.generation.max(*generation);
+            let Some(domain) = self.domains[position].filter(|_| self.is_node_counted[position]) else { continue };
+            let change = self.query.count(&snapshot.nodes()[position]) - self.by_node[position];
+            self.by_node[position] += change;
+            self.by_domain[domain] += change;
+            self.total += change;
+        }
+    }
+}
+
+fn number_domains(key: Option<&str>, snapshot: &Snapshot) -> Arc<[Option<usize>]> {
+    let mut numbers = HashMap::new();
+    let domains = snapshot.nodes().iter().map(|node| {
+        let (value, next) = (key.map_or(Some(""), |key| node.label(key))?, numbers.len());
+        Some(*numbers.entry(value).or_insert(next))
+    });
+    domains.collect()
+}

@@ -1,0 +1,102 @@
+//! Descriptions of what is counted per topology domain. They refer to no other object, so equal ones have equal results.
+
+use super::{Effect, Term};
+use crate::node_info::NodeInfo;
+use crate::plugins::taint_toleration::tolerates_all;
+use crate::pod_info::{Labels, PodInfo};
+use api_client::selector::{matches_labels, matches_term};
+use api_client::volumes::claims_of_pod;
+use k8s_openapi::api::core::v1::{NodeSelector, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Query {
+    /// Label of nodes that defines the domains. Without one, the cluster is one domain.
+    pub key: Option<String>,
+    pub pods: Pods,
+    pub nodes: Nodes,
+}
+
+/// The pods that count.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Pods {
+    /// Pods that match all terms. The terms list their namespaces, or select all.
+    Matching(Arc<[Term]>),
+    /// Matching pods that are not terminating.
+    Spread { namespace: String, selector: Option<LabelSelector> },
+    /// Pods whose required anti-affinity matches the subject.
+    Repelling(Arc<Subject>),
+    /// Pods whose other terms match the subject, with the weights of these terms.
+    Weighting { subject: Arc<Subject>, required_weight: i64 },
+    /// Pods that use one of these PersistentVolumeClaims.
+    UsingClaims { namespace: String, claims: BTreeSet<String> },
+}
+
+/// The properties of a new pod that the terms of existing pods select by.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Subject {
+    pub namespace: String,
+    pub namespace_labels: Option<Labels>,
+    pub labels: Option<Labels>,
+}
+
+/// The nodes whose pods count. The default is all nodes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Nodes {
+    /// Labels that a node must have, with any value.
+    pub keys: Vec<String>,
+    pub labels: Option<Labels>,
+    pub selector: Option<NodeSelector>,
+    /// If set, nodes with other taints do not count.
+    pub tolerations: Option<Vec<Toleration>>,
+}
+
+impl Query {
+    pub fn new(key: &str, pods: Pods) -> Self {
+        Self { key: Some(key.to_owned()), pods, nodes: Nodes::default() }
+    }
+
+    pub(super) fn count(&self, node: &NodeInfo) -> i64 {
+        let reads_terms = matches!(self.pods, Pods::Repelling(_) | Pods::Weighting { .. });
+        if reads_terms && node.term_keys().next().is_none() {
+            return 0;
+        }
+        node.pods.values().map(|pod| self.weight(pod)).sum()
+    }
+
+    pub(super) fn weight(&self, pod: &PodInfo) -> i64 {
+        let mut terms = pod.terms.iter().filter(|term| Some(&term.key) == self.key.as_ref());
+        match &self.pods {
+            Pods::Matching(terms) => terms.iter().all(|term| term.matches_pod(pod, None)).into(),
+            Pods::Spread { namespace, selector } => i64::from(
+                pod.namespace() == namespace
+                    && !pod.is_terminating()
+                    && matches_labels(selector.as_ref(), pod.labels()),
+            ),
+            Pods::Repelling(subject) => terms.any(|term| term.effect == Effect::Forbid && term.matches(subject)).into(),
+            Pods::Weighting { subject, required_weight } => {
+                let weights = terms.filter(|term| term.matches(subject)).map(|term| match term.effect {
+                    Effect::Require => *required_weight,
+                    Effect::Forbid => 0,
+                    Effect::Prefer(weight) => weight,
+                });
+                weights.sum()
+            }
+            Pods::UsingClaims { namespace, claims } => i64::from(
+                pod.namespace() == namespace && claims_of_pod(&pod.pod).any(|own| claims.contains(&*own.claim)),
+            ),
+        }
+    }
+}
+
+impl Nodes {
+    pub(super) fn include(&self, node: &NodeInfo) -> bool {
+        let matches = |term| node.node.as_ref().is_some_and(|node| matches_term(term, node));
+        self.keys.iter().all(|key| node.label(key).is_some())
+            && self.labels.iter().flatten().all(|(key, value)| node.label(key) == Some(value))
+            && self.selector.as_ref().is_none_or(|selector| selector.node_selector_terms.iter().any(matches))
+            && self.tolerations.as_ref().is_none_or(|tolerations| tolerates_all(tolerations, node.taints()))
+    }
+}
