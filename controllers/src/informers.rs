@@ -4,8 +4,9 @@ use crate::{bootstrap_tokens, tokens};
 use api_client::{Cached, Delta, Informer, InformerFactory};
 use daemon::Supervisor;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, PodCertificateRequest};
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, ClusterTrustBundle, PodCertificateRequest};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
@@ -15,7 +16,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
+use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice};
+use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass};
+use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{DynamicObject, WatchParams};
 use kube::core::{ApiResource, PartialObjectMeta};
@@ -59,6 +62,15 @@ pub struct Informers {
     pub pod_certificate_requests: Arc<Informer<PodCertificateRequest>>,
     pub service_cidrs: Arc<Informer<ServiceCIDR>>,
     pub ip_addresses: Arc<Informer<IPAddress>>,
+    pub autoscalers: Arc<Informer<HorizontalPodAutoscaler>>,
+    pub attachments: Arc<Informer<VolumeAttachment>>,
+    pub csi_drivers: Arc<Informer<CSIDriver>>,
+    pub trust_bundles: Arc<Informer<ClusterTrustBundle>>,
+    pub migrations: Arc<Informer<StorageVersionMigration>>,
+    pub resource_claims: Arc<Informer<ResourceClaim>>,
+    pub claim_templates: Arc<Informer<ResourceClaimTemplate>>,
+    pub resource_slices: Arc<Informer<ResourceSlice>>,
+    pub taint_rules: Arc<Informer<DeviceTaintRule>>,
     /// Only Secrets with tokens of service accounts.
     pub token_secrets: Arc<Informer<Secret>>,
     /// Only Secrets with tokens of new nodes.
@@ -109,6 +121,15 @@ impl Informers {
             pod_certificate_requests: factory.informer(term),
             service_cidrs: factory.informer(term),
             ip_addresses: factory.informer(term),
+            autoscalers: factory.informer(term),
+            attachments: factory.informer(term),
+            csi_drivers: factory.informer(term),
+            trust_bundles: factory.informer(term),
+            migrations: factory.informer(term),
+            resource_claims: factory.informer(term),
+            claim_templates: factory.informer(term),
+            resource_slices: factory.informer(term),
+            taint_rules: factory.informer(term),
             token_secrets: Informer::start(Api::all(client.clone()), tokens, term),
             bootstrap_secrets: Informer::start(
                 Api::namespaced(client.clone(), bootstrap_tokens::NAMESPACE),
@@ -136,7 +157,8 @@ impl Informers {
         find!(deployments replica_sets daemon_sets stateful_sets revisions replication_controllers jobs cron_jobs budgets
             claims volumes volume_classes storage_classes pods quotas services
             endpoints endpoint_slices namespaces nodes service_accounts cluster_roles signing_requests
-            pod_certificate_requests service_cidrs ip_addresses);
+            pod_certificate_requests service_cidrs ip_addresses autoscalers attachments csi_drivers trust_bundles
+            migrations resource_claims claim_templates resource_slices taint_rules);
         false
     }
 
@@ -179,6 +201,15 @@ impl Informers {
             pod_certificate_requests: Informer::detached(),
             service_cidrs: Informer::detached(),
             ip_addresses: Informer::detached(),
+            autoscalers: Informer::detached(),
+            attachments: Informer::detached(),
+            csi_drivers: Informer::detached(),
+            trust_bundles: Informer::detached(),
+            migrations: Informer::detached(),
+            resource_claims: Informer::detached(),
+            claim_templates: Informer::detached(),
+            resource_slices: Informer::detached(),
+            taint_rules: Informer::detached(),
             token_secrets: Informer::detached(),
             bootstrap_secrets: Informer::detached(),
             cluster_info: Informer::detached(),
@@ -217,6 +248,15 @@ impl Informers {
             self.pod_certificate_requests.synced(),
             self.service_cidrs.synced(),
             self.ip_addresses.synced(),
+            self.autoscalers.synced(),
+            self.attachments.synced(),
+            self.csi_drivers.synced(),
+            self.trust_bundles.synced(),
+            self.migrations.synced(),
+            self.resource_claims.synced(),
+            self.claim_templates.synced(),
+            self.resource_slices.synced(),
+            self.taint_rules.synced(),
             self.token_secrets.synced(),
             self.bootstrap_secrets.synced(),
             self.cluster_info.synced(),

@@ -7,12 +7,15 @@
 pub mod context;
 pub mod informers;
 
+pub mod attach_detach;
+pub mod autoscaler;
 pub mod bootstrap_tokens;
 pub mod certificates;
 pub mod clusterrole_aggregation;
 pub mod cronjob;
 pub mod daemonset;
 pub mod deployment;
+pub mod device_taints;
 pub mod disruption;
 pub mod endpoints;
 pub mod endpointslice;
@@ -27,15 +30,19 @@ pub mod node_lifecycle;
 pub mod persistent_volumes;
 pub mod pod_gc;
 pub mod replicaset;
+pub mod resource_claims;
 pub mod resource_quota;
 pub mod root_ca;
 pub mod service_cidr;
 pub mod serviceaccount;
 pub mod statefulset;
+pub mod storage_migration;
 pub mod storage_protection;
 pub mod tokens;
+pub mod trust_bundle;
 pub mod ttl;
 pub mod ttl_after_finished;
+pub mod volume_expansion;
 
 mod discover;
 mod history;

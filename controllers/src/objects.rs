@@ -1,10 +1,12 @@
 //! Accessors and checks for objects that several controllers need.
 
+use api_client::Cached;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::Resource;
+use kube::api::{DeleteParams, Preconditions};
+use kube::{Api, Resource};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,6 +34,20 @@ pub(crate) fn ignore_gone_or_changed<T>(outcome: Result<T, kube::Error>) -> Resu
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         outcome => outcome.map(drop),
     }
+}
+
+/// Deletes an object, unless it is gone or another one has taken its name.
+pub(crate) async fn delete_exactly<K: Cached>(api: &Api<K>, meta: &ObjectMeta) -> Result<(), kube::Error> {
+    let exactly = Preconditions { uid: meta.uid.clone(), resource_version: None };
+    ignore_gone_or_changed(api.delete(name(meta), &DeleteParams::default().preconditions(exactly)).await)
+}
+
+/// Encodes a user's text for a path segment or a query.
+pub(crate) fn escape(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    text.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
 /// A number, or a percentage of `total`.

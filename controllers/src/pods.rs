@@ -1,10 +1,14 @@
 //! Creates and deletes the pods of a workload, with events about it.
 
-use crate::objects::{controller_reference, error_message, is_namespace_terminating, name, uid};
+use crate::objects::{
+    controller_reference, delete_exactly, error_message, ignore_gone_or_changed, is_namespace_terminating, name, uid,
+};
 use api_client::events::Level;
 use api_client::{Informer, Key, Recorder, Writes};
 use futures::future::join_all;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource};
 use serde::Serialize;
@@ -151,6 +155,32 @@ impl Pods {
         }
         outcome
     }
+}
+
+/// Sets the condition `DisruptionTarget` of a pod and deletes it, regardless of disruption budgets.
+pub(crate) async fn evict(
+    client: &Client,
+    pod: &Pod,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> Result<(), kube::Error> {
+    let condition = json!({
+        "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
+        "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
+    });
+    patch_condition(client, pod, condition).await?;
+    delete_exactly(&api_of(client, pod), &pod.metadata).await
+}
+
+pub(crate) async fn patch_condition(client: &Client, pod: &Pod, condition: Value) -> Result<(), kube::Error> {
+    let patch =
+        Patch::Strategic(json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "conditions": [condition] } }));
+    ignore_gone_or_changed(api_of(client, pod).patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await)
+}
+
+fn api_of(client: &Client, pod: &Pod) -> Api<Pod> {
+    Api::namespaced(client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
 }
 
 /// Number of pods that may be created at a time. `content` is one of them, or all that they are built from.

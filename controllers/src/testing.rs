@@ -10,6 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tower::{ServiceExt, service_fn};
 
+pub(crate) fn typed<K: serde::de::DeserializeOwned>(object: serde_json::Value) -> K {
+    serde_json::from_value(object).unwrap()
+}
+
 /// Creates a recorder whose events are lost.
 pub(crate) fn recorder() -> Recorder {
     Recorder::start(Server::default().client(), "test", &Supervisor::new())

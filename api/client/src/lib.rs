@@ -5,6 +5,7 @@
 //! the state of the informers.
 
 pub mod cached;
+pub mod devices;
 pub mod events;
 pub mod index;
 pub mod informer;

@@ -216,9 +216,10 @@ fn total(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resource
         if container.restart_policy.as_deref() == Some("Always") {
             sum.add(&own, 1);
             sidecars.add(&own, 1);
-            peak.raise_to(&sidecars);
         } else {
-            own.add(&sidecars, 1);
+            // Only its own resources can exceed the sum. Visiting those of all sidecars would take quadratic time.
+            let extended = own.extended.keys().map(|name| (name.clone(), sidecars.get(name))).collect();
+            own.add(&Resources { extended, ..sidecars }, 1);
             peak.raise_to(&own);
         }
     }

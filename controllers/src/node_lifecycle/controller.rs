@@ -1,15 +1,15 @@
 //! Watches nodes and their Leases, writes conditions and taints, and evicts pods.
 
 use super::plan::{self, Eviction};
-use crate::Context;
-use crate::objects::{ignore_gone_or_changed, is_terminating, name, uid};
+use crate::objects::{is_terminating, name, uid};
+use crate::{Context, pods};
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -201,17 +201,8 @@ impl Controller {
     }
 
     async fn mark_and_delete(&self, pod: &Pod, now: Timestamp) -> Result<(), kube::Error> {
-        let condition = json!({
-            "type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
-            "message": "Taint manager: deleting due to NoExecute taint", "lastTransitionTime": Time(now),
-            "observedGeneration": pod.metadata.generation,
-        });
-        self.patch_pod_condition(pod, condition).await?;
-        let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
-        let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        ignore_gone_or_changed(pods.delete(name(&pod.metadata), &parameters).await)
+        pods::evict(&self.client, pod, "DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint", now)
+            .await
     }
 
     /// Marks the pods of an unreachable node as not ready, so that Services send them no traffic.
@@ -221,19 +212,11 @@ impl Controller {
             let mut condition = json!(ready);
             condition["status"] = json!("False");
             condition["lastTransitionTime"] = json!(Time(Timestamp::now()));
-            self.patch_pod_condition(&pod, condition).await?;
+            pods::patch_condition(&self.client, &pod, condition).await?;
             self.recorder.event(pod.as_ref(), Level::Warning, "NodeNotReady", "Node is not ready");
         }
         self.unmarked.lock().remove(node);
         Ok(())
-    }
-
-    async fn patch_pod_condition(&self, pod: &Pod, condition: serde_json::Value) -> Result<(), kube::Error> {
-        let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "conditions": [condition] } });
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let patch = Patch::Strategic(patch);
-        ignore_gone_or_changed(pods.patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await)
     }
 
     fn pods_on(&self, node: &str) -> Vec<Arc<Pod>> {

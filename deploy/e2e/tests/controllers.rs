@@ -2,6 +2,8 @@
 
 #[path = "controllers/limits.rs"]
 mod limits;
+#[path = "controllers/maintenance.rs"]
+mod maintenance;
 #[path = "controllers/scheduling.rs"]
 mod scheduling;
 

@@ -1,0 +1,215 @@
+//! Reconciles the VolumeAttachments and `status.volumesAttached` of one node at a time.
+
+use super::plan::{UNMOUNT_WAIT_MAX, Volume};
+use crate::objects::{annotation, delete_exactly, is_finished, is_terminating, node_name, uid};
+use crate::{Context, Informers};
+use api_client::events::Level;
+use api_client::volumes::{belongs_to, check_owner, claims_of_pod, is_bound, volume_name};
+use api_client::worker::{self, Next};
+use api_client::{Delta, Key, Queue, Recorder, Writes};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const NAME: &str = "attachdetach-controller";
+/// Nodes without this annotation attach their volumes themselves.
+const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// Time between two syncs of a node that waits for a claim, an unmount or another node.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// All nodes share one record of writes and one worker, so that two nodes cannot get the same exclusive volume.
+const ALL: Key = Key { namespace: String::new(), name: String::new() };
+
+pub fn start(context: &Context) {
+    let (queue, informers) = (Queue::new("attachdetach"), &context.informers);
+    let keys = queue.clone();
+    informers.pods.on_change(move |delta| {
+        if !node_name(delta.object()).is_empty() && claims_of_pod(delta.object()).next().is_some() {
+            keys.add(Key::new("", node_name(delta.object())));
+        }
+    });
+    let keys = queue.clone();
+    informers.nodes.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
+    let (keys, nodes) = (queue.clone(), Arc::clone(&informers.nodes));
+    informers
+        .csi_drivers
+        .on_change(move |_| nodes.index().list().iter().for_each(|node| keys.add(Key::of(node.as_ref()))));
+    let controller = Arc::new(Controller::new(context));
+    let (keys, own) = (queue.clone(), Arc::clone(&controller));
+    informers.attachments.on_change(move |delta| {
+        if let Delta::Deleted(attachment) = delta {
+            own.unneeded.lock().remove(uid(&attachment.metadata));
+        }
+        keys.add(Key::new("", &delta.object().spec.node_name));
+    });
+    worker::start(&queue, 1, &context.supervisor, move |key| {
+        let controller = Arc::clone(&controller);
+        async move { controller.reconcile(&key).await }
+    });
+}
+
+pub(super) struct Controller {
+    client: Client,
+    recorder: Recorder,
+    informers: Arc<Informers>,
+    writes: Writes<VolumeAttachment>,
+    /// Time since which no pod needs an attachment, by its uid.
+    unneeded: Mutex<HashMap<String, Instant>>,
+}
+
+/// The volumes that the pods of a node need.
+#[derive(Default)]
+struct Needed {
+    /// Volumes with their pods, by unique name.
+    volumes: BTreeMap<String, (Volume, Vec<Arc<Pod>>)>,
+    has_unbound_claims: bool,
+}
+
+impl Controller {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            client: (context.client_for)(NAME),
+            recorder: context.recorder.named(NAME),
+            informers: Arc::clone(&context.informers),
+            writes: Writes::new(&context.informers.attachments),
+            unneeded: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let node = self.informers.nodes.index().get(key);
+        if node.as_ref().is_some_and(|node| annotation(&node.metadata, MANAGED).is_none()) {
+            return Ok(Next::Wait);
+        }
+        if !self.writes.are_seen(&ALL) {
+            return Ok(Next::Retry);
+        }
+        let Needed { mut volumes, has_unbound_claims: mut waits } = self.needed(&key.name);
+        let reported =
+            node.iter().flat_map(|node| &node.status).flat_map(|status| status.volumes_attached.iter().flatten());
+        let reported: BTreeSet<String> = reported.map(|volume| volume.name.clone()).collect();
+        let (mut attached, mut detach) = (BTreeSet::new(), Vec::new());
+        for attachment in self.informers.attachments.index().on_node(&key.name) {
+            let Some(volume) = self.volume_of(&attachment) else { continue };
+            let users = volumes.remove(&volume.unique_name());
+            if is_terminating(&attachment.metadata) {
+                continue;
+            }
+            if let Some((_, pods)) = users {
+                self.unneeded.lock().remove(uid(&attachment.metadata));
+                if !reported.contains(&volume.unique_name()) {
+                    self.report_result(&attachment, &volume, &pods);
+                }
+            } else {
+                let since =
+                    *self.unneeded.lock().entry(uid(&attachment.metadata).to_owned()).or_insert_with(Instant::now);
+                // The machine of a deleted node may still be writing.
+                if node
+                    .as_ref()
+                    .map_or(since.elapsed() >= UNMOUNT_WAIT_MAX, |node| volume.may_detach(node, since.elapsed()))
+                {
+                    detach.push(attachment);
+                    continue;
+                }
+                waits = true;
+            }
+            attached.extend(attachment.status.iter().filter(|status| status.attached).map(|_| volume.unique_name()));
+        }
+        if let Some(node) = node.as_ref().filter(|_| attached != reported) {
+            // Before detaching, so that the kubelet mounts no more. The version proves that `volumesInUse` was current.
+            let list: Value = attached.iter().map(|name| json!({ "name": name, "devicePath": "" })).collect();
+            let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": list } });
+            Api::<Node>::all(self.client.clone())
+                .patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch))
+                .await?;
+        }
+        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
+        for attachment in &detach {
+            delete_exactly(&api, &attachment.metadata).await?;
+            self.writes.record_deletion(&ALL, attachment);
+        }
+        for (volume, pods) in volumes.values().filter(|_| node.is_some()) {
+            if volume.is_shared || !self.informers.attachments.index().list().iter().any(|other| volume.has(other)) {
+                self.writes.record(&ALL, &api.create(&PostParams::default(), &volume.attachment(&key.name)).await?);
+                continue;
+            }
+            let cause = "Volume is already exclusively attached to one node and can't be attached to another";
+            self.post(
+                pods,
+                Level::Warning,
+                "FailedAttachVolume",
+                &format!("Multi-Attach error for volume {:?} {cause}", volume.name),
+            );
+            waits = true;
+        }
+        Ok(if waits { Next::After(POLL_INTERVAL) } else { Next::Wait })
+    }
+
+    fn needed(&self, node: &str) -> Needed {
+        let (mut needed, informers) = (Needed::default(), &self.informers);
+        for pod in informers.pods.index().on_node(node).iter().filter(|pod| !is_finished(pod)) {
+            for own in claims_of_pod(pod) {
+                let claim = informers
+                    .claims
+                    .index()
+                    .get(&Key::new(pod.metadata.namespace.clone().unwrap_or_default(), own.claim));
+                let claim =
+                    claim.filter(|claim| is_bound(claim) && (!own.is_ephemeral || check_owner(claim, pod).is_ok()));
+                // A user can write the name of any volume into a claim.
+                let volume = claim.and_then(|claim| {
+                    informers
+                        .volumes
+                        .index()
+                        .get(&Key::new("", volume_name(&claim)))
+                        .filter(|volume| belongs_to(volume, &claim))
+                });
+                needed.has_unbound_claims |= volume.is_none();
+                let Some(volume) = volume.as_deref().and_then(Volume::of) else { continue };
+                let driver = informers.csi_drivers.index().get(&Key::new("", &volume.driver));
+                if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
+                    needed.volumes.entry(volume.unique_name()).or_insert((volume, Vec::new())).1.push(Arc::clone(pod));
+                }
+            }
+        }
+        needed
+    }
+
+    /// `None` for an attachment that another client has created.
+    fn volume_of(&self, attachment: &VolumeAttachment) -> Option<Volume> {
+        let volume = self
+            .informers
+            .volumes
+            .index()
+            .get(&Key::new("", attachment.spec.source.persistent_volume_name.as_ref()?))?;
+        Volume::of(&volume).filter(|volume| volume.has(attachment))
+    }
+
+    fn report_result(&self, attachment: &VolumeAttachment, Volume { name, .. }: &Volume, pods: &[Arc<Pod>]) {
+        let Some(status) = &attachment.status else { return };
+        if status.attached {
+            self.post(
+                pods,
+                Level::Normal,
+                "SuccessfulAttachVolume",
+                &format!("AttachVolume.Attach succeeded for volume {name:?}"),
+            );
+        } else if let Some(error) = status.attach_error.as_ref().and_then(|error| error.message.as_ref()) {
+            self.post(
+                pods,
+                Level::Warning,
+                "FailedAttachVolume",
+                &format!("AttachVolume.Attach failed for volume {name:?} : {error}"),
+            );
+        }
+    }
+
+    fn post(&self, pods: &[Arc<Pod>], level: Level, reason: &str, message: &str) {
+        pods.iter().for_each(|pod| self.recorder.event(pod.as_ref(), level, reason, message));
+    }
+}

@@ -1,0 +1,56 @@
+use super::controller::Controller;
+use super::plan::UNMOUNT_WAIT_MAX;
+use crate::testing::{context, typed};
+use api_client::Key;
+use api_client::testing::Server;
+use serde_json::{Value, json};
+
+const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
+/// The SHA-256 sum of "abc": handle, driver and node.
+const ON_C: &str = "csi-ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+const UNIQUE_NAME: &str = "kubernetes.io/csi/b^a";
+
+// proves: CT-28
+#[tokio::test(start_paused = true)]
+async fn an_exclusive_volume_moves_to_another_node_only_after_the_first_is_given_up() {
+    let server = Server::default();
+    let context = context(&server.client());
+    let (informers, controller) = (&context.informers, Controller::new(&context));
+    let set_node = |name: &str, status: Value| {
+        let (path, annotations) = (
+            format!("/api/v1/nodes/{name}"),
+            json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"}),
+        );
+        server.put(&path, json!({"metadata": {"name": name, "annotations": annotations}, "status": status}));
+        informers.nodes.apply(typed(server.get(&path).unwrap()));
+    };
+    let sync = async |node: &str| controller.reconcile(&Key::new("", node)).await.map(|_| server.writes()).unwrap();
+    let spec = json!({"csi": {"driver": "b", "volumeHandle": "a"}, "claimRef": {"namespace": "n", "name": "data"}});
+    informers.volumes.apply(typed(json!({"metadata": {"name": "v"}, "spec": spec})));
+    for (node, claim) in [("c", "data"), ("d", "data"), ("e", "stolen")] {
+        set_node(node, json!({}));
+        let metadata =
+            json!({"name": claim, "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        informers.claims.apply(typed(json!({"metadata": metadata, "spec": {"volumeName": "v"}})));
+        let spec = json!({"nodeName": node, "volumes": [{"name": "x", "persistentVolumeClaim": {"claimName": claim}}]});
+        informers.pods.apply(typed(json!({"metadata": {"name": node, "namespace": "n"}, "spec": spec})));
+    }
+    assert!(sync("e").await.is_empty(), "the volume belongs to another claim");
+    assert_eq!(sync("c").await, [format!("POST {ATTACHMENTS}")]);
+    assert!(sync("d").await.is_empty(), "the informer does not show the attachment yet");
+    let mut attachment = server.get(&format!("{ATTACHMENTS}/{ON_C}")).unwrap();
+    attachment["status"] = json!({"attached": true});
+    informers.attachments.apply(typed(attachment));
+    sync("c").await;
+    let mut status = server.get("/api/v1/nodes/c").unwrap()["status"].take();
+    assert_eq!(status["volumesAttached"][0]["name"], UNIQUE_NAME);
+
+    status["volumesInUse"] = json!([UNIQUE_NAME]);
+    set_node("c", status);
+    informers.pods.delete(&Key::new("n", "c"));
+    assert!(sync("c").await.is_empty() && sync("d").await.is_empty(), "the volume is still mounted");
+    tokio::time::advance(UNMOUNT_WAIT_MAX).await;
+    assert_eq!(sync("c").await, ["PATCH /api/v1/nodes/c/status", &format!("DELETE {ATTACHMENTS}/{ON_C}")]);
+    informers.attachments.delete(&Key::new("", ON_C));
+    assert_eq!(sync("d").await, [format!("POST {ATTACHMENTS}")]);
+}

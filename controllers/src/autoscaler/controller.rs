@@ -1,0 +1,242 @@
+//! Syncs each autoscaler periodically: reads the Scale of its target and the metrics, and writes Scale and status.
+
+use super::behavior::{History, tolerated};
+use super::metrics::{Measurement, Reader, find_kind};
+use super::replicas::Workload;
+use super::report::{ABLE, ACTIVE, AT_ZERO, LIMITED, Report};
+use crate::discover::{self, Kind};
+use crate::objects::{error_message, escape, ignore_gone_or_changed};
+use crate::{Context, Informers};
+use api_client::events::Level;
+use api_client::worker::{self, Next};
+use api_client::{Delta, Key, Queue, Recorder};
+use api_machinery::selector::LabelSelector;
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v1::{Scale, ScaleSpec};
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricStatus};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::{DynamicObject, PostParams};
+use kube::{Api, Client, ResourceExt};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const NAME: &str = "horizontal-pod-autoscaler";
+const WORKERS: usize = 5;
+/// Time between two syncs (kube-controller-manager: `--horizontal-pod-autoscaler-sync-period`). It is also the limit for reading
+/// all metrics of an autoscaler, and the time for which discovery is cached.
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
+
+pub fn start(context: &Context) {
+    let queue = Queue::new("horizontalpodautoscaler");
+    let keys = queue.clone();
+    context.informers.autoscalers.on_change(move |delta| {
+        if !matches!(delta, Delta::Applied { old: Some(old), new } if old.spec == new.spec) {
+            keys.add(Key::of(delta.object().as_ref()));
+        }
+    });
+    let controller = Arc::new(Controller::new(context));
+    worker::start(&queue, WORKERS, &context.supervisor, move |key| {
+        let controller = Arc::clone(&controller);
+        async move { controller.reconcile(&key, &controller.kinds().await?, Timestamp::now()).await }
+    });
+}
+
+pub(super) struct Controller {
+    client: Client,
+    recorder: Recorder,
+    informers: Arc<Informers>,
+    kinds: Mutex<Option<(Instant, Arc<[Kind]>)>>,
+    histories: Mutex<BTreeMap<Key, History>>,
+    /// Selectors of the targets, to find autoscalers that would work against each other.
+    selectors: Mutex<BTreeMap<Key, LabelSelector>>,
+}
+
+impl Controller {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            client: (context.client_for)(NAME),
+            recorder: context.recorder.named(NAME),
+            informers: Arc::clone(&context.informers),
+            kinds: Mutex::default(),
+            histories: Mutex::default(),
+            selectors: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn reconcile(&self, key: &Key, kinds: &[Kind], now: Timestamp) -> Result<Next, kube::Error> {
+        let Some(autoscaler) = self.informers.autoscalers.index().get(key) else {
+            self.histories.lock().remove(key);
+            self.selectors.lock().remove(key);
+            return Ok(Next::Wait);
+        };
+        let status = autoscaler.status.clone().unwrap_or_default();
+        let mut report = Report { autoscaler: &autoscaler, recorder: &self.recorder, status, now };
+        report.status.observed_generation = autoscaler.metadata.generation;
+        if let Err(error) = self.sync(key, kinds, &mut report).await {
+            self.selectors.lock().remove(key);
+            report.fail(
+                ABLE,
+                "FailedGetScale",
+                "the HPA controller was unable to get the target's current scale: ",
+                &error,
+            );
+        }
+        if autoscaler.status.as_ref() != Some(&report.status) {
+            let changed = HorizontalPodAutoscaler { status: Some(report.status), ..autoscaler.as_ref().clone() };
+            let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), &key.namespace);
+            ignore_gone_or_changed(api.replace_status(&key.name, &PostParams::default(), &changed).await)?;
+        }
+        Ok(Next::After(SYNC_PERIOD))
+    }
+
+    async fn kinds(&self) -> Result<Arc<[Kind]>, kube::Error> {
+        if let Some((_, kinds)) = self.kinds.lock().as_ref().filter(|(since, _)| since.elapsed() < SYNC_PERIOD) {
+            return Ok(Arc::clone(kinds));
+        }
+        let kinds: Arc<[Kind]> = discover::kinds(&self.client).await?.into();
+        *self.kinds.lock() = Some((Instant::now(), Arc::clone(&kinds)));
+        Ok(kinds)
+    }
+
+    /// The error is that of reading the Scale. All others are in the report.
+    async fn sync(&self, key: &Key, kinds: &[Kind], report: &mut Report<'_>) -> Result<(), String> {
+        let (spec, name) = (&report.autoscaler.spec, escape(&report.autoscaler.spec.scale_target_ref.name));
+        let kind = find_kind(kinds, &spec.scale_target_ref)?;
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &key.namespace, kind);
+        let mut scale = api.get_scale(&name).await.map_err(|error| error_message(&error))?;
+        report.set(ABLE, true, ("SucceededGetScale", "the HPA controller was able to get the target's current scale"));
+        let (current, minimum) = (replicas(&scale), spec.min_replicas.unwrap_or(1));
+        let was_scaled_to_zero = report.stored(AT_ZERO, "True").is_some();
+        report.status.current_replicas = Some(current).filter(|current| *current > 0);
+        let (desired, reason) = if current == 0 && !was_scaled_to_zero {
+            report.set(
+                ACTIVE,
+                false,
+                ("ScalingDisabled", "scaling is disabled since the replica count of the target is zero"),
+            );
+            (0, String::new())
+        } else if current > spec.max_replicas {
+            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned())
+        } else if current < minimum {
+            (minimum, "Current number of replicas below Spec.MinReplicas".to_owned())
+        } else {
+            let Some(highest) = self.measure(key, kinds, &scale, report).await else { return Ok(()) };
+            self.decide(key, current, &highest, report)
+        };
+        if desired != current {
+            scale.spec = Some(ScaleSpec { replicas: Some(desired) });
+            let event = format!("New size: {desired}; reason: {reason}");
+            if let Err(error) =
+                api.replace_scale(&name, &PostParams::default(), &scale).await.map_err(|error| error_message(&error))
+            {
+                report.event(Level::Warning, "FailedRescale", &format!("{event}; error: {error}"));
+                let message = format!("the HPA controller was unable to update the target scale: {error}");
+                report.set(ABLE, false, ("FailedUpdateScale", &message));
+                return Ok(());
+            }
+            self.histories
+                .lock()
+                .entry(key.clone())
+                .or_default()
+                .record_change(desired - current, report.now.as_second());
+            report.event(Level::Normal, "SuccessfulRescale", &event);
+            let message = format!("the HPA controller was able to update the target scale to {desired}");
+            report.set(ABLE, true, ("SucceededRescale", &message));
+            report.status.last_scale_time = Some(Time(report.now));
+        }
+        if desired == 0 && current > 0 {
+            report.set(AT_ZERO, true, (AT_ZERO, "the HPA controller scaled the workload to zero"));
+        } else if desired > 0 && was_scaled_to_zero {
+            report.set(AT_ZERO, false, ("NotScaledToZero", "the HPA controller did not scale the workload to zero"));
+        }
+        report.status.desired_replicas = desired;
+        Ok(())
+    }
+
+    /// Returns the metric that asks for the most replicas, or `None` if the metrics allow no decision.
+    async fn measure(&self, key: &Key, kinds: &[Kind], scale: &Scale, report: &mut Report<'_>) -> Option<Measurement> {
+        let (spec, status) = (&report.autoscaler.spec, scale.status.clone().unwrap_or_default());
+        let selector = status.selector.as_deref().unwrap_or_default();
+        let pods = self.pods(key, selector).map_err(|(reason, error)| report.fail(ACTIVE, reason, "", &error)).ok()?;
+        let workload = Workload {
+            replicas: replicas(scale),
+            existing: status.replicas,
+            pods,
+            tolerated: tolerated(spec),
+            now: report.now,
+        };
+        let deadline = Instant::now() + SYNC_PERIOD;
+        let reader = Reader { client: &self.client, kinds, namespace: &key.namespace, selector, workload, deadline };
+        let (mut statuses, mut measurements) = (Vec::new(), Vec::new());
+        for metric in spec.metrics.iter().flatten() {
+            let reason = format!("FailedGet{}Metric", metric.type_);
+            let failed = |error: String| {
+                report.fail(ACTIVE, &reason, "the HPA was unable to compute the replica count: ", &error)
+            };
+            let measurement = reader.measure(metric).await.map_err(failed).ok();
+            // kubectl finds the status of a metric by its position.
+            statuses.push(measurement.as_ref().map_or_else(MetricStatus::default, |one| one.status.clone()));
+            measurements.extend(measurement);
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        report.status.current_metrics = Some(statuses);
+        // A metric that is unknown might ask for more replicas than the others.
+        let is_complete = measurements.len() == spec.metrics.as_ref()?.len();
+        let highest = measurements.into_iter().max_by_key(|measurement| measurement.replicas);
+        highest.filter(|highest| is_complete || highest.replicas >= replicas(scale))
+    }
+
+    /// Returns the number of replicas, and the reason for an event.
+    fn decide(&self, key: &Key, current: i32, highest: &Measurement, report: &mut Report) -> (i32, String) {
+        let message =
+            format!("the HPA was able to successfully calculate a replica count from {}", highest.description);
+        report.set(ACTIVE, true, ("ValidMetricFound", &message));
+        let (spec, now) = (&report.autoscaler.spec, report.now.as_second());
+        let decision =
+            self.histories.lock().entry(key.clone()).or_default().decide(spec, current, highest.replicas, now);
+        report.set(
+            ABLE,
+            true,
+            decision.stabilized.unwrap_or(("ReadyForNewScale", "recommended size matches current size")),
+        );
+        let within = ("DesiredWithinRange", "the desired count is within the acceptable range");
+        report.set(LIMITED, decision.limited.is_some(), decision.limited.unwrap_or(within));
+        match decision.replicas {
+            more if more > current => (more, format!("{} above target", highest.description)),
+            fewer => (fewer, "All metrics below target".to_owned()),
+        }
+    }
+
+    /// The pods of the target. The error is a reason with a message.
+    fn pods(&self, key: &Key, selector: &str) -> Result<Vec<Arc<Pod>>, (&'static str, String)> {
+        let own = LabelSelector::parse(selector).map_err(|error| ("InvalidSelector", error))?;
+        if own.is_everything() {
+            return Err(("InvalidSelector", "the HPA target's scale is missing a selector".to_owned()));
+        }
+        let selects =
+            |selector: &LabelSelector, pod: &Pod| selector.matches(|label| pod.labels().get(label).map(String::as_str));
+        let mut pods = self.informers.pods.index().in_namespace(&key.namespace);
+        pods.retain(|pod| selects(&own, pod));
+        let mut selectors = self.selectors.lock();
+        selectors.insert(key.clone(), own);
+        let mut others =
+            selectors.range(Key::new(&key.namespace, "")..).take_while(|(other, _)| other.namespace == key.namespace);
+        match others.find(|(other, selector)| *other != key && pods.iter().any(|pod| selects(selector, pod))) {
+            Some((other, _)) => Err((
+                "AmbiguousSelector",
+                format!("pods by selector {selector} are controlled by multiple HPAs: [{key} {other}]"),
+            )),
+            None => Ok(pods),
+        }
+    }
+}
+
+fn replicas(scale: &Scale) -> i32 {
+    scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0)
+}

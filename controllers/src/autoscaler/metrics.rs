@@ -1,0 +1,171 @@
+//! Reads metrics from the APIs metrics.k8s.io, custom.metrics.k8s.io and external.metrics.k8s.io.
+
+use super::replicas::{Proposal, Sample, Workload, millis};
+use crate::discover::Kind;
+use crate::objects::{error_message, escape};
+use api_machinery::selector::LabelSelector;
+use jiff::Timestamp;
+use k8s_openapi::api::autoscaling::v2::{
+    CrossVersionObjectReference, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, ObjectMetricSource,
+};
+use kube::Client;
+use kube::core::ApiResource;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+/// Reads the metrics of one autoscaler. Errors are messages.
+pub(super) struct Reader<'a> {
+    pub(super) client: &'a Client,
+    pub(super) kinds: &'a [Kind],
+    pub(super) namespace: &'a str,
+    /// Label selector of the workload's pods.
+    pub(super) selector: &'a str,
+    pub(super) workload: Workload,
+    pub(super) deadline: Instant,
+}
+
+pub(super) struct Measurement {
+    pub(super) replicas: i32,
+    /// The metric as messages name it.
+    pub(super) description: String,
+    pub(super) status: MetricStatus,
+}
+
+impl Reader<'_> {
+    pub(super) async fn measure(&self, spec: &MetricSpec) -> Result<Measurement, String> {
+        let unit = |target: &MetricTarget| {
+            if target.average_value.is_some() { "" } else { " utilization (percentage of request)" }
+        };
+        let (field, description, (replicas, current)) = if let Some(source) = &spec.resource {
+            let description = format!("{} resource{}", source.name, unit(&source.target));
+            ("resource", description, self.resource(&source.name, None, &source.target).await?)
+        } else if let Some(source) = &spec.container_resource {
+            let description = format!("{} container resource{}", source.name, unit(&source.target));
+            (
+                "containerResource",
+                description,
+                self.resource(&source.name, Some(&source.container), &source.target).await?,
+            )
+        } else if let Some(source) = &spec.pods {
+            ("pods", format!("pods metric {}", source.metric.name), self.pods(&source.metric, &source.target).await?)
+        } else if let Some(source) = &spec.object {
+            (
+                "object",
+                format!("{} metric {}", source.described_object.kind, source.metric.name),
+                self.object(source).await?,
+            )
+        } else if let Some(source) = &spec.external {
+            (
+                "external",
+                format!("external metric {}", source.metric.name),
+                self.external(&source.metric, &source.target).await?,
+            )
+        } else {
+            return Err(format!("unknown metric source type {:?}", spec.type_));
+        };
+        // The status of a metric is its spec with `current` in the place of `target`.
+        let mut status = json!(spec);
+        status[field]["current"] = json!(current);
+        Ok(Measurement {
+            replicas,
+            description,
+            status: serde_json::from_value(status).map_err(|error| error.to_string())?,
+        })
+    }
+
+    async fn resource(&self, resource: &str, only: Option<&str>, target: &MetricTarget) -> Result<Proposal, String> {
+        let sample = |pod: &Value| {
+            let containers =
+                pod["containers"].as_array()?.iter().filter(|one| only.is_none_or(|only| one["name"] == only));
+            let values = containers.map(|container| millis(container["usage"][resource].as_str()?));
+            let value = values.reduce(|sum, value| Some(sum? + value?))??;
+            let window = api_machinery::duration::parse(pod["window"].as_str()?)?;
+            let since_seconds =
+                pod["timestamp"].as_str()?.parse::<Timestamp>().ok()?.checked_sub(window).ok()?.as_second();
+            Some((pod["metadata"]["name"].as_str()?.to_owned(), Sample { value, since_seconds }))
+        };
+        let items = self
+            .list("resource", "metrics.k8s.io/v1beta1", &format!("pods?labelSelector={}", escape(self.selector)))
+            .await;
+        items
+            .map_err(|error| format!("unable to get metrics for resource {resource}: {error}"))
+            .and_then(|items| self.workload.by_pods(&items.iter().filter_map(sample).collect(), target, resource, only))
+            .map_err(|error| format!("failed to get {resource} utilization: {error}"))
+    }
+
+    async fn pods(&self, metric: &MetricIdentifier, target: &MetricTarget) -> Result<Proposal, String> {
+        let sample = |item: &Value| {
+            Some((
+                item["describedObject"]["name"].as_str()?.to_owned(),
+                Sample { value: value(item).ok()?, since_seconds: 0 },
+            ))
+        };
+        let items = self.custom("pods/*", metric, self.selector).await?;
+        self.workload.by_pods(&items.iter().filter_map(sample).collect(), target, "", None)
+    }
+
+    async fn object(&self, source: &ObjectMetricSource) -> Result<Proposal, String> {
+        let (kind, name) = (find_kind(self.kinds, &source.described_object)?, escape(&source.described_object.name));
+        let object = match (kind.group.as_str(), kind.plural.as_str()) {
+            // An autoscaler reads only the metrics of its own namespace.
+            ("", "namespaces") => "metrics".to_owned(),
+            ("", plural) => format!("{plural}/{name}"),
+            (group, plural) => format!("{plural}.{group}/{name}"),
+        };
+        self.workload.by_total(value(&self.custom(&object, &source.metric, "").await?[0])?, &source.target)
+    }
+
+    async fn external(&self, metric: &MetricIdentifier, target: &MetricTarget) -> Result<Proposal, String> {
+        let path = format!("{}?labelSelector={}", escape(&metric.name), series(metric)?);
+        let items = self.list("external", "external.metrics.k8s.io/v1beta1", &path).await;
+        let items = items
+            .map_err(|error| format!("unable to get external metric {}/{}: {error}", self.namespace, metric.name))?;
+        self.workload.by_total(items.iter().map(value).sum::<Result<_, _>>()?, target)
+    }
+
+    async fn custom(&self, objects: &str, metric: &MetricIdentifier, selector: &str) -> Result<Vec<Value>, String> {
+        let query = format!("labelSelector={}&metricLabelSelector={}", escape(selector), series(metric)?);
+        let path = format!("{objects}/{}?{query}", escape(&metric.name));
+        let mut items = self.list("custom", "custom.metrics.k8s.io/v1beta2", &path).await;
+        if items.is_err() {
+            // Many adapters serve only the older version.
+            items = self.list("custom", "custom.metrics.k8s.io/v1beta1", &path).await.or(items);
+        }
+        items.map_err(|error| format!("unable to get metric {}: {error}", metric.name))
+    }
+
+    /// Returns at least one item.
+    async fn list(&self, api: &str, api_version: &str, path: &str) -> Result<Vec<Value>, String> {
+        let failed = |error: String| format!("unable to fetch metrics from {api} metrics API: {error}");
+        let request = http::Request::get(format!("/apis/{api_version}/namespaces/{}/{path}", self.namespace));
+        let request = request.body(Vec::new()).map_err(|error| failed(error.to_string()))?;
+        let response = tokio::time::timeout_at(self.deadline, self.client.request::<Value>(request)).await;
+        let mut list =
+            response.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_message(&error)))?;
+        match list.get_mut("items").map(Value::take) {
+            Some(Value::Array(items)) if !items.is_empty() => Ok(items),
+            _ => Err(format!("no metrics returned from {api} metrics API")),
+        }
+    }
+}
+
+/// Finds the kind of a reference in its preferred version.
+pub(super) fn find_kind<'a>(
+    kinds: &'a [Kind],
+    reference: &CrossVersionObjectReference,
+) -> Result<&'a ApiResource, String> {
+    let group =
+        reference.api_version.as_ref().and_then(|version| version.split_once('/')).map_or("", |(group, _)| group);
+    let found = kinds.iter().map(|kind| &kind.resource).find(|kind| kind.group == group && kind.kind == reference.kind);
+    found.ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
+}
+
+/// The selector of a metric's time series, for a query.
+fn series(metric: &MetricIdentifier) -> Result<String, String> {
+    let Some(selector) = &metric.selector else { return Ok(String::new()) };
+    Ok(escape(&LabelSelector::from_object(Some(&json!(selector)))?.to_string()))
+}
+
+fn value(item: &Value) -> Result<f64, &'static str> {
+    item["value"].as_str().and_then(millis).ok_or("the value of the metric is not a quantity")
+}

@@ -1,0 +1,155 @@
+use super::behavior::History;
+use super::controller::Controller;
+use super::replicas::{Sample, Workload};
+use crate::discover::Kind;
+use crate::testing::{context, typed};
+use api_client::Key;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+use kube::client::Body;
+use kube::core::ApiResource;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+fn at(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap()
+}
+
+/// A pod that requests 100m of CPU, and is ready since its start or has never been.
+fn pod(name: &str, ready: &str) -> Pod {
+    let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": at(0).to_string()});
+    typed(json!({"metadata": {"name": name, "namespace": "a", "labels": {"app": "web"}},
+        "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "100m"}}}]},
+        "status": {"phase": "Running", "startTime": at(0).to_string(), "conditions": [condition]}}))
+}
+
+// proves: CT-21
+#[test]
+fn unready_pods_and_missing_samples_dampen_a_change() {
+    // The use of each pod in percent, for a target of 50. `?` has no sample, and `!` is unready.
+    for (uses, expected) in [
+        ("100 100", Some(4)),
+        ("54 54", Some(2)),
+        ("10 10 10 10", Some(1)),
+        ("10 10 10 ?", Some(3)),
+        ("40 ?", Some(2)),
+        ("70 ? ?", Some(3)),
+        ("200 !900", Some(4)),
+        ("10 10 !900", Some(1)),
+        ("? !10", None),
+    ] {
+        let (mut pods, mut samples) = (Vec::new(), HashMap::new());
+        for (number, word) in uses.split(' ').enumerate() {
+            pods.push(Arc::new(pod(&number.to_string(), if word.starts_with('!') { "False" } else { "True" })));
+            let value = word.trim_start_matches('!').parse().ok();
+            samples.extend(value.map(|value| (number.to_string(), Sample { value, since_seconds: 990 })));
+        }
+        let replicas = pods.len() as i32;
+        let workload = Workload { replicas, existing: replicas, pods, tolerated: 0.9..=1.1, now: at(1000) };
+        let proposal = workload.by_pods(&samples, &typed(json!({"averageUtilization": 50})), "cpu", None);
+        assert_eq!(proposal.ok().map(|(replicas, _)| replicas), expected, "{uses}");
+    }
+}
+
+// proves: CT-21
+#[test]
+fn windows_and_policies_limit_the_speed_of_changes() {
+    let rules = |select: &str, window: i32| {
+        let policies = json!([{"type": "Pods", "value": 2, "periodSeconds": 200}, {"type": "Percent", "value": 50, "periodSeconds": 200}]);
+        let rules = json!({"selectPolicy": select, "stabilizationWindowSeconds": window, "policies": policies});
+        json!({"scaleUp": rules, "scaleDown": rules})
+    };
+    // From 10 replicas on, one step every 100 s.
+    for (behavior, recommended, expected) in [
+        (Value::Null, 99, [20, 40, 50, 50]),
+        (Value::Null, 0, [10, 10, 10, 1]),
+        (rules("Max", 0), 99, [15, 15, 23, 23]),
+        (rules("Min", 0), 99, [12, 12, 14, 14]),
+        (rules("Max", 0), 1, [5, 5, 2, 2]),
+        (rules("Max", 150), 11, [10, 10, 11, 11]),
+        (rules("Disabled", 0), 1, [10, 10, 10, 10]),
+    ] {
+        let (mut history, mut current) = (History::default(), 10);
+        let found = [0, 100, 200, 300].map(|now| {
+            let next = history
+                .decide(&typed(json!({"maxReplicas": 50, "behavior": behavior})), current, recommended, now)
+                .replicas;
+            history.record_change(next - std::mem::replace(&mut current, next), now);
+            next
+        });
+        assert_eq!(found, expected, "{behavior} {recommended}");
+    }
+}
+
+/// Responses for a Deployment with the pods p and q.
+fn respond(uri: &str) -> Value {
+    let usage = |name| {
+        let containers = json!([{"name": "c", "usage": {"cpu": "75000000n"}}]);
+        json!({"metadata": {"name": name}, "timestamp": at(1000).to_string(), "window": "15s", "containers": containers})
+    };
+    let values = json!({"items": (["p", "q"].map(|name| json!({"describedObject": {"name": name}, "value": "30"})))});
+    match uri.trim_end_matches('?').replace("/namespaces/a/", " ").as_str() {
+        "/apis/apps/v1 deployments/web/scale" => {
+            json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "app=web"}})
+        }
+        "/apis/metrics.k8s.io/v1beta1 pods?labelSelector=app%3Dweb" => json!({"items": [usage("p"), usage("q")]}),
+        "/apis/custom.metrics.k8s.io/v1beta1 pods/*/load?labelSelector=app%3Dweb&metricLabelSelector="
+        | "/apis/custom.metrics.k8s.io/v1beta2 deployments.apps/web/load?labelSelector=&metricLabelSelector="
+        | "/apis/external.metrics.k8s.io/v1beta1 a%3Fb?labelSelector=k%3Dv" => values,
+        _ => json!({}),
+    }
+}
+
+// proves: CT-21
+#[tokio::test]
+async fn the_highest_metric_sets_the_scale_and_an_unknown_one_prevents_scaling_down() {
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+    let resource = |name, percent| json!({"type": "Resource", "resource": {"name": name, "target": {"averageUtilization": percent}}});
+    let (load, each) = (json!({"name": "load"}), json!({"averageValue": "15"}));
+    let external = json!({"name": "a?b", "selector": {"matchLabels": {"k": "v"}}});
+    for (metrics, replicas, reason) in [
+        (json!([resource("cpu", 50), resource("memory", 50)]), Some(3), "ValidMetricFound"),
+        (json!([resource("cpu", 500), resource("memory", 50)]), None, "FailedGetResourceMetric"),
+        (json!([resource("cpu", 50), {"pods": {"metric": load, "target": each}}]), Some(4), "ValidMetricFound"),
+        (
+            json!([{"object": {"describedObject": web, "metric": load, "target": {"value": "20"}}}]),
+            Some(3),
+            "ValidMetricFound",
+        ),
+        (json!([{"external": {"metric": external, "target": each}}]), Some(4), "ValidMetricFound"),
+    ] {
+        let written = Arc::new(Mutex::new(Vec::<Value>::new()));
+        let log = Arc::clone(&written);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (response, log) = (respond(&request.uri().to_string()), Arc::clone(&log));
+            async move {
+                let body = request.into_body().collect_bytes().await?;
+                log.lock().extend(serde_json::from_slice::<Value>(&body).ok());
+                Ok::<_, kube::Error>(http::Response::new(Body::from(response.to_string().into_bytes())))
+            }
+        });
+        let context = context(&kube::Client::new(service, "a"));
+        ["p", "q"].into_iter().for_each(|name| context.informers.pods.apply(pod(name, "True")));
+        let controller = Controller::new(&context);
+        let kinds = [Kind {
+            resource: ApiResource::erase::<Deployment>(&()),
+            namespaced: true,
+            is_preferred: true,
+            verbs: vec![],
+        }];
+        for (name, replicas, reason) in [("first", replicas, reason), ("second", None, "AmbiguousSelector")] {
+            let spec = json!({"scaleTargetRef": web, "maxReplicas": 9, "metrics": metrics});
+            context
+                .informers
+                .autoscalers
+                .apply(typed(json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec})));
+            controller.reconcile(&Key::new("a", name), &kinds, at(1000)).await.unwrap();
+            let status = written.lock().pop().unwrap()["status"].take();
+            assert_eq!(status["conditions"][1]["reason"], reason, "{status}");
+            assert_eq!(written.lock().pop().and_then(|scale| scale["spec"]["replicas"].as_i64()), replicas, "{status}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Creates the ResourceClaims of pods from templates, and releases claims when their pods have ended (kube-controller-manager:
+//! `resourceclaim-controller`). The scheduler allocates the devices.
+
+mod generate;
+mod release;
+
+use crate::objects::{is_finished, is_terminating, node_name, uid};
+use crate::{Context, Informers};
+use api_client::devices::claims_of_pod;
+use api_client::worker;
+use api_client::{Key, Queue, Recorder, Writes};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::Client;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NAME: &str = "resource-claim-controller";
+const WORKERS: usize = 5;
+/// Longest time between two checks of a pod that waits for a template or an allocation.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Annotation of a generated claim with the name of its entry in the pod.
+const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+
+struct Controller {
+    client: Client,
+    recorder: Recorder,
+    informers: Arc<Informers>,
+    /// Generated claims by the key of their pod.
+    writes: Writes<ResourceClaim>,
+}
+
+pub fn start(context: &Context) {
+    let (pods, claims) = (Queue::with_backoff_max("resource_claim_pod", RETRY_MAX), Queue::new("resource_claim"));
+    let (pod_keys, claim_keys, known) = (pods.clone(), claims.clone(), Arc::clone(&context.informers.resource_claims));
+    context.informers.pods.on_change(move |delta| {
+        let pod = delta.object().as_ref();
+        if claims_of_pod(pod).next().is_none() {
+            return;
+        }
+        let key = Key::of(pod);
+        claims_of_pod(pod)
+            .filter_map(|(_, name)| name.get())
+            .for_each(|name| claim_keys.add(Key::new(&key.namespace, name)));
+        known.index().owned_by(uid(&pod.metadata)).iter().for_each(|claim| claim_keys.add(Key::of(claim.as_ref())));
+        pod_keys.add(key);
+    });
+    let keys = claims.clone();
+    context.informers.resource_claims.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
+    let controller = Arc::new(Controller {
+        client: (context.client_for)(NAME),
+        recorder: context.recorder.named("resource_claim"),
+        informers: Arc::clone(&context.informers),
+        writes: Writes::new(&context.informers.resource_claims),
+    });
+    let own = Arc::clone(&controller);
+    worker::start(&pods, WORKERS, &context.supervisor, move |key| Arc::clone(&own).sync_pod(key));
+    worker::start(&claims, WORKERS, &context.supervisor, move |key| Arc::clone(&controller).sync_claim(key));
+}
+
+/// True if no container of the pod runs or will run.
+fn is_done(pod: &Pod) -> bool {
+    is_finished(pod) || is_terminating(&pod.metadata) && node_name(pod).is_empty()
+}

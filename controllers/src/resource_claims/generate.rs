@@ -1,0 +1,97 @@
+//! Creates the claims of a pod, and reserves claims for pods that were bound without the scheduler.
+
+use super::{Controller, POD_CLAIM_NAME, is_done};
+use crate::objects::{annotation, controller_reference, error_message, is_terminating, name, node_name, uid};
+use api_client::Key;
+use api_client::devices::{ClaimName, allocation, claims_of_pod, consumer, is_reserved_for};
+use api_client::events::Level;
+use api_client::worker::Next;
+use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Api;
+use kube::api::{Patch, PatchParams, PostParams};
+use serde_json::json;
+use std::sync::Arc;
+
+/// Characters that a claim's name takes from each of the names of pod and entry. The server shortens longer prefixes.
+const NAME_PART_CHARS_MAX: usize = 28;
+
+impl Controller {
+    pub(super) async fn sync_pod(self: Arc<Self>, key: Key) -> Result<Next, kube::Error> {
+        if !self.writes.are_seen(&key) {
+            return Ok(Next::Retry);
+        }
+        let pod = self.informers.pods.index().get(&key).filter(|pod| !is_done(pod) && !is_terminating(&pod.metadata));
+        let Some(pod) = pod else { return Ok(Next::Wait) };
+        let (mut statuses, mut next) = (Vec::new(), Next::Wait);
+        for (entry, claim_name) in claims_of_pod(&pod) {
+            let claim = claim_name
+                .get()
+                .and_then(|name| self.informers.resource_claims.index().get(&Key::new(&key.namespace, name)));
+            match (claim.filter(|claim| claim_name.accepts(claim, &pod)), claim_name) {
+                (_, ClaimName::NotNeeded) => {}
+                (None, ClaimName::Generated(_) | ClaimName::NotCreatedYet) => {
+                    match self.generate(&key, &pod, entry).await {
+                        Ok(name) => statuses.push(json!({ "name": entry.name, "resourceClaimName": name })),
+                        Err(error) => {
+                            let message = format!("PodResourceClaim {}: {error}", entry.name);
+                            self.recorder.event(pod.as_ref(), Level::Warning, "FailedResourceClaimCreation", message);
+                            next = Next::Retry;
+                            break;
+                        }
+                    }
+                }
+                _ if node_name(&pod).is_empty() => {}
+                (Some(claim), _) if is_reserved_for(&claim, &pod) => {}
+                (Some(claim), _) if allocation(&claim).is_some() => {
+                    let mut claim = claim.as_ref().clone();
+                    claim.status.get_or_insert_default().reserved_for.get_or_insert_default().push(consumer(&pod));
+                    self.claims(&key).replace_status(name(&claim.metadata), &PostParams::default(), &claim).await?;
+                }
+                _ => next = Next::Retry,
+            }
+        }
+        if !statuses.is_empty() {
+            let patch =
+                json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "resourceClaimStatuses": statuses } });
+            let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+            pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await?;
+        }
+        Ok(next)
+    }
+
+    pub(super) fn claims(&self, key: &Key) -> Api<ResourceClaim> {
+        Api::namespaced(self.client.clone(), &key.namespace)
+    }
+
+    /// Returns the name of the entry's claim. It exists already if an earlier sync failed to write the pod's status.
+    async fn generate(&self, key: &Key, pod: &Pod, entry: &PodResourceClaim) -> Result<String, String> {
+        let is_for_entry = |meta: &ObjectMeta| {
+            meta.namespace == pod.metadata.namespace && annotation(meta, POD_CLAIM_NAME) == Some(&entry.name)
+        };
+        let owned = self.informers.resource_claims.index().owned_by(uid(&pod.metadata));
+        if let Some(claim) = owned.iter().find(|claim| is_for_entry(&claim.metadata)) {
+            return Ok(name(&claim.metadata).to_owned());
+        }
+        let wanted = entry.resource_claim_template_name.as_deref().unwrap_or_default();
+        let template = self.informers.claim_templates.index().get(&Key::new(&key.namespace, wanted));
+        let template = template.and_then(|template| template.spec.clone());
+        let template = template.ok_or_else(|| format!("resource claim template {wanted:?}: not found"))?;
+        let ObjectMeta { labels, mut annotations, .. } = template.metadata.unwrap_or_default();
+        annotations.get_or_insert_default().insert(POD_CLAIM_NAME.to_owned(), entry.name.clone());
+        let part = |name: &str| format!("{}-", name.get(..NAME_PART_CHARS_MAX).unwrap_or(name).trim_end_matches('.'));
+        let metadata = ObjectMeta {
+            generate_name: Some(part(&key.name) + &part(&entry.name)),
+            owner_references: Some(vec![controller_reference(pod)]),
+            labels,
+            annotations,
+            ..ObjectMeta::default()
+        };
+        let claim = ResourceClaim { metadata, spec: template.spec, status: None };
+        let created = self.claims(key).create(&PostParams::default(), &claim).await;
+        let created = created.map_err(|error| format!("create ResourceClaim: {}", error_message(&error)))?;
+        self.writes.record(key, &created);
+        Ok(name(&created.metadata).to_owned())
+    }
+}

@@ -1,0 +1,141 @@
+//! Writes all objects of a resource again, so that they are stored in the current version and with the current key
+//! (kube-controller-manager: `storage-version-migrator-controller`).
+//!
+//! A patch without changes makes the API server store an object again if its stored form is outdated. After an error or a
+//! change of the leader a migration starts from the beginning.
+
+use crate::Context;
+use crate::discover;
+use crate::objects::{created, escape, ignore_gone_or_changed, name};
+use api_client::worker::{self, Next};
+use api_client::{Key, Queue};
+use jiff::Timestamp;
+use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use kube::api::{DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams};
+use kube::core::ApiResource;
+use kube::{Api, Client, Error};
+use serde_json::json;
+use std::time::Duration;
+
+const NAME: &str = "storage-version-migrator-controller";
+const PAGE_OBJECTS: u32 = 500;
+/// A resource may be missing from discovery for this long after the creation of a migration, since its CRD may be new.
+const DISCOVERY_WAIT_SECONDS: i64 = 60;
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+
+pub fn start(context: &Context) {
+    let queue = Queue::new("storage_version_migrator");
+    let (keys, migrations, client) = (queue.clone(), context.informers.migrations.clone(), (context.client_for)(NAME));
+    migrations.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
+    worker::start(&queue, 1, &context.supervisor, move |key| {
+        let (client, migration) = (client.clone(), migrations.index().get(&key));
+        async move {
+            match migration.filter(|migration| !holds(migration, "Succeeded") && !holds(migration, "Failed")) {
+                Some(migration) => Migration { client, object: migration.as_ref().clone() }.run().await,
+                None => Ok(Next::Wait),
+            }
+        }
+    });
+}
+
+struct Migration {
+    client: Client,
+    object: StorageVersionMigration,
+}
+
+impl Migration {
+    async fn run(mut self) -> Result<Next, Error> {
+        let wanted = self.object.spec.clone().unwrap_or_default().resource;
+        let mut kinds = discover::kinds(&self.client).await?.into_iter();
+        let failure = match kinds
+            .find(|kind| kind.resource.group == wanted.group && kind.resource.plural == wanted.resource)
+        {
+            Some(kind) if kind.supports("list") && kind.supports("patch") => match self.migrate(&kind.resource).await {
+                Ok(()) => None,
+                Err(Error::Api(status)) if matches!(status.code, 400 | 403 | 405 | 413 | 422) => Some(status.message),
+                Err(error) => return Err(error),
+            },
+            Some(_) => Some("the resource does not support list and patch".to_owned()),
+            None if Timestamp::now().duration_since(created(&self.object.metadata)).as_secs()
+                < DISCOVERY_WAIT_SECONDS =>
+            {
+                return Ok(Next::After(DISCOVERY_INTERVAL));
+            }
+            None => Some("resource does not exist in discovery".to_owned()),
+        };
+        let type_ = if failure.is_some() { "Failed" } else { "Succeeded" };
+        self.enter(type_, &format!("StorageVersionMigration{type_}"), failure.unwrap_or_default()).await?;
+        Ok(Next::Wait)
+    }
+
+    async fn migrate(&mut self, kind: &ApiResource) -> Result<(), Error> {
+        let definition_kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+        let definitions = self.api(&ApiResource::from_gvk(&definition_kind), None);
+        let definition = match definitions.get(&format!("{}.{}", kind.plural, kind.group)).await {
+            Err(Error::Api(status)) if status.code == 404 => None,
+            found => Some(found?),
+        };
+        let mut page = ListParams::default().limit(PAGE_OBJECTS);
+        loop {
+            let list = self.api(kind, None).list_metadata(&page).await?;
+            let status = self.object.status.get_or_insert_default();
+            status.resource_version = status.resource_version.take().or(list.metadata.resource_version);
+            // This fails if the migration was deleted, or has ended without the informer showing it yet.
+            self.enter("Running", "StorageVersionMigrationInProgress", String::new()).await?;
+            for meta in list.items.into_iter().map(|object| object.metadata) {
+                // An object that another client has written since the list is migrated already.
+                let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": meta.resource_version } }));
+                let api = self.api(kind, meta.namespace.as_deref());
+                ignore_gone_or_changed(
+                    api.patch_metadata(&escape(name(&meta)), &PatchParams::default(), &patch).await,
+                )?;
+            }
+            page.continue_token = list.metadata.continue_.filter(|token| !token.is_empty());
+            if page.continue_token.is_none() {
+                break;
+            }
+        }
+        let Some(DynamicObject { metadata, data, .. }) = definition else { return Ok(()) };
+        let versions = data["spec"]["versions"].as_array().into_iter().flatten();
+        let stored: Vec<_> =
+            versions.filter(|version| version["storage"] == true).map(|version| &version["name"]).collect();
+        // If the CRD has changed meanwhile, objects may be stored in two versions. The conflict repeats the migration.
+        let patch = json!({ "metadata": { "resourceVersion": metadata.resource_version }, "status": { "storedVersions": stored } });
+        definitions.patch_status(name(&metadata), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    }
+
+    /// Sets a condition to true and writes the status. An end sets `Running` to false.
+    async fn enter(&mut self, type_: &str, reason: &str, message: String) -> Result<(), Error> {
+        if !holds(&self.object, type_) {
+            let conditions = self.object.status.get_or_insert_default().conditions.get_or_insert_default();
+            conditions.retain(|condition| condition.type_ != type_);
+            for running in conditions.iter_mut().filter(|condition| condition.type_ == "Running") {
+                (running.status, running.last_transition_time) = ("False".to_owned(), Time(Timestamp::now()));
+            }
+            conditions.push(Condition {
+                type_: type_.to_owned(),
+                status: "True".to_owned(),
+                reason: reason.to_owned(),
+                message,
+                last_transition_time: Time(Timestamp::now()),
+                observed_generation: None,
+            });
+        }
+        let api: Api<StorageVersionMigration> = Api::all(self.client.clone());
+        self.object = api.replace_status(name(&self.object.metadata), &PostParams::default(), &self.object).await?;
+        Ok(())
+    }
+
+    fn api(&self, kind: &ApiResource, namespace: Option<&str>) -> Api<DynamicObject> {
+        match namespace {
+            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, kind),
+            None => Api::all_with(self.client.clone(), kind),
+        }
+    }
+}
+
+fn holds(migration: &StorageVersionMigration, type_: &str) -> bool {
+    let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
+}
