@@ -54,6 +54,13 @@ fn kinds_of(group: APIGroupDiscovery) -> Vec<Kind> {
     kinds
 }
 
+/// Finds a kind in the preferred version of its group. The error is a message.
+pub(crate) fn find<'a>(kinds: &'a [Kind], api_version: &str, kind: &str) -> Result<&'a ApiResource, String> {
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    let found = kinds.iter().map(|one| &one.resource).find(|one| one.group == group && one.kind == kind);
+    found.ok_or_else(|| format!("no matches for kind {kind:?} in group {group:?}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

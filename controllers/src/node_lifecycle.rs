@@ -1,8 +1,8 @@
 //! Node lifecycle controller: marks nodes without heartbeats as unknown, taints them and evicts their pods
-//! (kube-controller-manager: `pkg/controller/nodelifecycle` and `tainteviction`). Zones and rate limits are not implemented
-//! yet.
+//! (kube-controller-manager: `pkg/controller/nodelifecycle` and `tainteviction`).
 
 mod controller;
 pub mod plan;
+mod zones;
 
 pub use controller::start;

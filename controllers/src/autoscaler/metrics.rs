@@ -1,7 +1,7 @@
 //! Reads metrics from the APIs metrics.k8s.io, custom.metrics.k8s.io and external.metrics.k8s.io.
 
 use super::replicas::{Proposal, Sample, Workload, millis};
-use crate::discover::Kind;
+use crate::discover::{self, Kind};
 use crate::objects::{error_message, escape};
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
@@ -149,15 +149,11 @@ impl Reader<'_> {
     }
 }
 
-/// Finds the kind of a reference in its preferred version.
 pub(super) fn find_kind<'a>(
     kinds: &'a [Kind],
     reference: &CrossVersionObjectReference,
 ) -> Result<&'a ApiResource, String> {
-    let group =
-        reference.api_version.as_ref().and_then(|version| version.split_once('/')).map_or("", |(group, _)| group);
-    let found = kinds.iter().map(|kind| &kind.resource).find(|kind| kind.group == group && kind.kind == reference.kind);
-    found.ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
+    discover::find(kinds, reference.api_version.as_deref().unwrap_or_default(), &reference.kind)
 }
 
 /// The selector of a metric's time series, for a query.

@@ -1,8 +1,8 @@
 //! Watches PodDisruptionBudgets and pods, and writes the status of the budgets.
 
 use super::plan::{self, Scale};
-use crate::Context;
-use crate::objects::{controller_of, ignore_gone_or_changed, name, uid};
+use crate::objects::{controller_of, escape, ignore_gone_or_changed, name, uid};
+use crate::{Context, discover};
 use api_client::events::Level;
 use api_client::selector::matches_labels;
 use api_client::worker::{self, Next};
@@ -11,9 +11,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
-use kube::api::{Patch, PatchParams, PostParams};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 const NAME: &str = "disruption-controller";
@@ -64,7 +66,9 @@ impl Controller {
         self.context.informers.pods.on_change(move |delta| {
             let pod = delta.object();
             for budget in controller.context.informers.budgets.index().in_namespace(namespace_of(pod)) {
-                if selects(&budget, pod) {
+                if selects(&budget, pod)
+                    || matches!(delta, Delta::Applied { old: Some(old), .. } if selects(&budget, old))
+                {
                     controller.queue.add(Key::of(budget.as_ref()));
                 }
             }
@@ -84,13 +88,16 @@ impl Controller {
             self.recorder.event(budget.as_ref(), Level::Normal, "NoPods", "No matching pods found");
         }
         let now = Timestamp::now();
-        let outcome = match plan::outcome(&budget, &pods, &|owner| self.scale(&key.namespace, owner), now) {
+        let custom = self.custom_scales(&budget, &pods).await;
+        let scale =
+            |owner: &OwnerReference| self.scale(&key.namespace, owner).or_else(|| custom.get(&owner.uid).cloned());
+        let outcome = match plan::outcome(&budget, &pods, &scale, now) {
             Ok(outcome) => outcome,
             Err(message) => {
                 let text = format!("Failed to calculate the number of expected pods: {message}");
                 self.recorder.event(budget.as_ref(), Level::Warning, "CalculateExpectedPodCountFailed", text);
                 self.write(&budget, plan::failed(&budget, message, now)).await?;
-                return Ok(Next::Wait);
+                return Ok(Next::Retry);
             }
         };
         if outcome.has_unmanaged {
@@ -105,6 +112,30 @@ impl Controller {
         }
         self.write(&budget, outcome.status).await?;
         Ok(outcome.recheck.map_or(Next::Wait, Next::After))
+    }
+
+    /// Reads the subresource `scale` of the owners that no informer shows, by uid, if the budget needs their replicas. It stops at
+    /// the first failure, after which the budget allows no disruption.
+    async fn custom_scales(&self, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> HashMap<String, Scale> {
+        let (mut scales, namespace) = (HashMap::new(), budget.metadata.namespace.as_deref().unwrap_or_default());
+        let is_absolute =
+            budget.spec.as_ref().is_some_and(|spec| matches!(spec.min_available, Some(IntOrString::Int(_))));
+        let owners = pods.iter().filter_map(|pod| controller_of(&pod.metadata));
+        let unknown = owners.filter(|owner| !is_absolute && self.scale(namespace, owner).is_none());
+        let unknown: HashMap<_, _> = unknown.map(|owner| (&owner.uid, owner)).collect();
+        if unknown.is_empty() {
+            return scales;
+        }
+        let kinds = discover::kinds(&self.client).await.unwrap_or_default();
+        for owner in unknown.into_values() {
+            let Ok(kind) = discover::find(&kinds, &owner.api_version, &owner.kind) else { break };
+            let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, kind);
+            let Ok(scale) = api.get_scale(&escape(&owner.name)).await else { break };
+            let (uid, replicas) =
+                (uid(&scale.metadata).to_owned(), scale.spec.and_then(|spec| spec.replicas).unwrap_or(0));
+            scales.insert(uid.clone(), Scale { uid, replicas });
+        }
+        scales
     }
 
     /// The workload behind a controller reference. A ReplicaSet of a Deployment has the replicas of the Deployment.

@@ -1,6 +1,7 @@
 //! Watches nodes and their Leases, writes conditions and taints, and evicts pods.
 
 use super::plan::{self, Eviction};
+use super::zones::Zones;
 use crate::objects::{is_terminating, name, uid};
 use crate::{Context, pods};
 use api_client::events::Level;
@@ -39,6 +40,7 @@ pub fn start(context: &Context) {
         unmarked: Mutex::default(),
         evicted: Mutex::default(),
         planned: Mutex::default(),
+        zones: Mutex::default(),
     });
     let queue: Queue<Key> = Queue::new("node-lifecycle");
     let (keys, own) = (queue.clone(), Arc::clone(&controller));
@@ -70,6 +72,9 @@ pub fn start(context: &Context) {
     });
 }
 
+/// Uids of pods with the times of their entry.
+type PodsByNode = Mutex<HashMap<String, HashMap<String, Timestamp>>>;
+
 struct Controller {
     client: Client,
     recorder: Recorder,
@@ -80,9 +85,10 @@ struct Controller {
     /// Ready nodes that stopped sending heartbeats, until all of their pods are marked as not ready.
     unmarked: Mutex<HashSet<String>>,
     /// Uids of the pods whose eviction was reported, by node, until they are gone.
-    evicted: Mutex<HashMap<String, HashSet<String>>>,
+    evicted: PodsByNode,
     /// Uids of the pods that will be evicted later, by node.
-    planned: Mutex<HashMap<String, HashSet<String>>>,
+    planned: PodsByNode,
+    zones: Mutex<Zones>,
 }
 
 impl Controller {
@@ -115,7 +121,12 @@ impl Controller {
         } else if self.unmarked.lock().contains(&key.name) {
             self.mark_pods_unready(&key.name).await?;
         }
-        if let Some(taints) = plan::taints(&node, now) {
+        let evicts = |has_taint| {
+            let mut zones = self.zones.lock();
+            zones.count(|| self.context.informers.nodes.index().list(), Instant::now());
+            zones.evicts(&node, has_taint, Instant::now())
+        };
+        if let Some(taints) = plan::taints(&node, now, evicts) {
             let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "spec": { "taints": taints } });
             nodes.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
             return Ok(Next::After(MONITOR_PERIOD));
@@ -139,7 +150,7 @@ impl Controller {
     async fn evict(&self, node: &Node, now: Timestamp) -> Result<Option<Duration>, kube::Error> {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         let own = name(&node.metadata);
-        let is_known = |pods: &Mutex<HashMap<String, HashSet<String>>>| pods.lock().contains_key(own);
+        let is_known = |pods: &PodsByNode| pods.lock().contains_key(own);
         // Most nodes have no `NoExecute` taint, and nothing to cancel.
         if !taints.iter().any(|taint| taint.effect == "NoExecute")
             && !is_known(&self.evicted)
@@ -152,7 +163,7 @@ impl Controller {
         for known in [&self.evicted, &self.planned] {
             let mut known = known.lock();
             if let Some(pods) = known.get_mut(own) {
-                pods.retain(|uid| uids.contains(uid.as_str()));
+                pods.retain(|uid, _| uids.contains(uid.as_str()));
                 if pods.is_empty() {
                     known.remove(own);
                 }
@@ -161,7 +172,8 @@ impl Controller {
         let mut next = None;
         for pod in pods {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            match plan::eviction(&pod, taints, now) {
+            let seen = self.planned.lock().get(own).and_then(|planned| planned.get(uid(&pod.metadata)).copied());
+            match plan::eviction(&pod, taints, seen.unwrap_or(now), now) {
                 Eviction::Never => {
                     if self.cancel_eviction(node, &pod) && !is_terminating(&pod.metadata) {
                         let message = format!("Cancelling deletion of Pod {namespace}/{}", name(&pod.metadata));
@@ -172,7 +184,7 @@ impl Controller {
                 Eviction::In(0) => {}
                 Eviction::In(seconds) => {
                     let own = uid(&pod.metadata).to_owned();
-                    self.planned.lock().entry(name(&node.metadata).to_owned()).or_default().insert(own);
+                    self.planned.lock().entry(name(&node.metadata).to_owned()).or_default().entry(own).or_insert(now);
                     let due = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
                     next = Some(next.map_or(due, |next: Duration| next.min(due)));
                     continue;
@@ -180,7 +192,7 @@ impl Controller {
             }
             self.cancel_eviction(node, &pod);
             let pod_uid = uid(&pod.metadata).to_owned();
-            if !self.evicted.lock().entry(name(&node.metadata).to_owned()).or_default().insert(pod_uid) {
+            if self.evicted.lock().entry(name(&node.metadata).to_owned()).or_default().insert(pod_uid, now).is_some() {
                 continue;
             }
             let message = format!("Marking for deletion Pod {namespace}/{}", name(&pod.metadata));
@@ -197,7 +209,7 @@ impl Controller {
     /// Cancels the later eviction of a pod. Returns false if none was planned.
     fn cancel_eviction(&self, node: &Node, pod: &Pod) -> bool {
         let mut planned = self.planned.lock();
-        planned.get_mut(name(&node.metadata)).is_some_and(|planned| planned.remove(uid(&pod.metadata)))
+        planned.get_mut(name(&node.metadata)).is_some_and(|planned| planned.remove(uid(&pod.metadata)).is_some())
     }
 
     async fn mark_and_delete(&self, pod: &Pod, now: Timestamp) -> Result<(), kube::Error> {

@@ -1,6 +1,6 @@
 //! Computes the conditions and taints of a node, and the evictions of its pods. Pure.
 
-use crate::objects::is_terminating;
+use crate::objects::{created, is_terminating};
 use api_client::taints::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint, Toleration};
@@ -75,8 +75,9 @@ pub fn is_ready(node: &Node) -> bool {
     ready(node).is_some_and(|ready| ready.status == "True")
 }
 
-/// The taints that the node should have, or `None` if it has them.
-pub fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
+/// The taints that the node should have, or `None` if it has them. For a node that is not ready, `evicts` is called with
+/// true if it has the `NoExecute` taint, and decides whether it should.
+pub fn taints(node: &Node, now: Timestamp, evicts: impl FnOnce(bool) -> bool) -> Option<Vec<Taint>> {
     // A new node has no condition `Ready` yet. It gets no taint for that and loses the one that admission added.
     let taint = ready(node).and_then(ready_taint);
     let key = |condition: &NodeCondition| match condition.type_.as_str() {
@@ -91,12 +92,13 @@ pub fn taints(node: &Node, now: Timestamp) -> Option<Vec<Taint>> {
     if node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false) {
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
-    wanted.extend(taint.map(|key| (key, "NoExecute")));
     let old = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let is_ours = |taint: &Taint| {
         let key = taint.key.as_str();
         [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || PRESSURES.iter().any(|(_, pressure)| *pressure == key)
     };
+    let is_evicting = old.iter().any(|taint| is_ours(taint) && taint.effect == "NoExecute");
+    wanted.extend(taint.filter(|_| evicts(is_evicting)).map(|key| (key, "NoExecute")));
     let is_wanted = |taint: &Taint| wanted.contains(&(taint.key.as_str(), taint.effect.as_str()));
     let mut new: Vec<Taint> = old.iter().filter(|taint| !is_ours(taint) || is_wanted(taint)).cloned().collect();
     for (key, effect) in wanted {
@@ -129,8 +131,8 @@ pub enum Eviction {
     In(i64),
 }
 
-/// Determines when the `NoExecute` taints of its node evict a pod.
-pub fn eviction(pod: &Pod, taints: &[Taint], now: Timestamp) -> Eviction {
+/// Determines when the `NoExecute` taints of its node evict a pod. `seen` is the time at which the pod was first seen with them.
+pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Eviction {
     if is_terminating(&pod.metadata) {
         return Eviction::Never;
     }
@@ -144,7 +146,8 @@ pub fn eviction(pod: &Pod, taints: &[Taint], now: Timestamp) -> Eviction {
         let Some(seconds) = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min() else {
             continue;
         };
-        let added = taint.time_added.as_ref().map_or(now, |time| time.0);
+        // `kubectl taint` sets no time.
+        let added = taint.time_added.as_ref().map_or(seen, |time| time.0).max(created(&pod.metadata));
         let left = (added.as_second() - now.as_second()).saturating_add(seconds.max(0)).max(0);
         soonest = Some(soonest.map_or(left, |soonest: i64| soonest.min(left)));
     }
@@ -170,18 +173,18 @@ mod tests {
     #[test]
     fn a_node_without_heartbeats_is_unknown_and_tainted_until_it_reports_again() {
         let mut node = node("True");
-        assert_eq!(taints(&node, now()), None);
+        assert_eq!(taints(&node, now(), |_| true), None);
         let conditions = unknown_conditions(&node, now()).unwrap();
         assert!(conditions.iter().all(|condition| condition.status == "Unknown"));
         assert_eq!(conditions[0].message.as_deref(), Some("Kubelet stopped posting node status."));
         node.status.as_mut().unwrap().conditions = Some(conditions);
         assert_eq!(unknown_conditions(&node, now()), None);
-        let tainted = taints(&node, now()).unwrap();
+        let tainted = taints(&node, now(), |_| true).unwrap();
         let keys: Vec<_> = tainted.iter().map(|taint| (taint.key.as_str(), taint.effect.as_str())).collect();
         assert_eq!(keys, [(UNREACHABLE, "NoSchedule"), (UNREACHABLE, "NoExecute")]);
         node.spec.as_mut().unwrap().taints = Some(tainted);
         node.status = self::node("True").status;
-        assert_eq!(taints(&node, now()), Some(Vec::new()));
+        assert_eq!(taints(&node, now(), |_| true), Some(Vec::new()));
     }
 
     #[test]
@@ -189,12 +192,12 @@ mod tests {
         let mut node = node("True");
         let pressure = json!({"type": "DiskPressure", "status": "True"});
         node.status.as_mut().unwrap().conditions.as_mut().unwrap().push(serde_json::from_value(pressure).unwrap());
-        let new = taints(&node, now()).unwrap();
+        let new = taints(&node, now(), |_| true).unwrap();
         let keys: Vec<_> = new.iter().map(|taint| (taint.key.as_str(), taint.effect.as_str())).collect();
         assert_eq!(keys, [("node.kubernetes.io/disk-pressure", "NoSchedule")]);
         node.spec.as_mut().unwrap().taints = Some(new);
         node.status.as_mut().unwrap().conditions.as_mut().unwrap().pop();
-        assert_eq!(taints(&node, now()), Some(Vec::new()), "the taint is removed with the condition");
+        assert_eq!(taints(&node, now(), |_| true), Some(Vec::new()), "the taint is removed with the condition");
     }
 
     #[test]
@@ -202,10 +205,10 @@ mod tests {
         let mut node = node("True");
         node.status = None;
         assert!(!has_reported(&node));
-        assert_eq!(taints(&node, now()), None);
+        assert_eq!(taints(&node, now(), |_| true), None);
         let not_ready = Taint { key: NOT_READY.into(), effect: "NoSchedule".into(), ..Taint::default() };
         node.spec.as_mut().unwrap().taints = Some(vec![not_ready]);
-        assert_eq!(taints(&node, now()), Some(Vec::new()), "the taint that admission added is removed");
+        assert_eq!(taints(&node, now(), |_| true), Some(Vec::new()), "the taint that admission added is removed");
         let never = unknown_conditions(&node, now()).unwrap();
         assert_eq!(never[0].message.as_deref(), Some("Kubelet never posted node status."));
     }
@@ -233,7 +236,7 @@ mod tests {
         let pressure = json!({"type": "MemoryPressure", "status": "True"});
         node.status.as_mut().unwrap().conditions.as_mut().unwrap().push(serde_json::from_value(pressure).unwrap());
         node.spec.as_mut().unwrap().unschedulable = Some(true);
-        let new = taints(&node, now()).unwrap();
+        let new = taints(&node, now(), |_| true).unwrap();
         let keys: Vec<_> = new.iter().map(|taint| (taint.key.as_str(), taint.effect.as_str())).collect();
         let pressure = "node.kubernetes.io/memory-pressure";
         let expected = [
@@ -251,7 +254,7 @@ mod tests {
         let foreign = Taint { key: "x".into(), effect: "NoSchedule".into(), ..Taint::default() };
         node.spec.as_mut().unwrap().taints = Some(vec![foreign.clone()]);
         node.spec.as_mut().unwrap().unschedulable = Some(true);
-        let new = taints(&node, now()).unwrap();
+        let new = taints(&node, now(), |_| true).unwrap();
         assert_eq!((new[0].clone(), new[1].key.as_str()), (foreign, UNSCHEDULABLE));
     }
 
@@ -269,7 +272,7 @@ mod tests {
             value: None,
             time_added: Some(Time("2026-01-01T00:59:00Z".parse().unwrap())),
         };
-        let decide = |tolerations| eviction(&pod(tolerations), std::slice::from_ref(&taint), now());
+        let decide = |tolerations| eviction(&pod(tolerations), std::slice::from_ref(&taint), now(), now());
         assert_eq!(decide(json!([])), Eviction::In(0));
         assert_eq!(decide(json!([{"operator": "Exists"}])), Eviction::Never);
         let five_minutes =
@@ -277,6 +280,6 @@ mod tests {
         assert_eq!(decide(five_minutes), Eviction::In(240));
         let forever = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": i64::MAX}]);
         assert_eq!(decide(forever), Eviction::In(i64::MAX - 60));
-        assert_eq!(eviction(&pod(json!([])), &[], now()), Eviction::Never);
+        assert_eq!(eviction(&pod(json!([])), &[], now(), now()), Eviction::Never);
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of controllers through the API of a running server.
 
+#[path = "controllers/disruptions.rs"]
+mod disruptions;
 #[path = "controllers/limits.rs"]
 mod limits;
 #[path = "controllers/maintenance.rs"]

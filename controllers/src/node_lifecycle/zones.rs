@@ -1,0 +1,124 @@
+//! Limits how fast failed nodes get the taint that evicts their pods. Pure.
+//!
+//! If many nodes fail at once, the cause is more likely the network or the control plane, and their pods still run. The limits
+//! are the defaults of kube-controller-manager.
+
+use super::plan::is_ready;
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time between two nodes of a zone (`--node-eviction-rate`), and of a large unhealthy zone (`--secondary-node-eviction-rate`).
+const INTERVAL: Duration = Duration::from_secs(10);
+const SLOW_INTERVAL: Duration = Duration::from_secs(100);
+/// A zone is unhealthy from this share and number of failed nodes on (`--unhealthy-zone-threshold`).
+const UNHEALTHY_PERCENT: usize = 55;
+const UNHEALTHY_NODES_MIN: usize = 3;
+/// An unhealthy zone with at most this many nodes evicts nothing (`--large-cluster-size-threshold`).
+const SMALL_ZONE_NODES_MAX: usize = 50;
+/// Label of nodes that do not count for the health of their zone.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
+/// Time for which the counts are reused.
+const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Zones {
+    /// By region and zone.
+    zones: HashMap<[Option<String>; 2], Zone>,
+    counted: Option<Instant>,
+    /// Last time at which no node was ready.
+    outage: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Zone {
+    nodes: usize,
+    failed: usize,
+    last_taint: Option<Instant>,
+}
+
+impl Zones {
+    pub(super) fn count(&mut self, nodes: impl FnOnce() -> Vec<Arc<Node>>, now: Instant) {
+        if self.counted.is_some_and(|counted| now - counted < COUNTS_AGE_MAX) {
+            return;
+        }
+        self.counted = Some(now);
+        self.zones.retain(|_, zone| {
+            (zone.nodes, zone.failed) = (0, 0);
+            zone.last_taint.is_some_and(|last| now - last < SLOW_INTERVAL)
+        });
+        for node in nodes().iter().filter(|node| !node.labels().contains_key(EXCLUDED)) {
+            let zone = self.zone_of(node);
+            zone.nodes += 1;
+            zone.failed += usize::from(!is_ready(node));
+        }
+        if self.zones.values().all(|zone| zone.failed == zone.nodes) && self.zones.values().any(|zone| zone.nodes > 0) {
+            self.outage = Some(now);
+        }
+    }
+
+    /// True if a node that is not ready gets or keeps the taint. During an outage of all nodes and shortly after it, none has it.
+    pub(super) fn evicts(&mut self, node: &Node, has_taint: bool, now: Instant) -> bool {
+        if self.outage.is_some_and(|outage| now - outage < INTERVAL) {
+            return false;
+        }
+        let zone = self.zone_of(node);
+        let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval);
+        if has_taint || !zone.interval().is_some_and(is_due) {
+            return has_taint;
+        }
+        zone.last_taint = Some(now);
+        true
+    }
+
+    fn zone_of(&mut self, node: &Node) -> &mut Zone {
+        let labels = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
+        self.zones.entry(labels.map(|label| node.labels().get(label).cloned())).or_default()
+    }
+}
+
+impl Zone {
+    /// The pods of a zone that has failed as a whole move to other zones at the normal rate.
+    fn interval(&self) -> Option<Duration> {
+        let is_unhealthy = self.failed >= UNHEALTHY_NODES_MIN && self.failed * 100 >= self.nodes * UNHEALTHY_PERCENT;
+        if !is_unhealthy || self.failed == self.nodes {
+            return Some(INTERVAL);
+        }
+        (self.nodes > SMALL_ZONE_NODES_MAX).then_some(SLOW_INTERVAL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    // proves: CT-17
+    #[test]
+    fn evictions_slow_down_or_stop_when_many_nodes_fail() {
+        let node = |zone: &str, ready: &str| -> Arc<Node> {
+            crate::testing::typed(json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}}))
+        };
+        for (failed, ready, elsewhere, taints_in_200_s) in
+            [(2, 1, 0, 20), (3, 2, 9, 0), (40, 20, 0, 2), (5, 0, 1, 20), (5, 0, 0, 0)]
+        {
+            let nodes = [
+                vec![node("a", "Unknown"); failed],
+                vec![node("a", "True"); ready],
+                vec![node("b", "True"); elsewhere],
+            ]
+            .concat();
+            let (mut zones, start) = (Zones::default(), Instant::now());
+            let taints = (0..200).map(|second| start + Duration::from_secs(second)).filter(|now| {
+                zones.count(|| nodes.clone(), *now);
+                assert_eq!(zones.evicts(&nodes[0], true, *now), ready + elsewhere > 0);
+                zones.evicts(&nodes[0], false, *now)
+            });
+            assert_eq!(taints.count(), taints_in_200_s, "{failed} {ready} {elsewhere}");
+        }
+    }
+}
