@@ -94,7 +94,7 @@ pub fn node_rules() -> Vec<Rule> {
 }
 
 /// The server's identity, which has all permissions.
-fn server() -> UserInfo {
+pub(crate) fn server() -> UserInfo {
     UserInfo::new(SERVER, [MASTERS])
 }
 

@@ -31,10 +31,12 @@ mod token;
 mod update;
 mod watch;
 mod watch_body;
+mod watch_custom;
 mod websocket;
 
 use self::negotiate::Output;
 use crate::auth::tokens::Tokens;
+use crate::custom;
 use crate::filters::request_info::Verb;
 use crate::http::forward::Forwarded;
 use crate::http::{Body, Query, RequestBody, RequestContext, respond};
@@ -45,6 +47,7 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use api_machinery::apply::{MANAGER_BYTES_MAX, is_printable};
 use api_machinery::status::Status;
+use futures::FutureExt;
 pub use kubelets::{AskError, Kubelets};
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
@@ -69,7 +72,7 @@ pub(crate) struct Call<'a> {
     /// The kind in the path. It differs from `kind` only if that has a form.
     shown: &'a Arc<Kind>,
     form: Option<&'static Form>,
-    /// The media type and view of the response, from the Accept header. Not used for watches and logs.
+    /// The media type and view of the response, from the Accept header. Not used for logs.
     output: Result<Output, Status>,
     /// Memory reserved for the decoded body until the request is done.
     memory: OnceLock<Reserved>,
@@ -102,6 +105,13 @@ impl Handlers {
     pub async fn serve(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
         let info = &cx.info;
         let (head, body) = request.into_parts();
+        if !self.serves(cx) && info.group().contains('.') {
+            // The client may know of a definition that has not reached this server yet.
+            if let Err(status) = self.registry.load_definitions().boxed().await {
+                return refuse(info.query(), &head.headers, &status);
+            }
+            cx.renew_snapshot(&self.registry);
+        }
         let Some(kind) = cx.kind(&self.registry) else {
             let known = cx.snapshot(&self.registry).kinds().iter().any(|kind| kind.info.group == info.group());
             return if known {
@@ -114,8 +124,13 @@ impl Handlers {
         let kind = form.and_then(|form| self.registry.kinds().stored(form.group, form.resource)).unwrap_or(shown);
         let has_objects = kind.info.stored || kind.strategy.computed().is_some();
         let is_stored = has_objects && (info.subresource().is_empty() || info.verb() != Verb::Create);
-        let output =
-            if is_stored { negotiate::output(&head.headers) } else { negotiate::output_without_table(&head.headers) };
+        let output = if kind.custom().is_some() && info.subresource() != "scale" {
+            negotiate::output_of_custom(&head.headers)
+        } else if is_stored {
+            negotiate::output(&head.headers)
+        } else {
+            negotiate::output_without_table(&head.headers)
+        };
         let call = Call {
             handlers: self,
             cx,
@@ -133,7 +148,12 @@ impl Handlers {
         {
             cx.warn(text.to_owned());
         }
-        match call.dispatch(body).await {
+        let outcome = call.dispatch(body).await;
+        if kind.key() == custom::DEFINITIONS && !info.verb().is_read() && outcome.is_ok() {
+            // The change applies to the next request of this client. After an error, the watch of the definitions loads it.
+            let _ = self.registry.load_definitions().boxed().await;
+        }
+        match outcome {
             Ok(response) => response,
             Err(status) => refuse(info.query(), &head.headers, &status),
         }

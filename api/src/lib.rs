@@ -9,6 +9,7 @@ pub mod audit;
 pub mod auth;
 pub mod bootstrap;
 pub mod config;
+pub mod custom;
 pub mod discovery;
 pub mod fairness;
 pub mod filters;

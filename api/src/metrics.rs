@@ -4,8 +4,10 @@
 
 use crate::filters::request_info::{RequestInfo, Verb};
 use prometheus::{
-    HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, core::Collector,
+    HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    core::{Collector, MetricVec, MetricVecBuilder},
 };
+use std::collections::HashMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -182,6 +184,23 @@ pub fn long_running(info: &RequestInfo, labels: Labels<'_>) -> IntGauge {
     let Labels { group, version, resource, subresource } = labels;
     let all = [verb_label(info.verb()), group, version, resource, subresource, scope_label(info), "apiserver"];
     metrics().long_running.with_label_values(&all)
+}
+
+/// Removes the metrics of a resource that is no longer served.
+pub fn forget(group: &str, resource: &str) {
+    fn remove<T: MetricVecBuilder>(all: &MetricVec<T>, group: &str, resource: &str) {
+        for metric in all.collect().iter().flat_map(|family| family.get_metric()) {
+            let labels: HashMap<&str, &str> =
+                metric.get_label().iter().map(|label| (label.name(), label.value())).collect();
+            if (labels["group"], labels["resource"]) == (group, resource) {
+                let _ = all.remove(&labels);
+            }
+        }
+    }
+    remove(&metrics().requests, group, resource);
+    remove(&metrics().durations, group, resource);
+    remove(&metrics().long_running, group, resource);
+    api_storage::metrics::forget(group, resource);
 }
 
 /// Counts a request that the server rejected or ended with this code to protect itself.

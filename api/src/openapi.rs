@@ -4,6 +4,7 @@
 //!
 //! Documents are generated at the first request and kept compressed: few clients request them, and most only once.
 
+mod custom;
 mod descriptions;
 mod operations;
 mod paths;
@@ -16,11 +17,13 @@ use ::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, EXPIRES, HeaderMap
 use ::http::{Response, StatusCode};
 use api_machinery::schema::{Schema, openapi_v2};
 use bytes::Bytes;
+use custom::Dialect;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -32,7 +35,8 @@ const IMMUTABLE_SECONDS: u64 = 365 * 24 * 3600;
 #[derive(Debug)]
 pub struct OpenApi {
     schema: Arc<Schema>,
-    groups: Vec<Group>,
+    /// By path.
+    groups: Vec<Arc<Group>>,
     index: OnceLock<Bytes>,
     v2_json: OnceLock<Document>,
     v2_protobuf: OnceLock<Document>,
@@ -62,18 +66,18 @@ impl OpenApi {
     }
 
     fn of(schema: &Arc<Schema>, kinds: impl Iterator<Item = Arc<Info>>) -> Self {
-        let mut groups: Vec<Group> = Vec::new();
+        let mut groups: BTreeMap<String, Vec<Arc<Info>>> = BTreeMap::new();
         for info in kinds {
             let path = match info.group.as_str() {
                 "" => format!("api/{}", info.version),
                 group => format!("apis/{group}/{}", info.version),
             };
-            match groups.iter_mut().find(|group| group.path == path) {
-                Some(group) => group.kinds.push(info),
-                None => groups.push(Group { path, kinds: vec![info], document: OnceLock::new() }),
-            }
+            groups.entry(path).or_default().push(info);
         }
-        groups.sort_by(|a, b| a.path.cmp(&b.path));
+        let groups = groups
+            .into_iter()
+            .map(|(path, kinds)| Arc::new(Group { path, kinds, document: OnceLock::new() }))
+            .collect();
         Self {
             schema: Arc::clone(schema),
             groups,
@@ -81,6 +85,18 @@ impl OpenApi {
             v2_json: OnceLock::new(),
             v2_protobuf: OnceLock::new(),
         }
+    }
+
+    /// Takes over the documents of the group versions whose kinds have not changed.
+    pub(crate) fn reusing(mut self, previous: &Self) -> Self {
+        for group in &mut self.groups {
+            if let Ok(at) = previous.groups.binary_search_by(|old| old.path.cmp(&group.path))
+                && previous.groups[at].kinds.iter().map(Arc::as_ptr).eq(group.kinds.iter().map(Arc::as_ptr))
+            {
+                *group = Arc::clone(&previous.groups[at]);
+            }
+        }
+        self
     }
 
     /// Responds to a path below `/openapi/`.
@@ -124,8 +140,11 @@ impl OpenApi {
 
     fn v2(&self, headers: &HeaderMap) -> Response<Body> {
         let make = || {
-            let documents: Vec<serde_json::Value> =
-                self.groups.iter().map(|group| paths::document(&self.schema, &group.path, &group.kinds)).collect();
+            let documents: Vec<serde_json::Value> = self
+                .groups
+                .iter()
+                .map(|group| paths::document(&self.schema, &group.path, &group.kinds, Dialect::V2))
+                .collect();
             openapi_v2::from_v3("Kubernetes", "1.37", &documents)
         };
         if accepts(headers, |media_type| openapi_v2::PROTOBUF_MEDIA_TYPES.contains(&media_type)) {
@@ -160,7 +179,8 @@ impl Group {
     }
 
     fn document(&self, schema: &Schema) -> &Document {
-        let make = || Document::new(paths::document(schema, &self.path, &self.kinds).to_string().as_bytes());
+        let make =
+            || Document::new(paths::document(schema, &self.path, &self.kinds, Dialect::V3).to_string().as_bytes());
         self.document.get_or_init(make)
     }
 }

@@ -24,6 +24,7 @@ mod update;
 
 use crate::admission::Quotas;
 use crate::auth::authz::Authorizer;
+use crate::custom::Definitions;
 use crate::runtime_config::RuntimeConfig;
 use crate::snapshot::Snapshot;
 use alloc::{Addresses, NodePorts};
@@ -54,6 +55,7 @@ pub struct Registry {
     kinds: Kinds,
     snapshot: watch::Sender<Arc<Snapshot>>,
     authorizer: Arc<Authorizer>,
+    definitions: Definitions,
     addresses: Addresses,
     node_ports: NodePorts,
     quotas: Quotas,
@@ -76,6 +78,7 @@ impl Registry {
             snapshot: watch::Sender::new(Arc::new(Snapshot::new(&kinds, &RuntimeConfig::default()))),
             kinds,
             authorizer,
+            definitions: Definitions::new(storage),
             addresses: Addresses::new(storage, settings.service_cidr),
             node_ports: NodePorts::new(storage, settings.node_ports.clone()),
             quotas: Quotas::default(),
@@ -114,6 +117,10 @@ impl Registry {
     /// Replaces the snapshot. New requests wait for `next`, running ones keep the old snapshot.
     pub(crate) fn replace_snapshot(&self, next: impl FnOnce(&Snapshot) -> Snapshot) {
         self.snapshot.send_modify(|snapshot| *snapshot = Arc::new(next(snapshot)));
+    }
+
+    pub(crate) fn definitions(&self) -> &Definitions {
+        &self.definitions
     }
 
     /// Used for escalation checks and access reviews.

@@ -16,6 +16,7 @@
 //! Its schema comes from the generated tables of `api-machinery`; routes, discovery and OpenAPI are derived from `INFO`.
 
 pub mod admissionregistration;
+pub mod apiextensions;
 pub mod apps;
 pub mod authentication;
 pub mod authorization;
@@ -39,9 +40,9 @@ pub mod storagemigration;
 pub(crate) mod cells;
 mod check;
 mod create_only;
-mod lifecycle;
+pub(crate) mod lifecycle;
 mod pod_spec;
-mod value;
+pub(crate) mod value;
 
 #[cfg(test)]
 mod testing;
@@ -73,6 +74,7 @@ pub static TABLE: &[&dyn Strategy] = &[
     &admissionregistration::validating_policy::ValidatingAdmissionPolicy,
     &admissionregistration::binding::VALIDATING,
     &admissionregistration::webhooks::VALIDATING,
+    &apiextensions::CustomResourceDefinition,
     &apps::controller_revision::ControllerRevision,
     &apps::daemon_set::DaemonSet,
     &apps::deployment::Deployment,

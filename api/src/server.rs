@@ -52,6 +52,7 @@ const SYSTEM_OBJECTS: TaskKind = TaskKind { name: "api-system-objects", on_error
 const POLICY: TaskKind = TaskKind { name: "api-policy", on_error: OnError::ShutDown };
 const FAIRNESS: TaskKind = TaskKind { name: "api-fairness", on_error: OnError::ShutDown };
 const BLOCKED: TaskKind = TaskKind { name: "api-blocked-requests", on_error: OnError::ShutDown };
+const DEFINITIONS: TaskKind = TaskKind { name: "api-custom-resources", on_error: OnError::ShutDown };
 const DRAIN: TaskKind = TaskKind { name: "api-drain", on_error: OnError::Log };
 
 /// Failure to start the server.
@@ -72,6 +73,8 @@ pub enum StartError {
     Bootstrap(#[from] Status),
     #[error("failed to read priority levels, flow schemas or blocked requests: {0}")]
     FlowControl(Status),
+    #[error("failed to read the CustomResourceDefinitions: {0}")]
+    Definitions(Status),
     #[error("failed to open the audit log: {0}")]
     Audit(std::io::Error),
     #[error("failed to create the client for kubelets: {0}")]
@@ -147,6 +150,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     hooks.finish(Hook::PriorityClasses);
     let mut policy = feed::Feed::new(storage, Arc::clone(&authorizer));
     policy.load().await?;
+    registry.load_definitions().await.map_err(StartError::Definitions)?;
     let blocked = Arc::new(Blocked::default());
     blocked.load(&registry).await.map_err(StartError::FlowControl)?;
     let fairness = config.priority_and_fairness.then(|| Arc::new(Fairness::new(Arc::clone(&registry))));
@@ -182,6 +186,8 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let stop = handle.app.stop.clone();
     supervisor.spawn(POLICY, async move { policy.run(stop).await });
     supervisor.spawn(BLOCKED, blocked.run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
+    supervisor
+        .spawn(DEFINITIONS, crate::custom::controller::run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
     let flow_control_changed = Arc::new(Notify::new());
     if let Some(fairness) = fairness {
         supervisor.spawn(FAIRNESS, fairness.run(Arc::clone(&flow_control_changed), handle.app.stop.clone()));
@@ -263,10 +269,11 @@ impl Handle {
     /// The store does not respond; the rest of the objects keep their old keys.
     pub async fn reencrypt(&self) -> Result<Vec<(String, Reencrypted)>, StorageError> {
         let mut done = Vec::new();
-        for kind in self.app.registry.kinds().iter() {
-            if let Ok(store) = kind.store()
-                && store.is_encrypted()
-            {
+        let mut stores: Vec<_> =
+            self.app.registry.kinds().iter().filter_map(|kind| kind.store().ok().cloned()).collect();
+        stores.extend(self.app.registry.definitions().stores().await);
+        for store in stores {
+            if store.is_encrypted() {
                 done.push((store.resource().qualified_name(), store.reencrypt().await?));
             }
         }

@@ -6,10 +6,10 @@
 use crate::discovery::Discovery;
 use crate::health::Health;
 use crate::openapi::OpenApi;
-use crate::registry::Kinds;
+use crate::registry::{Kind, Kinds};
 use crate::runtime_config::RuntimeConfig;
 use std::net::SocketAddr;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 #[derive(Debug)]
 pub struct Snapshot {
@@ -23,6 +23,13 @@ impl Snapshot {
     pub(crate) fn new(built_in: &Kinds, config: &RuntimeConfig) -> Self {
         let kinds = Kinds::of(built_in.all().iter().filter(|kind| config.serves(&kind.info)).cloned().collect());
         Self { discovery: OnceLock::new(), openapi: OpenApi::new(&kinds), kinds }
+    }
+
+    /// This snapshot with other custom kinds.
+    pub(crate) fn with_custom(&self, custom: Vec<Arc<Kind>>) -> Self {
+        let built_in = self.kinds.all().iter().filter(|kind| kind.custom().is_none()).cloned();
+        let kinds = Kinds::of(built_in.chain(custom).collect());
+        Self { discovery: OnceLock::new(), openapi: OpenApi::new(&kinds).reusing(&self.openapi), kinds }
     }
 
     pub fn kinds(&self) -> &Kinds {

@@ -1,12 +1,12 @@
 //! Lists the kinds that the server serves, with their verbs.
 
-use kube::core::ApiResource;
 use kube::core::discovery::v2::{APIGroupDiscovery, APIResourceDiscovery};
+use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Client, Error};
 use std::collections::HashSet;
 
 /// A kind in one of its served versions.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Kind {
     pub(crate) resource: ApiResource,
     pub(crate) namespaced: bool,
@@ -19,6 +19,17 @@ impl Kind {
     pub(crate) fn supports(&self, verb: &str) -> bool {
         self.verbs.iter().any(|known| known == verb)
     }
+}
+
+/// CustomResourceDefinitions, whose changes add and remove kinds.
+pub(crate) fn definitions() -> ApiResource {
+    ApiResource::from_gvk(&GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition"))
+}
+
+/// True for a 404 that is about the path and not about an object: the kind is not served in this version.
+pub(crate) fn is_unserved(error: &Error) -> bool {
+    let messages = ["the server could not find the requested resource", "404 page not found"];
+    matches!(error, Error::Api(status) if status.code == 404 && messages.iter().any(|text| status.message.contains(text)))
 }
 
 /// Returns all kinds in all versions, without subresources.

@@ -34,6 +34,9 @@ pub(crate) const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 pub(crate) type MetadataInformer = Informer<PartialObjectMeta<DynamicObject>>;
 
+/// An informer, and the part of the term in which its kind is served.
+type Running = (Arc<MetadataInformer>, Supervisor);
+
 /// One informer per kind. Those with all objects of a kind are shared with the rest of the process.
 pub struct Informers {
     pub deployments: Arc<Informer<Deployment>>,
@@ -81,8 +84,8 @@ pub struct Informers {
     pub root_ca_config_maps: Arc<Informer<ConfigMap>>,
     /// Only Leases of nodes.
     pub node_leases: Arc<Informer<Lease>>,
-    /// The metadata of other kinds, by apiVersion and kind.
-    metadata: Mutex<HashMap<(String, String), Arc<MetadataInformer>>>,
+    /// The metadata of other kinds, by apiVersion and plural.
+    metadata: Mutex<HashMap<(String, String), Running>>,
 }
 
 impl Informers {
@@ -165,10 +168,18 @@ impl Informers {
     /// The informer with the metadata of a kind for which [`Self::on_metadata`] returns false. The first caller starts it.
     pub(crate) fn metadata(&self, client: &Client, kind: &ApiResource, term: &Supervisor) -> Arc<MetadataInformer> {
         let mut informers = self.metadata.lock();
-        let informer = informers
-            .entry((kind.api_version.clone(), kind.kind.clone()))
-            .or_insert_with(|| Informer::start(Api::all_with(client.clone(), kind), WatchParams::default(), term));
+        let (informer, _) = informers.entry((kind.api_version.clone(), kind.plural.clone())).or_insert_with(|| {
+            let served = term.child();
+            (Informer::start(Api::all_with(client.clone(), kind), WatchParams::default(), &served), served)
+        });
         Arc::clone(informer)
+    }
+
+    /// Ends the informer of a kind that is no longer served in this version, or no longer preferred in it.
+    pub(crate) fn stop_metadata(&self, kind: &ApiResource) {
+        if let Some((_, served)) = self.metadata.lock().remove(&(kind.api_version.clone(), kind.plural.clone())) {
+            served.shut_down();
+        }
     }
 
     /// Creates informers without watches, for tests that apply events themselves.

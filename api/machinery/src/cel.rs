@@ -10,6 +10,7 @@ mod checker;
 mod collections;
 mod compare;
 mod cost;
+mod estimate;
 mod eval;
 mod lexer;
 mod library;
@@ -108,6 +109,12 @@ impl Program {
 pub fn check(expression: &str, variables: &[&str]) -> Result<(), String> {
     let variables: Vec<_> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
     Program::compile(expression, &variables).map(drop)
+}
+
+/// Compiles a regular expression in the syntax of Go.
+pub(crate) fn go_regex(pattern: &str) -> Result<regex::Regex, String> {
+    let compiled = library::pattern::compile(pattern, library::pattern::COMPILED_BYTES_MAX);
+    compiled.map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
 }
 
 /// True if the name can be that of a variable.

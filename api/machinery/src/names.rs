@@ -44,5 +44,13 @@ fn mask_trailing_dash(name: &str) -> String {
     }
 }
 
+/// Checks the name of a kind.
+pub fn is_kind(kind: &str) -> Complaints {
+    match is_dns1035_label(&kind.to_ascii_lowercase()) {
+        complaints if complaints.is_empty() => complaints,
+        complaints => vec![format!("may have mixed case, but should otherwise match: {}", complaints.join(","))],
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -27,6 +27,7 @@ pub use decode::{
 pub use facts::{Definition, Field, ListKind, PatchStrategy, Scalar, Shape};
 
 use crate::gvk::GroupVersionKind;
+use crate::structural::Node;
 
 /// The definition of a schema of fields in a CustomResourceDefinition, which some scalars contain.
 const SCHEMA_OF_FIELDS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
@@ -38,6 +39,7 @@ pub struct Schema {
     /// By name.
     definitions: Vec<Definition>,
     by_kind: HashMap<GroupVersionKind, u16>,
+    structure: Option<Node>,
 }
 
 impl std::fmt::Debug for Schema {
@@ -59,7 +61,17 @@ impl Schema {
         for (index, definition) in definitions.iter().enumerate() {
             by_kind.extend(definition.kinds.iter().map(|kind| (kind.clone(), index as u16)));
         }
-        Schema { definitions, by_kind }
+        Schema { definitions, by_kind, structure: None }
+    }
+
+    pub(crate) fn with_structure(self, structure: Node) -> Schema {
+        Schema { structure: Some(structure), ..self }
+    }
+
+    /// The structural schema, if this is the schema of a custom kind. Its objects are not Go structs: they are pruned by the structure,
+    /// and keep their zero values.
+    pub fn structure(&self) -> Option<&Node> {
+        self.structure.as_ref()
     }
 
     /// The definition of a kind.

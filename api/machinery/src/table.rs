@@ -35,7 +35,8 @@ impl Column {
     pub const NAME: Self = Self { name: "Name", kind: "string", format: "name", description: "", priority: 0 };
     pub const AGE: Self = Self::new("Age", "string");
 
-    fn definition(&self) -> Value {
+    /// The column in `columnDefinitions`.
+    pub fn definition(&self) -> Value {
         json!({"name": self.name, "type": self.kind, "format": self.format, "description": self.description,
             "priority": self.priority})
     }
@@ -70,18 +71,18 @@ impl IncludeObject {
 /// Appends the beginning of a table, up to its first row. Without columns their definitions are null, as in all watch events
 /// but the first.
 pub fn write_head(version: MetaVersion, columns: Option<&[Column]>, meta: &ListMeta<'_>, out: &mut impl BufMut) {
+    let definitions = columns.map(|columns| columns.iter().map(Column::definition).collect::<Value>());
+    write_head_with(version, &definitions.unwrap_or_default(), meta, out);
+}
+
+/// As [`write_head`], with the value of `columnDefinitions`.
+pub fn write_head_with(version: MetaVersion, definitions: &Value, meta: &ListMeta<'_>, out: &mut impl BufMut) {
     out.put_slice(br#"{"kind":"Table","apiVersion":""#);
     out.put_slice(version.api_version().as_bytes());
     out.put_slice(br#"","metadata":"#);
     meta.write(out);
     out.put_slice(br#","columnDefinitions":"#);
-    match columns {
-        None => out.put_slice(b"null"),
-        Some(columns) => {
-            let definitions: Value = columns.iter().map(Column::definition).collect();
-            out.put_slice(definitions.to_string().as_bytes());
-        }
-    }
+    out.put_slice(definitions.to_string().as_bytes());
     out.put_slice(br#","rows":["#);
 }
 

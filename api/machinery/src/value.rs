@@ -100,6 +100,15 @@ pub fn remove(object: &mut Value, path: &[&str]) -> Option<Value> {
     get_mut(object, parents)?.as_object_mut()?.remove(*last)
 }
 
+/// Levels of lists and maps.
+pub fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or_default(),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or_default(),
+        _ => 0,
+    }
+}
+
 /// Approximate length of the encoded value.
 pub fn encoded_bytes(value: &Value) -> usize {
     match value {

@@ -6,7 +6,7 @@ use crate::filters::body_limit;
 use crate::http::RequestBody;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
-use api_machinery::schema::{self, FieldValidation};
+use api_machinery::schema::{self, FieldValidation, Schema};
 use api_machinery::status::Status;
 use bytes::Bytes;
 use serde_json::Value;
@@ -66,6 +66,11 @@ impl Call<'_> {
         GroupVersionKind::new(group, version, kind)
     }
 
+    /// The schema that has [`Self::body_kind`].
+    pub(super) fn body_schema(&self) -> &Schema {
+        if self.cx.info.subresource() == "scale" { Schema::built_in() } else { &self.kind.schema }
+    }
+
     /// Decodes an object of kind `expected`, which is also assumed if the object names none.
     pub(super) fn decode(
         &self,
@@ -75,8 +80,11 @@ impl Call<'_> {
         validation: FieldValidation,
     ) -> Result<Value, Status> {
         let decoded = match input {
-            Input::Text(format) => schema::decode_body(&self.kind.schema, format, bytes, expected, validation)?,
-            Input::Protobuf => schema::decode_protobuf(&self.kind.schema, bytes, expected, validation)?,
+            Input::Text(format) => schema::decode_body(self.body_schema(), format, bytes, expected, validation)?,
+            Input::Protobuf if self.body_schema().structure().is_some() => {
+                return Err(Status::unsupported_media_type(negotiate::TEXT));
+            }
+            Input::Protobuf => schema::decode_protobuf(self.body_schema(), bytes, expected, validation)?,
         };
         self.reserve_memory(decoded.memory_bytes)?;
         decoded.warnings.into_iter().for_each(|text| self.cx.warn(text));

@@ -12,7 +12,7 @@ impl Call<'_> {
         let options = self.delete_options(body).await?;
         self.warn_of_orphans(&options);
         let cx = self.registry_cx(options.dry_run);
-        let page = self.registry().delete_collection(self.kind, &cx, list, &options).await?;
+        let page = self.registry().delete_collection(self.kind, &cx, list, &self.custom_predicate()?, &options).await?;
         self.page(output, page).await
     }
 }

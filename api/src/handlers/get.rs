@@ -21,6 +21,7 @@ impl Call<'_> {
         };
         let read = self.kind.store()?.get(self.scope(), self.name(), revision).await;
         let stored = read.map_err(|error| self.kind.status(&error, self.name()))?;
+        let stored = self.registry().show(self.kind, stored).await?;
         if self.cx.info.subresource() == "scale" {
             let object = stored.decode().map_err(|error| self.kind.status(&error, self.name()))?;
             return self.object(StatusCode::OK, &Object::Imagined(subresource::scale_of(self.kind, &object)));

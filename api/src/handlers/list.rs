@@ -18,7 +18,11 @@ impl Call<'_> {
     pub(super) async fn list(&self) -> Result<Response<Body>, Status> {
         let output = self.output()?;
         let options = self.list_options()?;
-        let page = self.kind.store()?.list(options).await.map_err(|error| self.kind.status(&error, ""))?;
+        let mut page = self.kind.store()?.list(options).await.map_err(|error| self.kind.status(&error, ""))?;
+        let selected = self.custom_predicate()?;
+        if !matches!(output.view, View::PartialList(_)) || !selected.matches_all() {
+            self.registry().show_page(self.kind, &mut page, &selected).await?;
+        }
         self.page(output, page).await
     }
 

@@ -38,7 +38,7 @@ pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
     let occupied_bytes = FRAME_BYTES + page.items.capacity() * size_of::<Arc<Stored>>();
     let items = Arc::new(Items(Mutex::new(page.items.into_iter())));
     let kept: Weak<dyn Kept> = Arc::<Items>::downgrade(&items);
-    let frames = Frames { out, form, items, bytes_min, first: true, done: false };
+    let frames = Frames { out, form: ItemForm::of(kind), items, bytes_min, first: true, done: false };
     Body::boxed(frames).occupying(occupied_bytes).keeping(Some(kept))
 }
 
@@ -51,7 +51,7 @@ pub(super) fn whole(kind: &Kind, page: &ListPage) -> BytesMut {
         if at > 0 {
             out.put_u8(b',');
         }
-        write_item(kind.strategy.form(), item, &mut out);
+        write_item(ItemForm::of(kind), item, &mut out);
     }
     list::write_tail(&mut out);
     out
@@ -69,9 +69,28 @@ pub(super) fn meta(page: &ListPage) -> ListMeta<'_> {
     }
 }
 
-/// Appends an item, converted if there is a form.
-fn write_item(form: Option<&Form>, item: &Stored, out: &mut BytesMut) {
-    let Some(form) = form else { return item.write_json_item(out) };
+/// The JSON of the items of a list.
+#[derive(Clone, Copy)]
+enum ItemForm {
+    /// Without kind and apiVersion.
+    Plain,
+    /// With them, for custom kinds.
+    Whole,
+    Converted(&'static Form),
+}
+
+impl ItemForm {
+    fn of(kind: &Kind) -> Self {
+        if kind.custom().is_some() { Self::Whole } else { kind.strategy.form().map_or(Self::Plain, Self::Converted) }
+    }
+}
+
+fn write_item(form: ItemForm, item: &Stored, out: &mut BytesMut) {
+    let form = match form {
+        ItemForm::Plain => return item.write_json_item(out),
+        ItemForm::Whole => return item.write_json(out),
+        ItemForm::Converted(form) => form,
+    };
     let mut json = BytesMut::new();
     item.write_json_item(&mut json);
     form.write(&json, "", out);
@@ -95,7 +114,7 @@ pub(super) fn kept_bytes(items: &[Arc<Stored>]) -> usize {
 
 struct Frames {
     out: BytesMut,
-    form: Option<&'static Form>,
+    form: ItemForm,
     items: Arc<Items>,
     /// Minimum length of the body before its first frame is sent. The decision to compress depends on it.
     bytes_min: usize,

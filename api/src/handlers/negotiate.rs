@@ -57,6 +57,7 @@ impl Output {
     pub const JSON: Self = Self { encoding: Encoding::Json, view: View::Object };
 }
 
+pub(super) const TEXT: &[&str] = &["application/json", "application/yaml"];
 const ACCEPTED: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 const ACCEPTED_STREAM: &[&str] = &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 /// Media types of a collection's path, which serves lists and watches.
@@ -101,7 +102,7 @@ pub fn admit_object(headers: &HeaderMap, on_collection: bool) -> Result<(), Stat
 /// # Errors
 /// 406 when the client accepts none of the media types served here.
 pub fn output(headers: &HeaderMap) -> Result<Output, Status> {
-    negotiate(headers, true).ok_or_else(|| Status::not_acceptable(ACCEPTED))
+    negotiate(headers, |_| true).ok_or_else(|| Status::not_acceptable(ACCEPTED))
 }
 
 /// The encoding and view of an object that is not stored, such as a review. kube-apiserver has no Table for these.
@@ -109,7 +110,16 @@ pub fn output(headers: &HeaderMap) -> Result<Output, Status> {
 /// # Errors
 /// 406 when the client accepts none of the media types served here, or only a Table.
 pub fn output_without_table(headers: &HeaderMap) -> Result<Output, Status> {
-    negotiate(headers, false).ok_or_else(|| Status::not_acceptable(ACCEPTED))
+    negotiate(headers, |output| !matches!(output.view, View::Table(_))).ok_or_else(|| Status::not_acceptable(ACCEPTED))
+}
+
+/// The encoding and view of custom objects. Only their metadata has a protobuf form.
+///
+/// # Errors
+/// 406 when the client accepts none of the others.
+pub fn output_of_custom(headers: &HeaderMap) -> Result<Output, Status> {
+    negotiate(headers, |output| (output.encoding, output.view) != (Encoding::Protobuf, View::Object))
+        .ok_or_else(|| Status::not_acceptable(TEXT))
 }
 
 /// The encoding of a document that is not an API object and has no views. `routed` is true if kube-apiserver's API
@@ -131,8 +141,8 @@ pub fn document(headers: &HeaderMap, routed: bool) -> Result<Encoding, Status> {
 ///
 /// # Errors
 /// 406 if the preferred media type is not supported or cannot be streamed.
-pub fn stream(headers: &HeaderMap) -> Result<Output, Status> {
-    match output(headers)? {
+pub fn stream(output: Output) -> Result<Output, Status> {
+    match output {
         Output { encoding: Encoding::Yaml, .. } => Err(Status::not_acceptable(ACCEPTED_STREAM)),
         output => Ok(output),
     }
@@ -140,10 +150,10 @@ pub fn stream(headers: &HeaderMap) -> Result<Output, Status> {
 
 /// The encoding of an error response; JSON if the client accepts none of the supported media types.
 pub fn error_encoding(headers: &HeaderMap) -> Encoding {
-    negotiate(headers, true).map_or(Encoding::Json, |output| output.encoding)
+    negotiate(headers, |_| true).map_or(Encoding::Json, |output| output.encoding)
 }
 
-fn negotiate(headers: &HeaderMap, has_table: bool) -> Option<Output> {
+fn negotiate(headers: &HeaderMap, is_offered: fn(&Output) -> bool) -> Option<Output> {
     let Some(header) = headers.get(ACCEPT) else { return Some(Output::JSON) };
     let header = header.to_str().ok()?;
     if header.is_empty() || header == "*/*" || header == "application/json" {
@@ -153,7 +163,7 @@ fn negotiate(headers: &HeaderMap, has_table: bool) -> Option<Output> {
         header.split(',').take(CLAUSES_MAX).filter_map(Clause::parse).enumerate().map(|(at, c)| (c, at)).collect();
     clauses.sort_by(|(a, at), (b, bt)| b.quality.cmp(&a.quality).then(at.cmp(bt)));
     let mut outputs = clauses.iter().filter_map(|(clause, _)| clause.output());
-    outputs.find(|output| has_table || !matches!(output.view, View::Table(_)))
+    outputs.find(is_offered)
 }
 
 #[derive(Debug)]
@@ -329,7 +339,9 @@ mod tests {
 
     #[test]
     fn a_watch_streams_what_is_preferred_or_nothing() {
-        let ask = |accept: &'static str| stream(&[(ACCEPT, accept.parse().expect("a header"))].into_iter().collect());
+        let ask = |accept: &'static str| {
+            output(&[(ACCEPT, accept.parse().expect("a header"))].into_iter().collect()).and_then(stream)
+        };
         assert_eq!(ask("application/json;stream=watch, application/yaml"), Ok(Output::JSON));
         let refused = |accept| ask(accept).expect_err("it is refused").message;
         for accept in ["application/yaml", "application/yaml, application/json"] {

@@ -22,6 +22,10 @@ impl Call<'_> {
         if media_type == APPLY {
             return self.apply(body).await;
         }
+        let [json, merge, _] = PatchType::MEDIA_TYPES;
+        if self.kind.custom().is_some() && ![json, merge].contains(&media_type) {
+            return Err(Status::unsupported_media_type(&[json, merge, APPLY]));
+        }
         let patch_type = PatchType::from_media_type(media_type).ok_or_else(unsupported)?;
         let options = WriteOptions::parse(self.query(), "PatchOptions")?;
         let bytes = self.read(body).await?;
@@ -35,7 +39,7 @@ impl Call<'_> {
             if let Some(form) = self.form {
                 form.show(shown.to_mut(), self.shown);
             }
-            let mut patched = patch.apply(&self.kind.schema, &shown, &expected, validation)?;
+            let mut patched = patch.apply(self.body_schema(), &shown, &expected, validation)?;
             self.dedup_owners(&mut patched.object, true);
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
             self.check_patched(&patched.object, current)?;

@@ -1,7 +1,7 @@
 //! Label and field selectors of a request, checked against the field labels that the kind supports.
 
 use super::Call;
-use api_machinery::selector::{FieldSelector, LabelSelector};
+use api_machinery::selector::{FieldRequirement, FieldSelector, LabelSelector};
 use api_machinery::status::Status;
 use api_storage::Predicate;
 
@@ -17,7 +17,17 @@ fn check_length(name: &str, conditions: usize) -> Result<(), Status> {
 }
 
 impl Call<'_> {
-    /// The request's selectors. A name in the path of a watch selects that object.
+    /// The conditions on the selectable fields of a custom kind. They depend on the version, so they apply after the conversion.
+    pub(super) fn custom_predicate(&self) -> Result<Predicate, Status> {
+        let Some(custom) = self.kind.custom() else { return Ok(Predicate::everything()) };
+        let fields = FieldSelector::parse(self.query().text("fieldSelector")).map_err(Status::bad_request)?;
+        let own = fields.requirements().iter().filter_map(|one| {
+            Some(FieldRequirement { field: custom.field_key(&one.field)?.to_owned(), ..one.clone() })
+        });
+        Ok(Predicate::fields(FieldSelector::of(own.collect())))
+    }
+
+    /// The request's other selectors. A name in the path of a watch selects that object.
     pub(super) fn predicate(&self) -> Result<Predicate, Status> {
         let query = self.query();
         let labels = match query.get("labelSelector") {
@@ -35,6 +45,12 @@ impl Call<'_> {
             Some(form) => {
                 form.select(&fields).map_err(|label| Status::bad_request(strategy.field_label_error(&label)))?
             }
+            None => fields,
+        };
+        let fields = match self.kind.custom() {
+            Some(custom) => FieldSelector::of(
+                fields.requirements().iter().filter(|one| custom.field_key(&one.field).is_none()).cloned().collect(),
+            ),
             None => fields,
         };
         // Kinds without field labels of their own support name and namespace, even if they are cluster-scoped, as in

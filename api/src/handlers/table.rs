@@ -60,7 +60,7 @@ impl Rows<'_> {
             Object::Imagined(object) => meta::resource_version(object).parse().unwrap_or(0),
         };
         let meta = ListMeta { resource_version, ..ListMeta::default() };
-        table::write_head(self.version, Some(self.columns()), &meta, &mut out);
+        table::write_head_with(self.version, &self.columns(), &meta, &mut out);
         self.row(object, &mut out)?;
         table::write_tail(&mut out);
         Ok(out)
@@ -69,7 +69,7 @@ impl Rows<'_> {
     /// A table of a page. Yields to other tasks between rows, because each row parses an object.
     pub(super) async fn page(&self, page: &ListPage) -> Result<BytesMut, StorageError> {
         let mut out = BytesMut::with_capacity(2048 + page.items.len() * 1024);
-        table::write_head(self.version, Some(self.columns()), &list_body::meta(page), &mut out);
+        table::write_head_with(self.version, &self.columns(), &list_body::meta(page), &mut out);
         let default = self.default_of(page)?;
         for (at, item) in page.items.iter().enumerate() {
             if at > 0 {
@@ -85,7 +85,7 @@ impl Rows<'_> {
     /// A table of objects that are not stored.
     pub(super) fn all(&self, objects: Vec<Value>) -> Result<BytesMut, StorageError> {
         let mut out = BytesMut::new();
-        table::write_head(self.version, Some(self.columns()), &ListMeta::default(), &mut out);
+        table::write_head_with(self.version, &self.columns(), &ListMeta::default(), &mut out);
         for (at, object) in objects.into_iter().enumerate() {
             if at > 0 {
                 out.put_u8(b',');
@@ -101,7 +101,7 @@ impl Rows<'_> {
     pub(super) fn event(&self, item: &WatchItem, columns: bool) -> Option<Bytes> {
         let mut out = BytesMut::with_capacity(2048);
         let meta = ListMeta { resource_version: item.revision(), ..ListMeta::default() };
-        table::write_head(self.version, columns.then(|| self.columns()), &meta, &mut out);
+        table::write_head_with(self.version, &if columns { self.columns() } else { Value::Null }, &meta, &mut out);
         match item.object() {
             Some(object) => self.row(&Object::Stored(object.clone()), &mut out).ok()?,
             None => table::write_row(&[], &bookmark(&self.kind.api_version, &self.kind.info.kind, item), &mut out),
@@ -110,8 +110,13 @@ impl Rows<'_> {
         Some(out.freeze())
     }
 
-    fn columns(&self) -> &'static [Column] {
-        if self.of_scales { SCALE_COLUMNS } else { self.kind.strategy.columns() }
+    fn columns(&self) -> Value {
+        let columns = match self.kind.custom() {
+            _ if self.of_scales => SCALE_COLUMNS,
+            Some(custom) => return custom.column_definitions().clone(),
+            None => self.kind.strategy.columns(),
+        };
+        columns.iter().map(Column::definition).collect()
     }
 
     /// Position of the object that is the default of its kind: the newest of those that are marked, and of equally old

@@ -5,6 +5,7 @@ mod apply;
 mod autoscalers;
 mod budgets;
 mod certificates;
+mod custom;
 mod deletes;
 mod events;
 mod kinds;

@@ -3,6 +3,7 @@
 use super::list::{parse_revision, validate_watch};
 use super::negotiate::{self, Encoding, View};
 use super::watch_body::{EncodedView, Encoder, WatchBody};
+use super::watch_custom::CustomEvents;
 use super::{Call, table};
 use crate::http::{Body, respond};
 use ::http::header::CONTENT_TYPE;
@@ -22,7 +23,7 @@ const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch"
 impl Call<'_> {
     pub(super) async fn watch(&self) -> Result<Response<Body>, Status> {
         let query = self.query();
-        let output = negotiate::stream(&self.head.headers)?;
+        let output = negotiate::stream(self.output()?)?;
         validate_watch(query)?;
         let timeout = match query.number("timeoutSeconds")? {
             Some(seconds) if seconds > 0 => Duration::from_secs(seconds.unsigned_abs()),
@@ -53,12 +54,14 @@ impl Call<'_> {
                 ));
             }
         };
-
-        let is_wire = output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
+        let selected = self.custom_predicate()?;
+        let selector_bytes = options.predicate.memory_bytes() + selected.memory_bytes();
+        let custom =
+            CustomEvents::new(&self.handlers.registry, self.shown, selected, !matches!(output.view, View::Partial(_)));
+        let is_wire = custom.is_none() && output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
         let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
-        let selector_bytes = options.predicate.memory_bytes();
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
-        let body = WatchBody::new(watch, encoder, self.handlers.closing.clone());
+        let body = WatchBody::new(watch, encoder, self.handlers.closing.clone()).of_custom(custom);
         let mut response = respond::with_body(StatusCode::OK, Body::boxed(body).occupying(selector_bytes));
         if self.wants_websocket() {
             return self.watch_over_websocket(response.into_body(), output.encoding);

@@ -3,6 +3,7 @@
 //! A watch has no task and no buffer of its own: while idle it costs no more than its connection.
 
 use super::negotiate::Encoding;
+use super::watch_custom::CustomEvents;
 use super::{partial, protobuf, table};
 use crate::http::BoxError;
 use crate::registry::Kind;
@@ -61,6 +62,7 @@ pub(super) enum EncodedView {
 /// The body of a watch's response.
 pub(super) struct WatchBody {
     watch: Watch,
+    custom: Option<Box<CustomEvents>>,
     encoder: Option<Encoder>,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Events of one wake-up that did not fit into the previous frames; empty while the watch is idle. They are encoded
@@ -72,7 +74,11 @@ pub(super) struct WatchBody {
 impl WatchBody {
     pub(super) fn new(watch: Watch, encoder: Option<Encoder>, closing: CancellationToken) -> Self {
         let rest = Vec::new().into_iter();
-        Self { watch, encoder, closing: Box::pin(closing.cancelled_owned()), rest, done: false }
+        Self { watch, custom: None, encoder, closing: Box::pin(closing.cancelled_owned()), rest, done: false }
+    }
+
+    pub(super) fn of_custom(self, custom: Option<Box<CustomEvents>>) -> Self {
+        Self { custom, ..self }
     }
 
     /// The next events, at least one; `false` when the watch is over.
@@ -84,7 +90,11 @@ impl WatchBody {
             return Poll::Ready(false);
         }
         let mut items = Vec::new();
-        match self.watch.poll_batch(cx, &mut items) {
+        let polled = match &mut self.custom {
+            Some(custom) => custom.poll_batch(&mut self.watch, cx, &mut items),
+            None => self.watch.poll_batch(cx, &mut items),
+        };
+        match polled {
             Poll::Ready(more) => {
                 self.done = !more;
                 self.rest = items.into_iter();
@@ -163,6 +173,10 @@ impl Encoder {
                     None => frame(encoding, item, &table::bookmark(&kind.api_version, &kind.info.kind, item)),
                 })
             }
+            // The versions of a custom resource share their storage, which does not know the watched one.
+            EncodedView::Object if item.object().is_none() => {
+                frame(encoding, item, &table::bookmark(&kind.api_version, &kind.info.kind, item))
+            }
             EncodedView::Object => item.wire(),
             EncodedView::Form(form) => item.encoded(FORM, |item| {
                 let object = match item.object() {
@@ -191,7 +205,8 @@ impl Encoder {
                 };
                 // A table needs the whole object. All watches share it, so that a large object is parsed only once. Tables
                 // of a form have another apiVersion and are rare: they are not shared.
-                if columns || kind.strategy.form().is_some() {
+                // The columns of a custom kind can change.
+                if columns || kind.custom().is_some() || kind.strategy.form().is_some() {
                     encode(item)
                 } else {
                     item.encoded(table::event_key(version, include), encode)

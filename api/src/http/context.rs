@@ -24,16 +24,30 @@ pub struct RequestContext {
     pub(crate) audit: Option<Arc<Record>>,
     warnings: Mutex<Vec<String>>,
     snapshot: OnceLock<Arc<Snapshot>>,
+    renewed: OnceLock<Arc<Snapshot>>,
 }
 
 impl RequestContext {
     pub fn new(info: RequestInfo, user: Arc<UserInfo>) -> Self {
-        Self { info, user, address: None, audit: None, warnings: Mutex::new(Vec::new()), snapshot: OnceLock::new() }
+        Self {
+            info,
+            user,
+            address: None,
+            audit: None,
+            warnings: Mutex::new(Vec::new()),
+            snapshot: OnceLock::new(),
+            renewed: OnceLock::new(),
+        }
     }
 
     /// The served kinds. All steps of a request see the same ones.
     pub fn snapshot(&self, registry: &Registry) -> &Arc<Snapshot> {
-        self.snapshot.get_or_init(|| registry.snapshot())
+        self.renewed.get().unwrap_or_else(|| self.snapshot.get_or_init(|| registry.snapshot()))
+    }
+
+    /// Reads the served kinds a second time, before the handler of a request whose kind was not among them.
+    pub(crate) fn renew_snapshot(&self, registry: &Registry) {
+        self.renewed.get_or_init(|| registry.snapshot());
     }
 
     /// The kind that is served at the path of the request.

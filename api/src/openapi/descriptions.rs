@@ -32,6 +32,12 @@ pub(super) fn add(schemas: &mut Value) {
     }
 }
 
+/// The description of `apiVersion`, `kind` or `metadata` in any object or list.
+pub(super) fn of_common_field(name: &str, is_list: bool) -> &'static str {
+    let example = if is_list { "io.k8s.apimachinery.pkg.apis.meta.v1.Status" } else { "io.k8s.api.core.v1.Pod" };
+    DESCRIPTIONS[example].fields.iter().find(|(own, _)| own == name).map_or("", |(_, text)| text)
+}
+
 impl Descriptions {
     fn of(schema: &Value) -> Self {
         let text = |schema: &Value| schema["description"].as_str().map(String::from);

@@ -1,5 +1,6 @@
 //! One OpenAPI operation: parameters by verb, body, responses, and the extensions that kubectl reads.
 
+use crate::registry::Info;
 use api_machinery::schema::openapi::reference;
 use serde_json::{Map, Value, json};
 
@@ -58,7 +59,10 @@ pub(super) const LOG: &[&str] = &[
 
 impl Operation<'_> {
     /// The operation object.
-    pub(super) fn to_value(self) -> Value {
+    pub(super) fn to_value(self, info: &Info) -> Value {
+        let is_offered = |media_type: &str| {
+            info.definition.is_none() || !media_type.contains("protobuf") && !media_type.contains("strategic")
+        };
         let (group, version, kind) = self.gvk;
         let mut answers = Map::new();
         let content = match self.answer {
@@ -74,6 +78,7 @@ impl Operation<'_> {
                         types.insert(media_type.into(), json!({ "schema": reference(name) }));
                     }
                 }
+                types.retain(|media_type, _| is_offered(media_type));
                 Value::Object(types)
             }
             None => json!({"text/plain": {"schema": {"type": "string"}}}),
@@ -105,8 +110,11 @@ impl Operation<'_> {
             } else {
                 &["*/*"]
             };
-            let content: Map<String, Value> =
-                types.iter().map(|name| ((*name).to_owned(), json!({ "schema": reference(body) }))).collect();
+            let content: Map<String, Value> = types
+                .iter()
+                .filter(|name| is_offered(name))
+                .map(|name| ((*name).to_owned(), json!({ "schema": reference(body) })))
+                .collect();
             value["requestBody"] = json!({ "content": content });
             if !matches!(self.action, "delete" | "deletecollection") {
                 value["requestBody"]["required"] = true.into();
@@ -117,7 +125,13 @@ impl Operation<'_> {
 }
 
 /// The operations of exec, attach, portforward or proxy. `id` names the operation of a method.
-pub(super) fn connect(subresource: &str, tag: &str, gvk: Gvk<'_>, id: impl Fn(&str) -> String) -> Map<String, Value> {
+pub(super) fn connect(
+    info: &Info,
+    subresource: &str,
+    tag: &str,
+    gvk: Gvk<'_>,
+    id: impl Fn(&str) -> String,
+) -> Map<String, Value> {
     let (methods, parameters): (&[&str], &[&str]) = match subresource {
         "attach" => (&["get", "post"], &["container", "stderr", "stdin", "stdout", "tty"]),
         "exec" => (&["get", "post"], &["command", "container", "stderr", "stdin", "stdout", "tty"]),
@@ -125,7 +139,7 @@ pub(super) fn connect(subresource: &str, tag: &str, gvk: Gvk<'_>, id: impl Fn(&s
         _ => (&["delete", "get", "patch", "post", "put"], &[]),
     };
     let operation =
-        |id: &str| Operation { id, action: "connect", tag, gvk, body: None, answer: None, parameters }.to_value();
+        |id: &str| Operation { id, action: "connect", tag, gvk, body: None, answer: None, parameters }.to_value(info);
     methods.iter().map(|method| ((*method).to_owned(), operation(&id(method)))).collect()
 }
 

@@ -1,8 +1,10 @@
 //! The document of a group and version: a path item for each collection, object and subresource that is served.
 
+use super::custom::{self, Dialect, LIST_META};
 use super::operations::{DELETE, LIST, LOG, Operation, PATCH, WRITE, connect, parameter, path_parameter};
 use crate::registry::Info;
 use api_machinery::schema::{Schema, openapi};
+use api_machinery::structural::OBJECT_META;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,15 +14,31 @@ const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions
 const PATCH_BODY: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 /// The document; `root` is `api/v1` or `apis/GROUP/VERSION`.
-pub(super) fn document(schema: &Schema, root: &str, kinds: &[Arc<Info>]) -> Value {
+pub(super) fn document(schema: &Schema, root: &str, kinds: &[Arc<Info>], dialect: Dialect) -> Value {
     let schemas = BTreeSet::from([STATUS, DELETE_OPTIONS]);
     let mut builder = Builder { schema, root, paths: Map::new(), schemas };
+    let mut published = Vec::new();
     for info in kinds {
-        builder.kind(info);
+        if let Some([own, list]) = info.definition.as_ref().and_then(|spec| custom::schemas(info, spec, dialect)) {
+            // A definition in a group such as `core.api.k8s.io` must not replace a built-in type in the v2 document.
+            if schema.named(&own.0).or(schema.named(&list.0)).is_some() {
+                continue;
+            }
+            builder.schemas.extend([OBJECT_META, LIST_META]);
+            builder.kind(info, &own.0, Some(&list.0));
+            published.extend([own, list]);
+        } else if let Some(own) = builder.definition(&info.group, &info.version, &info.kind) {
+            let list = builder.definition(&info.group, &info.version, &info.list_kind);
+            builder.schemas.extend(list.into_iter().chain([own]));
+            builder.kind(info, own, list);
+        }
     }
     let roots: Vec<&str> = builder.schemas.iter().copied().collect();
     let mut document = openapi::document(schema, "Kubernetes", "1.37", builder.paths, &roots);
     super::descriptions::add(&mut document["components"]["schemas"]);
+    for (name, schema) in published {
+        document["components"]["schemas"][name] = schema;
+    }
     document["components"]["schemas"][PATCH_BODY] = json!({"description": "A patch to an object.", "type": "object"});
     document
 }
@@ -38,11 +56,8 @@ impl<'a> Builder<'a> {
         self.schema.kind(group, version, kind).map(|definition| &*definition.name)
     }
 
-    fn kind(&mut self, info: &Info) {
-        let Some(own) = self.definition(&info.group, &info.version, &info.kind) else { return };
-        let list = self.definition(&info.group, &info.version, &info.list_kind);
-        self.schemas.insert(own);
-        self.schemas.extend(list);
+    /// Adds the paths of a kind. `own` and `list` are the names of its schemas.
+    fn kind(&mut self, info: &Info, own: &str, list: Option<&str>) {
         let namespaced = if info.namespaced { "/namespaces/{namespace}" } else { "" };
         let collection = format!("/{}{namespaced}/{}", self.root, info.resource);
         let gvk = info.gvk();
@@ -59,7 +74,7 @@ impl<'a> Builder<'a> {
             if info.verbs.contains(&verb) {
                 let id = id(if verb == "deletecollection" { "deleteCollection" } else { verb }, "");
                 let operation = Operation { id: &id, action, tag: &tag, gvk, body, answer: Some(answer), parameters };
-                item.insert(method.into(), operation.to_value());
+                item.insert(method.into(), operation.to_value(info));
             }
         }
         self.path(&collection, info, false, item);
@@ -74,7 +89,7 @@ impl<'a> Builder<'a> {
             if info.verbs.contains(&verb) {
                 let id = id(if verb == "get" { "read" } else { if verb == "update" { "replace" } else { verb } }, "");
                 let operation = Operation { id: &id, action, tag: &tag, gvk, body, answer: Some(answer), parameters };
-                item.insert(method.into(), operation.to_value());
+                item.insert(method.into(), operation.to_value(info));
             }
         }
         let object = format!("{collection}/{{name}}");
@@ -84,14 +99,14 @@ impl<'a> Builder<'a> {
             let id = format!("list{}{}ForAllNamespaces", camel_tag(info), info.kind);
             let answer = Some(list.unwrap_or(own));
             let operation = Operation { id: &id, action: "list", tag: &tag, gvk, body: None, answer, parameters: LIST };
-            let item = Map::from_iter([("get".to_owned(), operation.to_value())]);
+            let item = Map::from_iter([("get".to_owned(), operation.to_value(info))]);
             self.paths.insert(format!("/{}/{}", self.root, info.resource), with_common(item, &[]));
         }
         for subresource in info.subresources {
             let gvk = subresource.body.unwrap_or(gvk);
             if subresource.connects() {
                 let operations = |suffix: &str| {
-                    connect(subresource.name, &tag, gvk, |method| {
+                    connect(info, subresource.name, &tag, gvk, |method| {
                         let id = id("connect", &format!("{}{suffix}", capitalized(subresource.name)));
                         id.replacen("CoreV1", &format!("CoreV1{}", capitalized(method)), 1)
                     })
@@ -105,8 +120,9 @@ impl<'a> Builder<'a> {
                 }
                 continue;
             }
-            let body = self.definition(gvk.0, gvk.1, gvk.2).unwrap_or(own);
-            self.schemas.insert(body);
+            let body = self.definition(gvk.0, gvk.1, gvk.2);
+            self.schemas.extend(body);
+            let body = body.unwrap_or(own);
             let log = subresource.name == "log";
             let mut item = Map::new();
             for (verb, method, action, sent, parameters) in [
@@ -124,7 +140,7 @@ impl<'a> Builder<'a> {
                     let id = id(word, &capitalized(subresource.name));
                     let answer = (!log).then_some(body);
                     let operation = Operation { id: &id, action, tag: &tag, gvk, body: sent, answer, parameters };
-                    item.insert(method.into(), operation.to_value());
+                    item.insert(method.into(), operation.to_value(info));
                 }
             }
             self.path(&format!("{object}/{}", subresource.name), info, true, item);
@@ -167,7 +183,7 @@ fn group_word(group: &str) -> String {
     if group.is_empty() {
         return "core".to_owned();
     }
-    let mut words = group.trim_end_matches(".k8s.io").split('.');
+    let mut words = group.trim_end_matches(".k8s.io").split(['.', '-']);
     let first = words.next().unwrap_or_default().to_owned();
     words.fold(first, |word, next| word + &capitalized(next))
 }

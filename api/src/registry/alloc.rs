@@ -15,3 +15,6 @@ pub mod repair;
 pub use addresses::{AddressError, Addresses};
 pub use claims::Held;
 pub use ports::{NodePorts, PortError};
+
+/// The group under which allocated node ports are stored. It is not served.
+pub(crate) const PORTS_GROUP: &str = "alloc.raftsman";

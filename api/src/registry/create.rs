@@ -12,6 +12,7 @@ use api_machinery::meta;
 use api_machinery::status::{Status, reason};
 use api_storage::{NewObject, ReadRevision, StorageError};
 use serde_json::Value;
+use std::borrow::Cow;
 use tracing::Instrument;
 
 /// Seconds after which a client may retry with another generated name.
@@ -91,7 +92,7 @@ impl Registry {
         settle(claims, outcome).await;
         let stored = stored.map_err(|failure| failure.status)?;
         kind.settle_cache(&stored).await;
-        Ok(Written { warnings, ..stored })
+        Ok(Written { warnings, object: self.show_result(kind, stored.object).await?, ..stored })
     }
 
     /// Claims what a new object needs, and validates it. Also returns the warnings for the client.
@@ -135,6 +136,7 @@ impl Registry {
     async fn store_new(&self, kind: &Kind, cx: &Cx<'_>, object: &Value) -> Result<Written, Failure> {
         let store = kind.store()?;
         let (scope, name) = (kind.scope(cx.namespace), meta::name(object));
+        let storable = self.storable(kind, Cow::Borrowed(object)).await?;
         for _ in 0..CHARGES_MAX {
             let mut charges = admission::charge(self, kind, cx, object, None).await?;
             if cx.dry_run {
@@ -146,7 +148,7 @@ impl Registry {
                     Ok(_) => Err(exists(kind, object).into()),
                 };
             }
-            let new = NewObject { value: object, fields: kind.strategy.fields(object) };
+            let new = NewObject { value: &storable, fields: kind.strategy.fields(&storable) };
             match store.create_with(scope, name, new, kind.ttl(), charges.companions()).await {
                 Ok(Some(stored)) => return Ok(Written::stored(stored, true)),
                 // Another server has changed a quota.

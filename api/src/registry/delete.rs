@@ -51,7 +51,7 @@ impl Registry {
         let fail = |error| kind.status(&error, name);
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         loop {
-            let stored = Arc::clone(edit.current());
+            let stored = self.show(kind, Arc::clone(edit.current())).await?;
             let (object, memory) = self.decode(kind, &stored)?;
             let decision = consider(kind, cx, options, &stored, object);
             if cx.dry_run || decision.is_err() {
@@ -65,7 +65,7 @@ impl Registry {
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
                 Decision::AlreadyPending if cx.dry_run => return Ok(Deleted::Pending(Object::Stored(stored))),
                 Decision::Delete(last) => (Change::Delete, last),
-                Decision::Mark(value) => (Change::Write { fields: kind.strategy.fields(&value), value }, None),
+                Decision::Mark(value) => (self.change_to(kind, value).await?, None),
                 Decision::AlreadyPending => (Change::Nothing, None),
             };
             // A new state is encoded before the write begins to wait.
@@ -76,7 +76,7 @@ impl Registry {
                     self.after_delete(kind, &updated.object).await;
                     return Ok(gone(kind, updated.object, last));
                 }
-                Some(updated) => return Ok(Deleted::Pending(Object::Stored(updated.object))),
+                Some(updated) => return Ok(Deleted::Pending(Object::Stored(self.show(kind, updated.object).await?))),
             }
         }
     }

@@ -5,7 +5,7 @@ use super::kind::Kind;
 use super::options::DeleteOptions;
 use super::strategy::Cx;
 use api_machinery::status::{Status, reason};
-use api_storage::{ListOptions, ListPage, Stored};
+use api_storage::{ListOptions, ListPage, Predicate, Stored};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -16,7 +16,7 @@ const DELETIONS_MAX: usize = 8;
 
 impl Registry {
     /// Deletes the matching objects and returns them as listed, with the revision of the list. With a `limit`, only one
-    /// page is deleted, starting at `continue_token`.
+    /// page is deleted, starting at `continue_token`. `selected` applies to objects after their conversion.
     ///
     /// # Errors
     /// The first failed deletion; earlier ones are not undone. Objects that are already gone are skipped.
@@ -25,6 +25,7 @@ impl Registry {
         kind: &Kind,
         cx: &Cx<'_>,
         list: ListOptions,
+        selected: &Predicate,
         options: &DeleteOptions,
     ) -> Result<ListPage, Status> {
         let store = kind.store()?;
@@ -32,7 +33,8 @@ impl Registry {
         let is_limited = list.limit > 0;
         let mut list = ListOptions { limit: if is_limited { list.limit } else { PAGE_OBJECTS }, ..list };
         loop {
-            let page = store.list(list.clone()).await.map_err(|error| kind.status(&error, ""))?;
+            let mut page = store.list(list.clone()).await.map_err(|error| kind.status(&error, ""))?;
+            self.show_page(kind, &mut page, selected).await?;
             let mut deletions = FuturesUnordered::new();
             for item in &page.items {
                 if deletions.len() >= DELETIONS_MAX {

@@ -1,6 +1,8 @@
 //! Names and other facts of a served kind, for routing, discovery and OpenAPI.
 
 use super::strategy::{KindInfo, NameRule, Subresource};
+use crate::custom::spec::Spec;
+use std::sync::Arc;
 
 /// The facts of a kind in one version. A built-in kind declares them as a [`KindInfo`], which describes the fields.
 #[derive(Clone, Debug)]
@@ -20,6 +22,8 @@ pub struct Info {
     pub stored: bool,
     /// Group and version of the objects in the store.
     pub stored_as: (String, String),
+    /// The definition of a custom kind.
+    pub(crate) definition: Option<Arc<Spec>>,
 }
 
 impl Info {
@@ -52,6 +56,7 @@ impl From<&KindInfo> for Info {
             name_rule: info.name_rule,
             stored: info.stored,
             stored_as: (info.group.into(), info.version.into()),
+            definition: None,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::strategy::{NameRule, Strategy};
 use super::{Info, Object, Written};
+use crate::custom::Custom;
 use api_machinery::apply::Version;
 use api_machinery::gvk::{GroupKind, GroupResource};
 use api_machinery::names::{self, NameCheck};
@@ -9,7 +10,7 @@ use api_machinery::schema::{Definition, Schema};
 use api_machinery::status::Status;
 use api_storage::{Resource, ResourceStore, Storage, StorageError};
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// A served kind, with its strategy and storage.
@@ -18,18 +19,21 @@ pub struct Kind {
     pub info: Arc<Info>,
     /// `v1` or `group/version`.
     pub api_version: String,
-    /// The schema of the objects.
-    pub schema: Arc<Schema>,
+    /// The schema of the objects. That of a custom kind is compiled at its first use.
+    pub schema: LazyLock<Arc<Schema>, LoadSchema>,
     /// Served versions with other field names ([`super::form::Form`]).
     pub(super) other_versions: Vec<Version>,
     /// `None` for kinds that are never stored.
     store: Option<ResourceStore>,
 }
 
+type LoadSchema = Box<dyn FnOnce() -> Arc<Schema> + Send>;
+
 /// The strategy of a kind.
 #[derive(Clone)]
 pub enum SharedStrategy {
     BuiltIn(&'static dyn Strategy),
+    Custom(Arc<Custom>),
 }
 
 impl std::ops::Deref for SharedStrategy {
@@ -38,6 +42,7 @@ impl std::ops::Deref for SharedStrategy {
     fn deref(&self) -> &Self::Target {
         match self {
             Self::BuiltIn(strategy) => *strategy,
+            Self::Custom(custom) => &**custom,
         }
     }
 }
@@ -50,7 +55,7 @@ impl Kind {
             let resource = Resource::new(info.group, info.version, info.resource, info.kind, info.namespaced);
             storage.resource(resource.indexed(strategy.indexed_fields()))
         });
-        let schema = Arc::clone(Schema::built_in());
+        let schema = LazyLock::<_, LoadSchema>::new(Box::new(|| Arc::clone(Schema::built_in())));
         let other_versions = table
             .iter()
             .filter_map(|other| {
@@ -67,6 +72,32 @@ impl Kind {
             schema,
             other_versions,
             store,
+        }
+    }
+
+    /// A version of a custom resource.
+    pub(crate) fn of_definition(
+        info: Info,
+        custom: Custom,
+        other_versions: Vec<Version>,
+        store: ResourceStore,
+    ) -> Self {
+        let custom = Arc::new(custom);
+        Self {
+            strategy: SharedStrategy::Custom(Arc::clone(&custom)),
+            api_version: format!("{}/{}", info.group, info.version),
+            info: Arc::new(info),
+            schema: LazyLock::new(Box::new(move || custom.schema())),
+            other_versions,
+            store: Some(store),
+        }
+    }
+
+    /// The strategy, if the kind is a custom one.
+    pub fn custom(&self) -> Option<&Custom> {
+        match &self.strategy {
+            SharedStrategy::Custom(custom) => Some(custom),
+            SharedStrategy::BuiltIn(_) => None,
         }
     }
 

@@ -43,7 +43,7 @@ impl Registry {
     ///
     /// # Errors
     /// 429 if the objects of other requests use all of the memory.
-    pub(super) fn decode(&self, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
+    pub(crate) fn decode(&self, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
         let (object, bytes) = stored.decode_measured().map_err(|error| kind.status(&error, stored.name()))?;
         // A larger object must not be rejected while no other request is in flight.
         let memory = self.memory.reserve(2 * bytes.min(DECODED_BYTES_MAX))?;

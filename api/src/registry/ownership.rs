@@ -103,7 +103,9 @@ impl Kind {
 
 /// Validates metadata, including the list of owners.
 pub(super) fn validate_metadata(kind: &Kind, object: &Value) -> ErrorList {
-    let mut errors = meta::validate(object, kind.info.namespaced, kind.name_check(), &Path::root("metadata"));
+    let is_custom = kind.custom().is_some() || kind.key() == crate::custom::DEFINITIONS;
+    let validate = if is_custom { meta::validate_custom } else { meta::validate };
+    let mut errors = validate(object, kind.info.namespaced, kind.name_check(), &Path::root("metadata"));
     errors.append(apply::validate(object));
     errors
 }

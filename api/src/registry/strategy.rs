@@ -34,6 +34,9 @@ pub const GET_ONLY: &[&str] = &["get"];
 /// `finalize`.
 pub const UPDATE_ONLY: &[&str] = &["update"];
 
+/// The wanted and the present number of replicas in built-in kinds.
+pub const REPLICAS_PATHS: [&str; 2] = [".spec.replicas", ".status.replicas"];
+
 /// Facts about a served kind for discovery, routing and storage.
 #[derive(Debug)]
 pub struct KindInfo {
@@ -277,6 +280,7 @@ pub trait Computed: Send + Sync {
 
 /// The behaviour of a kind. Only [`Self::info`] and [`Self::validate`] are required.
 pub trait Strategy: Send + Sync {
+    /// The facts from which [`super::Info`] is made. A custom kind takes its names from its definition instead.
     fn info(&self) -> &'static KindInfo;
 
     /// Applies the defaults of kube-apiserver; runs on every write, before preparation.
@@ -305,7 +309,7 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Warning for all clients of a deprecated kind.
-    fn deprecation(&self) -> Option<&'static str> {
+    fn deprecation(&self) -> Option<&str> {
         None
     }
 
@@ -466,6 +470,11 @@ pub trait Strategy: Send + Sync {
     /// Seconds after the last write at which objects expire. Events use it.
     fn ttl_seconds(&self) -> Option<u64> {
         None
+    }
+
+    /// The fields for `spec.replicas` and `status.replicas` in Scale.
+    fn replicas_paths(&self) -> [&str; 2] {
+        REPLICAS_PATHS
     }
 
     /// The label selector for `status.selector` in Scale, as a string; `None` if the kind has no scale.

@@ -16,14 +16,15 @@ const SCALE: GroupKind<'static> = GroupKind { group: "autoscaling", kind: "Scale
 
 /// The Scale of an object.
 pub fn scale_of(kind: &Kind, object: &Value) -> Value {
+    let [wanted, present] = replicas_paths(kind);
     let mut scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": {}, "spec": {},
-        "status": {"replicas": value::i64_at(object, &["status", "replicas"]).unwrap_or(0)}});
+        "status": {"replicas": value::i64_at(object, &present).unwrap_or(0)}});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(text) = value::get(object, &["metadata", field]) {
             scale["metadata"][field] = text.clone();
         }
     }
-    match value::i64_at(object, &["spec", "replicas"]) {
+    match value::i64_at(object, &wanted) {
         Some(replicas) if replicas != 0 => scale["spec"]["replicas"] = replicas.into(),
         _ => {}
     }
@@ -31,6 +32,10 @@ pub fn scale_of(kind: &Kind, object: &Value) -> Value {
         scale["status"]["selector"] = selector.into();
     }
     scale
+}
+
+fn replicas_paths(kind: &Kind) -> [Vec<&str>; 2] {
+    kind.strategy.replicas_paths().map(|path| path.split('.').skip(1).collect())
 }
 
 impl Registry {
@@ -50,8 +55,11 @@ impl Registry {
                 let scale = change(&scale_of(kind, object))?;
                 check_scale(&scale)?;
                 let mut new = object.clone();
-                value::set(&mut new, &["spec", "replicas"], value::i64_at(&scale, &["spec", "replicas"]).unwrap_or(0));
-                meta::set_resource_version(&mut new, meta::resource_version(&scale));
+                let [wanted, _] = replicas_paths(kind);
+                value::set(&mut new, &wanted, value::i64_at(&scale, &["spec", "replicas"]).unwrap_or(0));
+                if !meta::resource_version(&scale).is_empty() {
+                    meta::set_resource_version(&mut new, meta::resource_version(&scale));
+                }
                 let uid = meta::uid(&scale);
                 if !uid.is_empty() {
                     value::set(&mut new, &["metadata", "uid"], uid);
@@ -179,7 +187,8 @@ pub(super) fn scale_config(kind: &Kind, scale: &Value) -> Result<Value, Status> 
         }
     }
     if let Some(replicas) = value::get(scale, &["spec", "replicas"]) {
-        config["spec"] = json!({"replicas": replicas});
+        let [wanted, _] = replicas_paths(kind);
+        value::set(&mut config, &wanted, replicas.clone());
     }
     Ok(config)
 }

@@ -18,6 +18,8 @@ use api_machinery::meta;
 use api_machinery::status::Status;
 use api_storage::{Change, Outcome, Updated};
 use serde_json::Value;
+use std::borrow::Cow;
+use std::sync::Arc;
 
 /// The part of an object that an update may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +60,8 @@ impl Registry {
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         let mut has_owners = true;
         loop {
-            let (old, memory) = self.decode(kind, edit.current())?;
+            let current = self.show(kind, Arc::clone(edit.current())).await?;
+            let (old, memory) = self.decode(kind, &current)?;
             let wanted = admission::touch(kind, cx, Operation::Update, &old).and_then(|()| change(&old));
             let next = match wanted {
                 Ok(wanted) => self.next(kind, cx, name, part, wanted, &old).await,
@@ -81,7 +84,9 @@ impl Registry {
             if !has_owners {
                 metadata::drop_owners(&mut value);
             }
-            let (change, released) = if delete { (Change::Delete, Some(value)) } else { (write(kind, value), None) };
+            // Only conversion can fail here, and updates of custom kinds have no claims.
+            let (change, released) =
+                if delete { (Change::Delete, Some(value)) } else { (self.change_to(kind, value).await?, None) };
             // A new state is encoded before the write begins to wait.
             let _memory = released.as_ref().map(|_| memory);
             let written = edit.write_with(change, kind.ttl(), charges.companions()).await;
@@ -96,7 +101,7 @@ impl Registry {
                 Ok(Some(updated)) => {
                     let written = self.updated(kind, updated, released).await;
                     kind.settle_cache(&written).await;
-                    return Ok(Written { warnings, ..written });
+                    return Ok(Written { warnings, object: self.show_result(kind, written.object).await?, ..written });
                 }
                 Ok(None) => {}
                 // As in kube-apiserver, the object is stored without its list of owners if that makes it too large.
@@ -104,6 +109,12 @@ impl Registry {
                 Err(error) => return Err(fail(error)),
             }
         }
+    }
+
+    /// The change that stores an object.
+    pub(super) async fn change_to(&self, kind: &Kind, object: Value) -> Result<Change, Status> {
+        let value = self.storable(kind, Cow::Owned(object)).await?.into_owned();
+        Ok(Change::Write { fields: kind.strategy.fields(&value), value })
     }
 
     /// The response to an update: the stored object, or the new state of an object that the update has removed.
@@ -203,11 +214,6 @@ impl Registry {
         warnings.extend(admitted);
         Ok((warnings, charges))
     }
-}
-
-fn write(kind: &Kind, value: Value) -> Change {
-    let fields = kind.strategy.fields(&value);
-    Change::Write { value, fields }
 }
 
 /// True if an object that is being deleted has nothing left to wait for after the change.

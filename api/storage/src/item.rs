@@ -42,6 +42,7 @@ pub struct WatchItem {
     kind: EventKind,
     revision: i64,
     payload: Payload,
+    previous: Option<Arc<Stored>>,
     wire: OnceLock<Bytes>,
     encodings: Encodings,
 }
@@ -53,8 +54,15 @@ enum Payload {
 }
 
 impl WatchItem {
-    pub(crate) fn object_event(kind: EventKind, object: Arc<Stored>) -> Arc<Self> {
+    pub fn object_event(kind: EventKind, object: Arc<Stored>) -> Arc<Self> {
         Self::new(kind, object.resource_version(), Payload::Object(object))
+    }
+
+    /// A MODIFIED event that also has the replaced state.
+    pub(crate) fn replacement(object: Arc<Stored>, previous: Option<Arc<Stored>>) -> Arc<Self> {
+        let mut item = Self::object_event(EventKind::Modified, object);
+        Arc::get_mut(&mut item).expect("the item is not shared yet").previous = previous;
+        item
     }
 
     pub(crate) fn bookmark(resource: &Arc<Resource>, revision: i64, initial_events_end: bool) -> Arc<Self> {
@@ -64,11 +72,23 @@ impl WatchItem {
 
     pub(crate) fn error(error: &StorageError, resource: &Resource) -> Arc<Self> {
         let resource = GroupResource { group: &resource.group, resource: &resource.resource };
-        Self::new(EventKind::Error, 0, Payload::Error(Box::new(error.status(resource, ""))))
+        Self::failure(error.status(resource, ""))
+    }
+
+    /// An ERROR event.
+    pub fn failure(status: Status) -> Arc<Self> {
+        Self::new(EventKind::Error, 0, Payload::Error(Box::new(status)))
     }
 
     fn new(kind: EventKind, revision: i64, payload: Payload) -> Arc<Self> {
-        Arc::new(Self { kind, revision, payload, wire: OnceLock::new(), encodings: Encodings::default() })
+        Arc::new(Self {
+            kind,
+            revision,
+            payload,
+            previous: None,
+            wire: OnceLock::new(),
+            encodings: Encodings::default(),
+        })
     }
 
     pub fn kind(&self) -> EventKind {
@@ -86,6 +106,11 @@ impl WatchItem {
             Payload::Object(object) => Some(object),
             _ => None,
         }
+    }
+
+    /// The state before a MODIFIED event.
+    pub fn previous(&self) -> Option<&Arc<Stored>> {
+        self.previous.as_ref()
     }
 
     /// The status of an ERROR event.

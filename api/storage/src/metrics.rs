@@ -87,6 +87,23 @@ pub fn register(registry: &Registry) -> prometheus::Result<()> {
     registry.register(Box::new(families.objects.clone()))
 }
 
+/// Removes the metrics of a resource that no longer exists.
+pub fn forget(group: &str, resource: &str) {
+    let all = &*FAMILIES;
+    let labels = [group, resource];
+    // The only error is that the resource never had a cache.
+    for counters in [&all.events_received, &all.initializations, &all.history_watches, &all.expired_watches] {
+        let _ = counters.remove_label_values(&labels);
+    }
+    for gauges in [&all.resource_version, &all.window_changes, &all.watchers, &all.objects] {
+        let _ = gauges.remove_label_values(&labels);
+    }
+    for fallback in ["false", "true"] {
+        let _ = all.consistent_reads.remove_label_values(&[group, resource, "true", fallback]);
+    }
+    let _ = all.read_wait_seconds.remove_label_values(&labels);
+}
+
 /// Metrics with the labels of one resource.
 pub(crate) struct CacheMetrics {
     pub(crate) events_received: IntCounter,

@@ -8,14 +8,16 @@ mod read;
 mod reencrypt;
 mod write;
 
-use crate::cache::Cache;
+use crate::cache::{Cache, feed};
 use crate::encryption::Reader;
 use crate::error::StorageError;
 use crate::hub::Hub;
 use crate::options::WatchOptions;
 use crate::resource::Resource;
 use crate::watch::Watch;
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
+use tokio::task::JoinSet;
 
 pub use companion::Companion;
 pub use edit::Edit;
@@ -29,11 +31,17 @@ pub struct ResourceStore {
     resource: Arc<Resource>,
     prefix_bytes: usize,
     cache: Arc<OnceLock<Arc<Cache>>>,
+    /// The task that feeds a cache which is not shared through the hub. Dropping it ends the task.
+    own_feed: Option<Arc<Mutex<JoinSet<()>>>>,
 }
 
 impl ResourceStore {
     pub(crate) fn new(hub: Arc<Hub>, resource: Arc<Resource>) -> Self {
-        Self { prefix_bytes: resource.prefix().len(), hub, resource, cache: Arc::default() }
+        Self { prefix_bytes: resource.prefix().len(), hub, resource, cache: Arc::default(), own_feed: None }
+    }
+
+    pub(crate) fn with_own_cache(self) -> Self {
+        Self { own_feed: Some(Arc::default()), ..self }
     }
 
     pub fn resource(&self) -> &Resource {
@@ -66,7 +74,14 @@ impl ResourceStore {
 
     /// The cache, started on the first call; `None` for uncached resources.
     fn cache(&self) -> Option<&Arc<Cache>> {
-        self.resource.cached.then(|| self.cache.get_or_init(|| self.hub.cache(&self.resource)))
+        self.resource.cached.then(|| self.cache.get_or_init(|| self.start_cache()))
+    }
+
+    fn start_cache(&self) -> Arc<Cache> {
+        let Some(task) = &self.own_feed else { return self.hub.cache(&self.resource) };
+        let cache = Cache::new(Arc::clone(&self.resource), Arc::clone(&self.hub.encryption));
+        task.lock().spawn(feed::run(Arc::clone(&cache), Arc::clone(&self.hub.store), Arc::clone(&self.hub.progress)));
+        cache
     }
 
     /// The cache, unless an unreadable object blocks it.

@@ -35,6 +35,12 @@ impl Storage {
         ResourceStore::new(Arc::clone(&self.hub), resource)
     }
 
+    /// Storage of a resource that exists only for a time, such as a custom one. It has a watch cache of its own, which starts with
+    /// the first list or watch and ends when the last clone of the result is dropped.
+    pub fn temporary(&self, resource: Resource) -> ResourceStore {
+        ResourceStore::new(Arc::clone(&self.hub), Arc::new(resource)).with_own_cache()
+    }
+
     /// Returns a revision at least as new as every write acknowledged before the call.
     pub async fn current_revision(&self) -> Result<i64, StorageError> {
         self.hub.confirmer.current_revision().await

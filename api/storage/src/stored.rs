@@ -3,6 +3,7 @@
 use crate::encryption::KeyId;
 use crate::envelope::{self, EnvelopeError, Layout};
 use crate::error::StorageError;
+use crate::options::Fields;
 use crate::resource::Resource;
 use api_machinery::codec;
 use bytes::{Bytes, BytesMut};
@@ -16,6 +17,8 @@ const SPLICED_BYTES_MAX: usize = "\"resourceVersion\":\"\",".len() + 20;
 
 /// An object with more labels gets an index of them on the first lookup: selectors look up labels for every watch.
 const LABELS_SCANNED_MAX: usize = 64;
+/// Converted forms that are kept with an object. A further one replaces the oldest.
+const VIEWS_MAX: usize = 3;
 
 /// Identifies a derived encoding of an object, such as a Table row. Define one constant per encoding: all encodings in use
 /// are kept with the object.
@@ -32,6 +35,8 @@ pub struct Stored {
     envelope: Bytes,
     encrypted_with: KeyId,
     encodings: Encodings,
+    /// Converted forms of the object, by the keys of [`Self::add_view`]; the oldest first.
+    views: Mutex<Vec<(u64, Arc<Stored>)>>,
     label_index: OnceLock<Box<[u32]>>,
     /// True while the watch cache has this version.
     is_cached: AtomicBool,
@@ -62,13 +67,14 @@ impl Stored {
             envelope,
             encrypted_with,
             encodings: Encodings::default(),
+            views: Mutex::default(),
             label_index: OnceLock::new(),
             is_cached: AtomicBool::new(false),
         }))
     }
 
     /// The same state with another revision, for the last state of a deleted object.
-    pub(crate) fn at_revision(&self, resource_version: i64) -> Arc<Self> {
+    pub fn at_revision(&self, resource_version: i64) -> Arc<Self> {
         Arc::new(Self {
             resource_version,
             key: self.key.clone(),
@@ -78,6 +84,7 @@ impl Stored {
             envelope: self.envelope.clone(),
             encrypted_with: self.encrypted_with,
             encodings: Encodings::default(),
+            views: Mutex::default(),
             label_index: OnceLock::new(),
             is_cached: AtomicBool::new(false),
         })
@@ -207,6 +214,26 @@ impl Stored {
     /// A derived encoding. Made on the first call and then shared.
     pub fn encoded(&self, key: EncodingKey, make: impl FnOnce(&Self) -> Bytes) -> Bytes {
         self.encodings.get_or_make(key, || make(self))
+    }
+
+    /// The result of [`Self::add_view`] with this key, if it is still kept.
+    pub fn view(&self, key: u64) -> Option<Arc<Self>> {
+        self.views.lock().iter().find(|(own, _)| *own == key).map(|(_, view)| Arc::clone(view))
+    }
+
+    /// Keeps this version of the object with other content, such as that in another API version. Nothing is written to the store.
+    pub fn add_view(&self, key: u64, value: &Value, fields: &Fields) -> Result<Arc<Self>, StorageError> {
+        let envelope = envelope::encode(value, fields, store_types::version::OLDEST)?;
+        let mut view = self.at_revision(self.resource_version);
+        let new = Arc::get_mut(&mut view).expect("the copy is not shared yet");
+        (new.layout, new.envelope) = (Layout::parse(&envelope)?, envelope);
+        let mut views = self.views.lock();
+        views.retain(|(own, _)| *own != key);
+        if views.len() == VIEWS_MAX {
+            views.remove(0);
+        }
+        views.push((key, Arc::clone(&view)));
+        Ok(view)
     }
 
     pub(crate) fn key(&self) -> &Bytes {

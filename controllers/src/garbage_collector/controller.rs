@@ -19,7 +19,9 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 const NAME: &str = "generic-garbage-collector";
 /// Name of the controller in events.
@@ -32,6 +34,8 @@ const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// Missing owners that are remembered. When there are more, all are forgotten (kube-controller-manager: 500).
 const ABSENT_MAX: usize = 500;
+/// Deleted owners that are remembered, in case their kind is deleted next. When there are more, all are forgotten.
+const DELETED_MAX: usize = 20_000;
 /// Time before the finalizer of an orphaning owner is removed. After it, dependents are searched for again: one that was
 /// created shortly before may not have been in the graph, and would be deleted after its owner.
 const ORPHANING_PERIOD: Duration = Duration::from_secs(1);
@@ -59,6 +63,12 @@ pub(super) struct Collector {
     pub(super) kinds: Kinds,
     /// Owners that do not exist on the server. Since uids are never reused, they never will.
     absent: Mutex<HashSet<Identity>>,
+    /// Uids of owners whose deletion a watch has shown.
+    deleted: Mutex<HashSet<String>>,
+    /// Notified when a CustomResourceDefinition has changed.
+    kinds_changed: Notify,
+    /// True while objects have left the graph and the watch of their new version has not been added.
+    is_switching: AtomicBool,
     pub(super) queue: Queue<Key>,
 }
 
@@ -81,17 +91,22 @@ impl Collector {
             graph: Mutex::default(),
             kinds: Kinds::default(),
             absent: Mutex::default(),
+            deleted: Mutex::default(),
+            kinds_changed: Notify::new(),
+            is_switching: AtomicBool::new(false),
             queue: Queue::new("garbage-collector"),
         }
     }
 
     async fn run(self: Arc<Self>, context: &Context) {
-        while let Err(error) = self.watch_new_kinds(context).await {
+        while let Err(error) = self.follow_discovery(context).await {
             tracing::warn!(%error, "discovery failed; garbage collection waits for it");
             tokio::time::sleep(RETRY_PERIOD).await;
         }
         while tokio::time::timeout(DISCOVERY_PERIOD, self.kinds.synced()).await.is_err() {
             tracing::warn!(kinds = ?self.kinds.unsynced(), "garbage collection waits for the first lists");
+            // The missing kinds may be gone by now.
+            let _ = self.follow_discovery(context).await;
         }
         let collector = Arc::clone(&self);
         worker::start(&self.queue, WORKERS, &context.supervisor, move |key| {
@@ -99,16 +114,25 @@ impl Collector {
             async move { collector.work(&key).await }
         });
         loop {
-            tokio::time::sleep(DISCOVERY_PERIOD).await;
-            if let Err(error) = self.watch_new_kinds(context).await {
+            let _ = tokio::time::timeout(DISCOVERY_PERIOD, self.kinds_changed.notified()).await;
+            // Definitions usually come in groups.
+            tokio::time::sleep(RETRY_PERIOD).await;
+            if let Err(error) = self.follow_discovery(context).await {
                 tracing::warn!(%error, "failed to discover new kinds; retrying");
             }
         }
     }
 
     /// Observes the objects of kinds that were not served before. It uses the controllers' informer of a kind if there is one.
-    async fn watch_new_kinds(self: &Arc<Self>, context: &Context) -> Result<(), Error> {
-        for kind in discover::kinds(&self.client).await? {
+    /// The watches of kinds that are no longer served end.
+    async fn follow_discovery(self: &Arc<Self>, context: &Context) -> Result<(), Error> {
+        let served = discover::kinds(&self.client).await?;
+        self.is_switching.store(true, Ordering::SeqCst);
+        for (kind, watch) in self.kinds.remove_others(&served) {
+            context.informers.stop_metadata(&kind.resource);
+            watch.iter().flat_map(|watch| watch.index().list()).for_each(|object| self.forget(uid(&object.metadata)));
+        }
+        for kind in served {
             if self.kinds.contains(&kind) {
                 continue;
             }
@@ -120,15 +144,34 @@ impl Collector {
             }
             self.kinds.add(kind, watch);
         }
+        self.is_switching.store(false, Ordering::SeqCst);
         Ok(())
     }
 
     fn observer(self: &Arc<Self>, kind: &Kind) -> impl Fn(&ObjectMeta, bool) + Send + 'static {
         let (collector, resource) = (Arc::clone(self), kind.resource.clone());
-        move |meta, is_deleted| match is_deleted {
-            false => collector.observe(&resource.api_version, &resource.kind, meta),
-            true => collector.forget(uid(meta)),
+        let defines_kinds = resource == discover::definitions();
+        move |meta, is_deleted| {
+            if defines_kinds {
+                collector.kinds_changed.notify_one();
+            }
+            match is_deleted {
+                false => collector.observe(&resource.api_version, &resource.kind, meta),
+                true => collector.observe_deletion(uid(meta)),
+            }
         }
+    }
+
+    fn observe_deletion(&self, uid: &str) {
+        let is_owner = self.graph.lock().dependents(uid).next().is_some();
+        if is_owner {
+            let mut deleted = self.deleted.lock();
+            if deleted.len() >= DELETED_MAX {
+                deleted.clear();
+            }
+            deleted.insert(uid.to_owned());
+        }
+        self.forget(uid);
     }
 
     pub(super) fn observe(&self, api_version: &str, kind: &str, meta: &ObjectMeta) {
@@ -160,7 +203,7 @@ impl Collector {
             return if is_done { Ok(Next::Wait) } else { self.collect(&node.identity).await };
         }
         // The dependents of a new kind are not in the graph before its first list has arrived.
-        if !self.kinds.unsynced().is_empty() {
+        if self.is_switching.load(Ordering::SeqCst) || !self.kinds.unsynced().is_empty() {
             return Ok(Next::After(RETRY_PERIOD));
         }
         if collects {
@@ -253,8 +296,11 @@ impl Collector {
                 self.report_foreign_owner(dependent, reference);
             }
         }
+        let unserved = || {
+            if self.deleted.lock().contains(&reference.uid) { Found::Owner(Owner::Absent) } else { Found::UnknownKind }
+        };
         let Some(is_namespaced) = self.kinds.is_namespaced(&reference.api_version, &reference.kind) else {
-            return Ok(Found::UnknownKind);
+            return Ok(unserved());
         };
         if is_namespaced && dependent.namespace.is_empty() {
             return Ok(Found::Invalid);
@@ -270,7 +316,11 @@ impl Collector {
             return Ok(Found::Owner(Owner::Absent));
         }
         let Some(api) = self.kinds.api(&self.client, &identity) else { return Ok(Found::UnknownKind) };
-        Ok(match live(&api, &identity).await? {
+        let found = match live(&api, &identity).await {
+            Err(error) if discover::is_unserved(&error) => return Ok(unserved()),
+            found => found?,
+        };
+        Ok(match found {
             None => {
                 let mut absent = self.absent.lock();
                 if absent.len() >= ABSENT_MAX {
@@ -331,7 +381,12 @@ impl Collector {
 
 /// Reads the object's metadata from the server; `None` if it is gone or another object has its name.
 async fn live(api: &Api<DynamicObject>, identity: &Identity) -> Result<Option<ObjectMeta>, Error> {
-    let found = api.get_metadata_opt(&identity.name).await?;
+    let found = match api.get_metadata(&identity.name).await {
+        // The object may exist in another version.
+        Err(error) if discover::is_unserved(&error) => return Err(error),
+        Err(Error::Api(status)) if status.code == 404 => None,
+        found => Some(found?),
+    };
     Ok(found.map(|found| found.metadata).filter(|meta| meta.uid.as_deref() == Some(identity.uid.as_str())))
 }
 

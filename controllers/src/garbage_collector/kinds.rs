@@ -30,6 +30,13 @@ impl Kinds {
         self.0.lock().insert(name(&kind), (kind, watch));
     }
 
+    /// Removes and returns the kinds that differ from those that are served now.
+    pub(super) fn remove_others(&self, served: &[Kind]) -> Vec<(Kind, Option<Watch>)> {
+        // Of two kinds with one name, the first is used.
+        let served: HashMap<Name, &Kind> = served.iter().rev().map(|kind| (name(kind), kind)).collect();
+        self.0.lock().extract_if(|name, (kind, _)| served.get(name) != Some(&&*kind)).map(|(_, entry)| entry).collect()
+    }
+
     /// True if the kind is namespaced; `None` if the server does not serve it.
     pub(super) fn is_namespaced(&self, api_version: &str, kind: &str) -> Option<bool> {
         self.0.lock().get(&(api_version.to_owned(), kind.to_owned())).map(|(kind, _)| kind.namespaced)

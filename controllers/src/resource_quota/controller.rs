@@ -2,7 +2,7 @@
 
 use super::plan::{self, Counting};
 use crate::discover::{self, Kind};
-use crate::informers::on_metadata;
+use crate::informers::{MetadataInformer, on_metadata};
 use crate::objects::name;
 use crate::{Context, Informers};
 use api_client::worker::{self, Next};
@@ -18,8 +18,9 @@ use kube::{Api, Client, Error};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 const NAME: &str = "resourcequota-controller";
@@ -36,10 +37,12 @@ const COLLECT_FOR: Duration = Duration::from_millis(100);
 const CONFLICT_PAUSE: Duration = Duration::from_millis(250);
 /// Shortest time between two discovery requests.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+/// Time after a change of a CustomResourceDefinition in which API servers and the shared informers follow it.
+const DEFINITION_DELAY: Duration = Duration::from_secs(3);
 /// Page size of lists of objects that are counted by their content.
 const PAGE_OBJECTS: u32 = 500;
 /// Events have never been counted.
-const IGNORED: &str = "events";
+const IGNORED: [(&str, &str); 2] = [("", "events"), ("events.k8s.io", "events")];
 
 pub fn start(context: &Context) {
     let client = (context.client_for)(NAME);
@@ -63,6 +66,9 @@ pub fn start(context: &Context) {
             own.recount(GroupResource { group: "", resource: "pods" }, &delta.object().metadata);
         }
     });
+    let own = Arc::clone(&controller);
+    let definitions = context.informers.metadata(&own.client, &discover::definitions(), &context.supervisor);
+    on_metadata(&definitions, move |meta, _| own.definition_changed(name(meta)));
     let queue = controller.queue.clone();
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
         let controller = Arc::clone(&controller);
@@ -76,8 +82,10 @@ pub(super) struct Controller {
     term: Supervisor,
     pub(super) queue: Queue<Key>,
     pub(super) kinds: tokio::sync::Mutex<Kinds>,
-    /// Kinds whose deletions are watched, as `deployments.apps`.
-    watched: Mutex<HashSet<String>>,
+    /// Kinds whose deletions are watched, as `deployments.apps`, with their informer if it can end.
+    watched: Mutex<HashMap<String, Option<Weak<MetadataInformer>>>>,
+    /// True if `kinds` must be discovered again.
+    are_kinds_old: AtomicBool,
 }
 
 /// The namespaced kinds that the server serves.
@@ -98,8 +106,27 @@ impl Controller {
     pub(super) fn new(client: Client, informers: Arc<Informers>, term: Supervisor) -> Self {
         let queue = Queue::new("resource-quota");
         // The informer of pods calls the controller directly.
-        let watched = Mutex::new(HashSet::from(["pods".to_owned()]));
-        Self { client, informers, term, queue, kinds: tokio::sync::Mutex::default(), watched }
+        let watched = Mutex::new(HashMap::from([("pods".to_owned(), None)]));
+        Self {
+            client,
+            informers,
+            term,
+            queue,
+            kinds: tokio::sync::Mutex::default(),
+            watched,
+            are_kinds_old: AtomicBool::new(false),
+        }
+    }
+
+    /// Queues the quotas that count the objects of a definition.
+    fn definition_changed(&self, name: &str) {
+        self.are_kinds_old.store(true, Ordering::SeqCst);
+        let (resource, group) = name.split_once('.').unwrap_or_default();
+        for quota in self.informers.quotas.index().list() {
+            if plan::counting(&quota, GroupResource { group, resource }) != Counting::Nothing {
+                self.queue.add_after(Key::of(quota.as_ref()), DEFINITION_DELAY);
+            }
+        }
     }
 
     /// Queues the quotas that count an object.
@@ -119,7 +146,9 @@ impl Controller {
         let named = ListParams::default().fields(&format!("metadata.name={}", key.name));
         let found = quotas.list(&named).await?.items.into_iter().find(|quota| name(&quota.metadata) == key.name);
         let Some(mut quota) = found else { return Ok(Next::Wait) };
-        let used = self.usage(&quota).await?;
+        let used = self.usage(&quota).await.inspect_err(|error| {
+            self.are_kinds_old.fetch_or(discover::is_unserved(error), Ordering::SeqCst);
+        })?;
         let Some(status) = plan::status(&quota, &used) else { return Ok(Next::After(RESYNC_PERIOD)) };
         let is_limit_new = quota.status.as_ref().is_none_or(|old| old.hard != status.hard);
         quota.status = Some(status);
@@ -165,6 +194,9 @@ impl Controller {
     /// The kinds that a quota limits. They are discovered again if a limit fits none of them.
     async fn counted_kinds(&self, quota: &ResourceQuota) -> Result<Vec<Kind>, Error> {
         let mut kinds = self.kinds.lock().await;
+        if self.are_kinds_old.swap(false, Ordering::SeqCst) {
+            *kinds = Kinds::default();
+        }
         let is_known = |kinds: &Kinds, limit: &String| {
             kinds.all.iter().any(|kind| api_machinery::quota::is_limited(group_resource(kind), limit))
         };
@@ -172,7 +204,10 @@ impl Controller {
         if !is_recent && !plan::hard(quota).keys().all(|limit| is_known(&kinds, limit)) {
             let mut all = discover::kinds(&self.client).await?;
             all.retain(|kind| {
-                kind.is_preferred && kind.namespaced && kind.supports("list") && kind.resource.plural != IGNORED
+                kind.is_preferred
+                    && kind.namespaced
+                    && kind.supports("list")
+                    && !IGNORED.contains(&(&kind.resource.group, &kind.resource.plural))
             });
             *kinds = Kinds { all, discovered: Some(Instant::now()) };
         }
@@ -182,12 +217,17 @@ impl Controller {
 
     /// Observes the deletions of a kind from now on.
     fn watch(self: &Arc<Self>, kind: &Kind) {
-        if !self.watched.lock().insert(group_resource(kind).to_string()) {
+        let mut watched = self.watched.lock();
+        let has_informer = || self.informers.on_metadata(&kind.resource, self.observer(kind));
+        let Some(known) =
+            watched.entry(group_resource(kind).to_string()).or_insert_with(|| (!has_informer()).then(Weak::new))
+        else {
             return;
-        }
-        if !self.informers.on_metadata(&kind.resource, self.observer(kind)) {
-            let informer = self.informers.metadata(&self.client, &kind.resource, &self.term);
+        };
+        let informer = self.informers.metadata(&self.client, &kind.resource, &self.term);
+        if !std::ptr::eq(known.as_ptr(), Arc::as_ptr(&informer)) {
             on_metadata(&informer, self.observer(kind));
+            *known = Arc::downgrade(&informer);
         }
     }
 

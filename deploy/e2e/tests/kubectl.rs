@@ -60,6 +60,7 @@ async fn the_oldest_kubectl_prints_the_same_as_with_kube_apiserver() -> Result<(
     run_all("1.27").await
 }
 
+// proves: EX-09
 #[tokio::test]
 async fn the_newest_kubectl_prints_the_same_as_with_kube_apiserver() -> Result<()> {
     run_all("newest").await

@@ -39,7 +39,13 @@ impl<K: Cached> Watch<K> {
         let mut delay = RETRY_MIN;
         loop {
             let start = Instant::now();
-            if let Err(error) = self.follow(&mut position).await {
+            let outcome = self.follow(&mut position).await;
+            if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
+                // A kind that is switched off has no objects. Components that also use other kinds must not wait for it.
+                tracing::debug!(kind = std::any::type_name::<K>(), "the server does not serve the kind");
+                let seen = self.shared.seen.borrow().unwrap_or(0);
+                self.shared.advance(Some(seen));
+            } else if let Err(error) = outcome {
                 tracing::warn!(kind = std::any::type_name::<K>(), %error, "watch failed; resuming");
                 // The server no longer has the events since that version.
                 if matches!(&error, Error::Api(status) if status.code == 410) {

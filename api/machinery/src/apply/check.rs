@@ -86,6 +86,7 @@ fn check_struct(schema: &Schema, definition: &Definition, value: &Value, at: &At
         let at = At { parent: Some(at), step: Step::Name(name) };
         match definition.field(name) {
             Some(field) => check(schema, field, value, &at, errors),
+            None if definition.open => {}
             None => errors.add(&at, "field not declared in schema".into()),
         }
     }

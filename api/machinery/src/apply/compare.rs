@@ -1,7 +1,7 @@
 //! The fields of an object, and the fields that differ between two objects.
 
 use super::Kind;
-use super::fields::{FieldSet, Step};
+use super::fields::{FieldSet, Step, below, step_to};
 use super::types::{Type, is_embedded};
 use crate::schema::{Definition, Field, Schema};
 use serde_json::{Map, Value};
@@ -47,18 +47,17 @@ impl Kind<'_> {
         let none = Map::new();
         let mut fields = FieldSet::default();
         for (name, value) in object.as_object().unwrap_or(&none) {
-            let Some((position, field)) = self.definition.field_position(name).filter(|_| !self.is_unowned(&[name]))
-            else {
+            let Some(step) = step_to(self.definition, name).filter(|_| !self.is_unowned(&[name])) else {
                 continue;
             };
-            let of = Type::of(self.schema, field);
+            let of = below(self.schema, self.root(), &step);
             if let ("metadata", Type::Struct(definition), Some(metadata)) = (name.as_str(), of, value.as_object()) {
                 let is_unowned = |name: &str| self.is_unowned(&["metadata", name]);
                 let below = struct_part(self.schema, definition, metadata, &is_unowned);
-                fields.push(Step::Field(position), false, below);
+                fields.push(step, false, below);
             } else {
                 let part = part(self.schema, of, value);
-                fields.push(Step::Field(position), part.contained || is_empty(value), part.below);
+                fields.push(step, part.contained || is_empty(value), part.below);
             }
         }
         self.without_reset(fields)
@@ -187,9 +186,9 @@ fn struct_part(
 ) -> FieldSet {
     let mut set = FieldSet::default();
     for (name, value) in fields {
-        if let Some((position, field)) = definition.field_position(name).filter(|_| !is_unowned(name)) {
-            let part = part(schema, Type::of(schema, field), value);
-            set.push(Step::Field(position), part.contained || is_empty(value), part.below);
+        if let Some(step) = step_to(definition, name).filter(|_| !is_unowned(name)) {
+            let part = part(schema, below(schema, Type::Struct(definition), &step), value);
+            set.push(step, part.contained || is_empty(value), part.below);
         }
     }
     set
@@ -269,13 +268,17 @@ fn compare_structs(
 ) -> Difference {
     let mut difference = Difference::default();
     for (name, old, new) in zip(old, new).filter(|(_, old, new)| old != new) {
-        let Some((position, field)) = definition.field_position(name).filter(|_| !is_unowned(name)) else { continue };
+        let Some(step) = step_to(definition, name).filter(|_| !is_unowned(name)) else { continue };
+        let exists_empty = |field| is_embedded(definition, name) || is_written_if_zero(field, new);
         let old = match old {
             Some(value) => Old::Value(value),
-            None if is_new && (is_embedded(definition, name) || is_written_if_zero(field, new)) => Old::Empty,
+            None if is_new && schema.structure().is_none() && definition.field(name).is_some_and(exists_empty) => {
+                Old::Empty
+            }
             None => Old::Absent,
         };
-        difference.push(Step::Field(position), compare(schema, Type::of(schema, field), old, new));
+        let of = below(schema, Type::Struct(definition), &step);
+        difference.push(step, compare(schema, of, old, new));
     }
     difference
 }

@@ -2,7 +2,7 @@
 //! `f:NAME`, `k:{"KEY":VALUE}` for list items, `v:VALUE` for members of a set, and `.` for the field itself.
 
 use super::Kind;
-use super::fields::{FieldSet, Step, below};
+use super::fields::{FieldSet, Step, below, step_to};
 use super::types::Type;
 use crate::schema::Schema;
 use serde_json::{Map, Value};
@@ -21,10 +21,7 @@ impl Kind<'_> {
     pub(super) fn shares_root(&self, fields: &Value, set: &FieldSet) -> bool {
         let Some(fields) = fields.as_object() else { return false };
         let mut names = fields.keys().filter_map(|key| key.strip_prefix("f:"));
-        names.any(|name| {
-            let position = self.definition.field_position(name);
-            position.is_some_and(|(position, _)| set.get(&Step::Field(position)).is_some())
-        })
+        names.any(|name| step_to(self.definition, name).is_some_and(|step| set.get(&step).is_some()))
     }
 }
 
@@ -63,9 +60,7 @@ fn decode(schema: &Schema, of: Type<'_>, value: &Value) -> (bool, FieldSet) {
     }
     for (key, value) in fields {
         let step = match (key.split_at_checked(2), of) {
-            (Some(("f:", name)), Type::Struct(definition)) => {
-                definition.field_position(name).map(|(position, _)| Step::Field(position))
-            }
+            (Some(("f:", name)), Type::Struct(definition)) => step_to(definition, name),
             (Some(("f:", name)), Type::Map(_) | Type::Any) => Some(Step::Text(name.into())),
             (Some(("k:", identity)), Type::List { .. }) => Some(Step::Text(identity.into())),
             (Some(("v:", identity)), Type::Set) => Some(Step::Text(identity.into())),

@@ -5,14 +5,14 @@
 
 use super::types::Type;
 use crate::field::ERRORS_BYTES_MAX;
-use crate::schema::Schema;
+use crate::schema::{Definition, Schema};
 
 /// One step of the path to a field. The type at that position determines the meaning of the text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
     /// Index of a field in its definition.
     Field(u16),
-    /// Key of a map, or identity of a list item ([`Type::identity`]).
+    /// Key of a map, unknown field of an open struct, or identity of a list item ([`Type::identity`]).
     Text(Box<str>),
 }
 
@@ -47,12 +47,17 @@ impl FieldSet {
         &self.nodes
     }
 
-    /// Adds a node that sorts after all others. Empty nodes are ignored.
+    /// Adds a node for a new step; empty nodes are ignored. Callers go by name, so a node is the last one unless its struct has
+    /// unknown fields, which sort after the declared ones.
     pub(super) fn push(&mut self, step: Step, contained: bool, below: FieldSet) {
-        debug_assert!(self.nodes.last().is_none_or(|last| last.step < step), "nodes are sorted");
         let node = Node { step, contained, below };
-        if !node.is_empty() {
-            self.nodes.push(node);
+        match self.nodes.last() {
+            _ if node.is_empty() => {}
+            Some(last) if last.step > node.step => {
+                let at = self.nodes.partition_point(|other| other.step < node.step);
+                self.nodes.insert(at, node);
+            }
+            _ => self.nodes.push(node),
         }
     }
 
@@ -199,6 +204,14 @@ impl Room {
     }
 }
 
+/// The step to a field of a struct, if the struct can have it.
+pub(super) fn step_to(definition: &Definition, name: &str) -> Option<Step> {
+    match definition.field_position(name) {
+        Some((position, _)) => Some(Step::Field(position)),
+        None => definition.open.then(|| Step::Text(name.into())),
+    }
+}
+
 /// Type of the value that a step leads to.
 pub(super) fn below<'s>(schema: &'s Schema, of: Type<'s>, step: &Step) -> Type<'s> {
     match (of, step) {
@@ -207,7 +220,7 @@ pub(super) fn below<'s>(schema: &'s Schema, of: Type<'s>, step: &Step) -> Type<'
         }
         (Type::Map(value), _) => Type::of(schema, value),
         (Type::List { .. }, _) => of.item(schema),
-        (Type::Any, _) => Type::Any,
+        (Type::Any | Type::Struct(_), _) => Type::Any,
         _ => Type::Leaf,
     }
 }

@@ -10,7 +10,8 @@ pub(super) fn merge(schema: &Schema, of: Type<'_>, live: &mut Value, config: &Va
     match (of, &mut *live, config) {
         (Type::Struct(definition), Value::Object(live), Value::Object(config)) => {
             for (name, value) in config {
-                let of = definition.field(name).map_or(Type::Leaf, |field| Type::of(schema, field));
+                let unknown = if definition.open { Type::Any } else { Type::Leaf };
+                let of = definition.field(name).map_or(unknown, |field| Type::of(schema, field));
                 merge_field(schema, of, live, name, value);
             }
         }

@@ -53,10 +53,7 @@ fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet) {
     };
     match (of, &mut *value) {
         (Type::Struct(definition), Value::Object(fields)) => {
-            fields.retain(|name, value| match definition.field_position(name) {
-                Some((position, _)) => keep(Step::Field(position), value),
-                None => true,
-            });
+            fields.retain(|name, value| fields::step_to(definition, name).is_none_or(|step| keep(step, value)));
         }
         (Type::Map(_) | Type::Any, Value::Object(entries)) => {
             entries.retain(|key, value| keep(Step::Text(key.as_str().into()), value));

@@ -98,6 +98,7 @@ fn key_default(schema: &Schema, item: &Field, key: &str) -> Option<Value> {
     let definition = schema.at(index);
     let field = definition.field(key)?;
     match field.shape {
+        _ if schema.structure().is_some() && field.pointer => field.default.as_deref().cloned(),
         // The only key with a default of its own in the built-in kinds.
         Shape::String if key == "protocol" => Some("TCP".into()),
         // Go writes the name of a reference even if it is empty.

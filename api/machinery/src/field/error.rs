@@ -173,7 +173,7 @@ impl Error {
     }
 
     /// Approximate length of the message.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let value = match (&self.shown, &self.bad_value) {
             (Some(shown), _) => shown.len(),
             (None, value) => value.as_ref().map_or(0, encoded_bytes),

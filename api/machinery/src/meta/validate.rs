@@ -22,6 +22,13 @@ pub const FIELD_IS_IMMUTABLE: &str = "field is immutable";
 
 /// Validates the `metadata` of an object to be created, after a generated name has been set.
 pub fn validate(object: &Value, namespaced: bool, check_name: NameCheck, path: &Path) -> ErrorList {
+    let mut errors = validate_custom(object, namespaced, check_name, path);
+    errors.append(validate_finalizer_names(access::finalizers(object), &path.child("finalizers")));
+    errors
+}
+
+/// As [`validate`], for custom resources and their definitions. Their finalizers need no slash.
+pub fn validate_custom(object: &Value, namespaced: bool, check_name: NameCheck, path: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     let (name, generate_name, namespace) =
         (access::name(object), access::generate_name(object), access::namespace(object));
@@ -49,7 +56,6 @@ pub fn validate(object: &Value, namespaced: bool, check_name: NameCheck, path: &
     }
     errors.append(validate_nonnegative(access::generation(object), &path.child("generation")));
     errors.append(common(object, path));
-    errors.append(validate_finalizer_names(access::finalizers(object), &path.child("finalizers")));
     errors
 }
 

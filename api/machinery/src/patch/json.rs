@@ -10,6 +10,7 @@ use crate::codec::budget::Budget;
 use crate::codec::{COMPLAINTS_MAX, NESTING_DEPTH_MAX};
 use crate::gvk::GroupResource;
 use crate::status::{Details, Status};
+use crate::value::depth;
 use crate::value::{encoded_bytes, type_of};
 
 /// Operations in one patch; more are a 413.
@@ -263,14 +264,6 @@ fn levels(path: &str) -> usize {
 /// Checks the limit on nesting for a value of this depth at a path.
 fn fits(path: &str, depth: usize) -> Option<()> {
     (levels(path) + depth <= NESTING_DEPTH_MAX).then_some(())
-}
-
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or_default(),
-        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or_default(),
-        _ => 0,
-    }
 }
 
 /// The number of values in a value, counted up to a little more than `limit`.

@@ -39,6 +39,9 @@ impl Definition {
 
     /// [`Self::conform`] with the behaviour of another decoder.
     pub fn conform_as(&self, schema: &Schema, value: &mut Value, reader: Reader) -> Result<Vec<String>, String> {
+        if let Some(structure) = schema.structure().filter(|_| value.is_object()) {
+            return structure.prune(value);
+        }
         let mut walk = Walk { schema, unknown: Vec::new(), reader };
         let Some(fields) = value.as_object_mut() else {
             return Err(format!("json: cannot unmarshal {} into Go value of type {}", type_of(value), go_name(self)));

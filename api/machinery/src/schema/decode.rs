@@ -208,6 +208,7 @@ fn check_kind<'s>(
     let named = Some((kind.clone(), version.version.clone()));
     // Also registered in kube-apiserver's scheme, but never decoded.
     let is_known = match kind.as_str() {
+        _ if schema.structure().is_some() => true,
         "List" => api_version == "v1",
         "Scale" => matches!(api_version.as_str(), "extensions/v1beta1" | "apps/v1beta1" | "apps/v1beta2"),
         _ => false,
@@ -222,6 +223,9 @@ fn check_kind<'s>(
             "the API version in the data ({api_version}) does not match the expected API version ({expected_version})"
         );
         return Err(Mismatch { named: None, why });
+    }
+    if schema.structure().is_some() {
+        return Err(Mismatch { named, why: format!("kind must be {}", expected.kind) });
     }
     let internal = match expected.group.split('.').next().unwrap_or_default() {
         "" => "core",

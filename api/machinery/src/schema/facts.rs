@@ -16,6 +16,8 @@ pub struct Definition {
     pub scalar: Option<Scalar>,
     /// True if a patch replaces the value as a whole.
     pub atomic: bool,
+    /// True if objects may have further fields of any type.
+    pub open: bool,
     /// The kinds it describes; most types describe none.
     pub kinds: Vec<GroupVersionKind>,
     /// By name.
@@ -30,7 +32,7 @@ impl Definition {
         fields.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         let mut numbers: Box<[u16]> = (0..fields.len() as u16).collect();
         numbers.sort_by(|a, b| fields[usize::from(*a)].1.path().cmp(fields[usize::from(*b)].1.path()));
-        Definition { name: name.into(), scalar: None, atomic: false, kinds: Vec::new(), fields, numbers }
+        Definition { name: name.into(), scalar: None, atomic: false, open: false, kinds: Vec::new(), fields, numbers }
     }
 
     /// A field by its JSON name.

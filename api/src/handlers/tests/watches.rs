@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 
 /// A watch that is being read.
-struct Events {
+pub(super) struct Events {
     body: crate::http::Body,
     ready: VecDeque<Value>,
 }
 
 impl Events {
-    async fn open(server: &Server, path: &str, accept: &str) -> Self {
+    pub(super) async fn open(server: &Server, path: &str, accept: &str) -> Self {
         let (response, _) = server.open(Method::GET, path, &[("accept", accept)], Bytes::new()).await;
         assert_eq!(response.status(), 200, "{path}");
         Self { body: response.into_body(), ready: VecDeque::new() }
     }
 
-    async fn next(&mut self) -> Option<Value> {
+    pub(super) async fn next(&mut self) -> Option<Value> {
         while self.ready.is_empty() {
             let frame = self.body.frame().await?.expect("a frame").into_data().expect("data");
             for line in frame.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
@@ -30,7 +30,7 @@ impl Events {
         self.ready.pop_front()
     }
 
-    async fn expect(&mut self, kind: &str, name: &str) -> Value {
+    pub(super) async fn expect(&mut self, kind: &str, name: &str) -> Value {
         let event = self.next().await.expect("an event");
         assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!(kind), &json!(name)), "{event}");
         event["object"].clone()

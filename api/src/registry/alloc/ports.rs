@@ -45,7 +45,7 @@ pub enum PortError {
 
 impl NodePorts {
     pub(crate) fn new(storage: &Storage, range: RangeInclusive<u16>) -> Self {
-        let resource = Resource::new("alloc.raftsman", "v1", "nodeports", "NodePort", false);
+        let resource = Resource::new(super::PORTS_GROUP, "v1", "nodeports", "NodePort", false);
         Self { range, claims: Claims::new(storage, resource, "NodePort", |_| Value::Null) }
     }
 

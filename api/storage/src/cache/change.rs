@@ -22,8 +22,11 @@ pub(crate) struct Change {
 impl Change {
     /// A created or updated object.
     pub(crate) fn put(object: Arc<Stored>, previous: Option<Arc<Stored>>, created: bool, at: Instant) -> Self {
-        let kind = if created { EventKind::Added } else { EventKind::Modified };
-        Self::new(WatchItem::object_event(kind, object), previous, at)
+        let natural = match created {
+            true => WatchItem::object_event(EventKind::Added, object),
+            false => WatchItem::replacement(object, previous.clone()),
+        };
+        Self::new(natural, previous, at)
     }
 
     /// A deletion. Watchers get the last state, with the revision of the deletion.

@@ -71,3 +71,16 @@ async fn a_long_list_yields_to_other_tasks() {
         assert_eq!(pauses, turns, "{objects} more objects, {conditions} conditions");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_of_a_temporary_resource_starts_with_a_list_and_ends_with_the_resource() {
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let hats = storage.temporary(Resource::new("example.com", "v1", "hats", "Hat", true));
+    assert!(hats.cache.get().is_none());
+    hats.list(ListOptions::default()).await.expect("listed");
+    let cache = Arc::downgrade(hats.cache.get().expect("started"));
+    drop(hats);
+    // The paused clock advances when all tasks are idle.
+    tokio::time::timeout(std::time::Duration::from_secs(1), std::future::pending::<()>()).await.unwrap_err();
+    assert!(cache.upgrade().is_none());
+}

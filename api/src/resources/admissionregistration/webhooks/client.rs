@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const FORM: &str = "; desired format: https://host[/path]";
 
-pub(super) fn validate(config: &Value, path: &Path, errors: &mut ErrorList) {
+pub(crate) fn validate(config: &Value, path: &Path, errors: &mut ErrorList) {
     match (config["url"].as_str(), has(config, "service")) {
         (Some(url), false) => validate_url(url, &path.child("url"), errors),
         (None, true) => validate_service(&config["service"], &path.child("service"), errors),

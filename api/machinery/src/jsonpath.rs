@@ -1,0 +1,165 @@
+//! The JSONPath of printer columns and other paths in a CustomResourceDefinition, such as
+//! `.status.conditions[?(@.type=="Ready")].status`. Unions, recursive descent and nested filters are not supported.
+
+use serde_json::Value;
+use std::cmp::Ordering::{self, Equal, Greater, Less};
+
+/// The comparisons of a filter, with the orderings that satisfy them.
+const OPERATORS: [(&str, &[Ordering]); 6] = [
+    ("==", &[Equal]),
+    ("!=", &[Less, Greater]),
+    ("<=", &[Less, Equal]),
+    (">=", &[Greater, Equal]),
+    ("<", &[Less]),
+    (">", &[Greater]),
+];
+
+#[derive(Clone, Debug)]
+pub struct JsonPath(Vec<Step>);
+
+#[derive(Clone, Debug)]
+enum Step {
+    Field(String),
+    All,
+    /// Items from one index up to another. Negative ones count from the end.
+    Slice(i64, Option<i64>),
+    /// Items that have a value at a path, which may have to satisfy a comparison.
+    Filter(JsonPath, Option<(&'static [Ordering], Value)>),
+}
+
+impl JsonPath {
+    /// `None` if the path is invalid or not supported.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (mut steps, mut rest) = (Vec::new(), text.trim());
+        while !rest.is_empty() {
+            let (step, after) = step(rest)?;
+            steps.push(step);
+            rest = after;
+        }
+        Some(Self(steps))
+    }
+
+    /// The names in a path that consists only of fields.
+    pub fn names(&self) -> Option<Vec<&str>> {
+        self.0.iter().map(|step| if let Step::Field(name) = step { Some(name.as_str()) } else { None }).collect()
+    }
+
+    /// The first value that the path selects.
+    pub fn first<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+        first(&self.0, value)
+    }
+}
+
+/// The first step of a path, and the text after it.
+fn step(text: &str) -> Option<(Step, &str)> {
+    if let Some(rest) = text.strip_prefix(".*").or_else(|| text.strip_prefix("[*]")) {
+        return Some((Step::All, rest));
+    }
+    if let Some(rest) = text.strip_prefix('.') {
+        let (name, rest) = name(rest, &['.', '[']);
+        return (!name.is_empty()).then_some((Step::Field(name), rest));
+    }
+    if let Some(rest) = text.strip_prefix("['") {
+        let (name, rest) = name(rest, &['\'']);
+        return Some((Step::Field(name), rest.strip_prefix("']")?));
+    }
+    if let Some(rest) = text.strip_prefix("[?(") {
+        let (condition, rest) = rest.split_once(")]")?;
+        return Some((filter(condition.trim().strip_prefix('@')?)?, rest));
+    }
+    let (range, rest) = text.strip_prefix('[')?.split_once(']')?;
+    let bound = |text: &str| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) };
+    let step = match range.split_once(':') {
+        Some((start, end)) => Step::Slice(bound(start)?.unwrap_or(0), bound(end)?),
+        None => {
+            range.parse().ok().map(|index: i64| Step::Slice(index, index.checked_add(1).filter(|end| *end != 0)))?
+        }
+    };
+    Some((step, rest))
+}
+
+/// Reads up to one of `ends`. A backslash escapes the next character.
+fn name<'a>(text: &'a str, ends: &[char]) -> (String, &'a str) {
+    let (mut name, mut characters) = (String::new(), text.char_indices());
+    while let Some((at, character)) = characters.next() {
+        match character {
+            '\\' => name.extend(characters.next().map(|(_, escaped)| escaped)),
+            _ if ends.contains(&character) => return (name, &text[at..]),
+            _ => name.push(character),
+        }
+    }
+    (name, "")
+}
+
+fn filter(condition: &str) -> Option<Step> {
+    let Some(at) = condition.find(['=', '!', '<', '>']) else {
+        return Some(Step::Filter(JsonPath::parse(condition)?, None));
+    };
+    let (path, rest) = condition.split_at(at);
+    let (orderings, literal) =
+        OPERATORS.into_iter().find_map(|(text, orderings)| Some((orderings, rest.strip_prefix(text)?.trim())))?;
+    let literal = match literal.strip_prefix('\'') {
+        Some(quoted) => quoted.strip_suffix('\'')?.into(),
+        None => serde_json::from_str(literal).ok()?,
+    };
+    Some(Step::Filter(JsonPath::parse(path)?, Some((orderings, literal))))
+}
+
+fn first<'v>(steps: &[Step], value: &'v Value) -> Option<&'v Value> {
+    let Some((step, rest)) = steps.split_first() else { return Some(value) };
+    let next = |value: &'v Value| first(rest, value);
+    match (step, value) {
+        (Step::Field(name), _) => next(value.get(name)?),
+        (Step::All, Value::Object(fields)) => fields.values().find_map(next),
+        (Step::All, Value::Array(items)) => items.iter().find_map(next),
+        (Step::Slice(start, end), Value::Array(items)) => {
+            let position =
+                |index: i64| usize::try_from(if index < 0 { index + items.len() as i64 } else { index }).ok();
+            items.get(position(*start)?..end.map_or(Some(items.len()), position)?)?.iter().find_map(next)
+        }
+        (Step::Filter(path, comparison), Value::Array(items)) => {
+            let satisfies = |found: &Value| {
+                comparison.as_ref().is_none_or(|(wanted, literal)| {
+                    compare(found, literal).is_some_and(|order| wanted.contains(&order))
+                })
+            };
+            items.iter().filter(|item| path.first(item).is_some_and(satisfies)).find_map(next)
+        }
+        _ => None,
+    }
+}
+
+fn compare(a: &Value, b: &Value) -> Option<Ordering> {
+    match (a, b) {
+        (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
+        (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
+        _ => a.as_f64()?.partial_cmp(&b.as_f64()?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_selects_its_first_match() {
+        let object = serde_json::json!({"a.b": 1, "list": [{"type": "A", "n": 2}, {"type": "B", "n": 3, "x": true}]});
+        for (path, expected) in [
+            (r".a\.b", Some(1)),
+            ("['a.b']", Some(1)),
+            (".list[*].n", Some(2)),
+            (".list[-1].n", Some(3)),
+            (".list[-1:].n", Some(3)),
+            (".list[2].n", None),
+            (r#".list[?(@.type == "B")].n"#, Some(3)),
+            (".list[?(@.type!='A')].n", Some(3)),
+            (".list[?(@.n>3)].n", None),
+            (".list[?(@.x)].n", Some(3)),
+        ] {
+            assert_eq!(JsonPath::parse(path).unwrap().first(&object).and_then(Value::as_i64), expected, "{path}");
+        }
+        for path in ["a", ".a[", ".a[x]", ".a[?(@.b=1)]", "..a"] {
+            assert!(JsonPath::parse(path).is_none(), "{path}");
+        }
+    }
+}

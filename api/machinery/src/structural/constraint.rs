@@ -1,0 +1,165 @@
+//! The keywords of OpenAPI that restrict values.
+
+use super::pattern::{Pattern, Patterns};
+use super::{At, Node, format, texts};
+use crate::field::Error;
+use crate::gotext::quote;
+use crate::value::{items_at, str_or_empty};
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Relative error up to which a quotient of doubles counts as whole.
+const MULTIPLE_TOLERANCE: f64 = 1e-12;
+
+#[derive(Debug)]
+pub(super) enum Constraint {
+    AllOf(Vec<Node>),
+    AnyOf(Vec<Node>),
+    OneOf(Vec<Node>),
+    Not(Box<Node>),
+    MaxLength(usize),
+    MinLength(usize),
+    Pattern(Arc<Pattern>),
+    Format(String, fn(&str) -> bool),
+    Int32,
+    MultipleOf(f64),
+    Minimum {
+        limit: f64,
+        is_exclusive: bool,
+    },
+    Maximum {
+        limit: f64,
+        is_exclusive: bool,
+    },
+    MinItems(usize),
+    MaxItems(usize),
+    Enum(Vec<Value>),
+    MinProperties(usize),
+    MaxProperties(usize),
+    /// `additionalProperties: false`
+    NoProperties,
+    Required(Box<str>),
+}
+
+impl Constraint {
+    /// The constraints of a node.
+    pub(super) fn all(schema: &Value, patterns: &mut Patterns) -> Vec<Self> {
+        let mut all = Vec::new();
+        let nodes = |list: &Value, patterns: &mut Patterns| {
+            items_at(list, &[]).iter().map(|one| Node::compile(one, false, patterns)).collect()
+        };
+        for (keyword, value) in schema.as_object().into_iter().flatten() {
+            let count = value.as_u64().and_then(|count| usize::try_from(count).ok());
+            let (number, text) = (value.as_f64(), str_or_empty(value, &[]));
+            all.extend(match keyword.as_str() {
+                "allOf" => Some(Self::AllOf(nodes(value, patterns))),
+                "anyOf" => Some(Self::AnyOf(nodes(value, patterns))),
+                "oneOf" => Some(Self::OneOf(nodes(value, patterns))),
+                "not" => Some(Self::Not(Box::new(Node::compile(value, false, patterns)))),
+                "maxLength" => count.map(Self::MaxLength),
+                "minLength" => count.map(Self::MinLength),
+                "pattern" => Some(Self::Pattern(patterns.get(text))),
+                "format" if text == "int32" && schema["type"] == "integer" => Some(Self::Int32),
+                "format" => format::check_of(text).map(|check| Self::Format(text.to_owned(), check)),
+                "multipleOf" => number.map(Self::MultipleOf),
+                "minimum" => {
+                    number.map(|limit| Self::Minimum { limit, is_exclusive: schema["exclusiveMinimum"] == true })
+                }
+                "maximum" => {
+                    number.map(|limit| Self::Maximum { limit, is_exclusive: schema["exclusiveMaximum"] == true })
+                }
+                "minItems" => count.map(Self::MinItems),
+                "maxItems" => count.map(Self::MaxItems),
+                "enum" => value.as_array().cloned().map(Self::Enum),
+                "minProperties" => count.map(Self::MinProperties),
+                "maxProperties" => count.map(Self::MaxProperties),
+                "additionalProperties" => (*value == false).then_some(Self::NoProperties),
+                _ => None,
+            });
+        }
+        all.extend(texts(schema, "required").map(|name| Self::Required(name.into())));
+        all
+    }
+
+    /// The error of a value that violates a constraint without nested schemas. Most constraints apply to one type only.
+    pub(super) fn check(&self, at: &At<'_>, value: &Value) -> Option<Error> {
+        let path = || at.dotted_path();
+        let invalid =
+            |shown: Value, text: String| Error::invalid(&path(), shown, format!("{} in body {text}", at.dotted()));
+        Some(match (self, value) {
+            (Self::MaxLength(max), Value::String(text)) if text.chars().count() > *max => {
+                Error::too_long(&path(), *max)
+            }
+            (Self::MinLength(min), Value::String(text)) if text.chars().count() < *min => {
+                invalid(value.clone(), format!("should be at least {min} chars long"))
+            }
+            (Self::Pattern(pattern), Value::String(text))
+                if !pattern.regex().is_ok_and(|regex| regex.is_match(text)) =>
+            {
+                invalid(value.clone(), format!("should match '{}'", pattern.text))
+            }
+            (Self::Format(name, check), Value::String(text)) if !check(text) => wrong_type(at, name, text),
+            (Self::MinItems(min), Value::Array(items)) if items.len() < *min => {
+                invalid(items.len().into(), format!("should have at least {min} items"))
+            }
+            (Self::MaxItems(max), Value::Array(items)) if items.len() > *max => {
+                Error::too_many(&path(), items.len(), *max)
+            }
+            (Self::MinProperties(min), Value::Object(fields)) if fields.len() < *min => {
+                invalid(fields.len().into(), format!("should have at least {min} properties"))
+            }
+            (Self::MaxProperties(max), Value::Object(fields)) if fields.len() > *max => {
+                Error::too_many(&path(), fields.len(), *max)
+            }
+            (Self::NoProperties, Value::Object(fields)) => {
+                let name = fields.keys().next()?;
+                Error::invalid(
+                    &path(),
+                    name.as_str(),
+                    format!("{}.{name} in body is a forbidden property", at.dotted()),
+                )
+            }
+            (Self::Required(name), Value::Object(fields)) if !fields.contains_key(&**name) => {
+                Error::required(&At::Field(at, name).dotted_path(), "")
+            }
+            (Self::Enum(values), _)
+                if !values.iter().any(|one| one == value || one.is_f64() && one.as_f64() == value.as_f64()) =>
+            {
+                let texts: Vec<String> =
+                    values.iter().map(|one| one.as_str().map_or_else(|| one.to_string(), String::from)).collect();
+                Error::not_supported(&path(), value.clone(), &texts.iter().map(String::as_str).collect::<Vec<_>>())
+            }
+            (Self::Int32, Value::Number(number)) if i32::try_from(number.as_i64()?).is_err() => {
+                let text = format!("Checked value must be of type integer with format int32 in {}", at.dotted());
+                Error::invalid(&At::Root.path(), "", text)
+            }
+            (_, Value::Number(number)) => invalid(value.clone(), self.check_number(number.as_f64()?)?),
+            _ => return None,
+        })
+    }
+
+    fn check_number(&self, number: f64) -> Option<String> {
+        let (is_valid, relation, limit) = match *self {
+            Self::Minimum { limit, is_exclusive: true } => (number > limit, "greater than", limit),
+            Self::Minimum { limit, .. } => (number >= limit, "greater than or equal to", limit),
+            Self::Maximum { limit, is_exclusive: true } => (number < limit, "less than", limit),
+            Self::Maximum { limit, .. } => (number <= limit, "less than or equal to", limit),
+            Self::MultipleOf(factor) if factor.fract() == 0.0 => (number % factor == 0.0, "a multiple of", factor),
+            Self::MultipleOf(factor) => {
+                let quotient = number / factor;
+                ((quotient - quotient.round()).abs() <= quotient.abs() * MULTIPLE_TOLERANCE, "a multiple of", factor)
+            }
+            _ => return None,
+        };
+        (!is_valid).then(|| format!("should be {relation} {limit}"))
+    }
+}
+
+/// The error for a value of another type or format.
+pub(super) fn wrong_type(at: &At<'_>, expected: &str, found: &str) -> Error {
+    Error::type_invalid(
+        &at.dotted_path(),
+        found,
+        format!("{} in body must be of type {expected}: {}", at.dotted(), quote(found)),
+    )
+}

@@ -1,0 +1,127 @@
+//! The formats of strings that kube-apiserver checks. All others are ignored.
+
+use crate::{duration, names, time};
+use base64::Engine;
+use std::net::{IpAddr, Ipv6Addr};
+
+/// Units of durations such as `3 days`, besides those of Go. Longer words may begin with the last ones.
+const UNITS: [&str; 10] = ["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w"];
+const UNIT_WORDS: [&str; 9] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week", "wk"];
+
+/// The check of a format, if it has one.
+pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
+    Some(match format.replace('-', "").as_str() {
+        "bsonobjectid" => |text| is_hex(text, 24),
+        "byte" => |text| base64::engine::general_purpose::STANDARD.decode(text).is_ok(),
+        "cidr" => is_cidr,
+        "creditcard" => is_card,
+        "date" => |text| text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
+        "datetime" => |text| time::parse(&text.to_ascii_uppercase()).is_some(),
+        "duration" => is_duration,
+        "email" => |text| {
+            text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && is_host(host.trim_end_matches('>')))
+        },
+        "hexcolor" => |text| [3, 6].into_iter().any(|digits| is_hex(text.strip_prefix('#').unwrap_or(text), digits)),
+        "hostname" => is_host,
+        "ipv4" => |text| is_ipv4(text) || text.contains('.') && text.parse::<IpAddr>().is_ok(),
+        "ipv6" => |text| text.parse::<Ipv6Addr>().is_ok(),
+        "isbn" => |text| is_isbn10(text) || is_isbn13(text),
+        "isbn10" => is_isbn10,
+        "isbn13" => is_isbn13,
+        "k8slongname" => |text| names::is_dns1123_subdomain(text).is_empty(),
+        "k8sshortname" => |text| names::is_dns1123_label(text).is_empty(),
+        "mac" => is_mac,
+        "rgbcolor" => is_rgb,
+        "ssn" => |text| text.split(['-', ' ']).map(str::len).eq([3, 2, 4]) && digits(text).len() == 9,
+        "uri" => is_uri,
+        "uuid" => |text| uuid_version(text).is_some(),
+        "uuid3" => |text| uuid_version(text) == Some('3'),
+        "uuid4" => |text| uuid_version(text) == Some('4'),
+        "uuid5" => |text| uuid_version(text) == Some('5'),
+        _ => return None,
+    })
+}
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn octet(text: &str) -> Option<u8> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+/// Leading zeros are allowed, as in kube-apiserver.
+fn is_ipv4(text: &str) -> bool {
+    text.split('.').map(|part| octet(part).is_some()).eq([true; 4])
+}
+
+fn is_cidr(text: &str) -> bool {
+    let Some((address, bits)) = text.split_once('/') else { return false };
+    octet(bits).is_some_and(|bits| bits <= 32 && is_ipv4(address) || bits <= 128 && address.parse::<Ipv6Addr>().is_ok())
+}
+
+fn is_host(text: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_alphanumeric() || c == '-')
+    };
+    text.len() <= 255 && text.split('.').all(is_label)
+}
+
+fn is_mac(text: &str) -> bool {
+    [(':', 2), ('-', 2), ('.', 4)].into_iter().any(|(separator, digits)| {
+        text.split(separator).all(|part| is_hex(part, digits))
+            && [12, 16, 40].contains(&(text.split(separator).count() * digits))
+    })
+}
+
+/// An absolute URI or an absolute path.
+fn is_uri(text: &str) -> bool {
+    let is_scheme = |scheme: &str| {
+        scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+            && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+    };
+    !text.contains(char::is_control)
+        && (text.starts_with('/') || text.split_once(':').is_some_and(|(scheme, _)| is_scheme(scheme)))
+}
+
+fn is_duration(text: &str) -> bool {
+    let is_unit = |word: &str| UNITS.contains(&word) || UNIT_WORDS.iter().any(|unit| word.starts_with(unit));
+    duration::parse(text).is_some()
+        || text.to_lowercase().split(|c: char| c.is_ascii_digit()).skip(1).map(str::trim).any(is_unit)
+}
+
+fn is_rgb(text: &str) -> bool {
+    let parts = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
+    parts.is_some_and(|parts| parts.split(',').map(|part| octet(part.trim()).is_some()).eq([true; 3]))
+}
+
+fn uuid_version(text: &str) -> Option<char> {
+    let digits = text.replacen('-', "", 4);
+    digits.chars().nth(12).filter(|_| is_hex(&digits, 32))
+}
+
+/// The digits of a number with separators; none if it has other characters.
+fn digits(text: &str) -> Vec<u32> {
+    text.chars().filter(|c| !"- ".contains(*c)).map(|c| c.to_digit(10)).collect::<Option<_>>().unwrap_or_default()
+}
+
+fn is_isbn10(text: &str) -> bool {
+    let digits = text.strip_suffix('X').map_or_else(|| digits(text), |rest| [digits(rest), vec![10]].concat());
+    digits.len() == 10 && digits.iter().zip(1..).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(11)
+}
+
+fn is_isbn13(text: &str) -> bool {
+    let digits = digits(text);
+    digits.len() == 13
+        && digits.iter().zip([1, 3].repeat(7)).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(10)
+}
+
+/// The checksum of Luhn.
+fn is_card(text: &str) -> bool {
+    let digits = digits(text);
+    let products = digits.iter().rev().zip([1_u32, 2].repeat(8)).map(|(digit, weight)| digit * weight);
+    (13..=16).contains(&digits.len())
+        && products.map(|product| product / 10 + product % 10).sum::<u32>().is_multiple_of(10)
+}

@@ -1,0 +1,137 @@
+//! Pruning and defaults.
+
+use super::{At, Node, OBJECT_META, RESOURCE_FIELDS};
+use crate::codec::{COMPLAINTS_MAX, DECODED_BYTES_MAX};
+use crate::field::Error;
+use crate::schema::Schema;
+use crate::value::encoded_bytes;
+use serde_json::Value;
+
+/// Length of all defaults of one object. Further ones are not set: the object is then too large for the store anyway. Without
+/// a limit, a long list of empty items would multiply a large default.
+const DEFAULTS_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// Maps with fields in one object, after which no defaults are set. Each needs more than 512 bytes, so no request has that many.
+const MAPS_MAX: usize = DECODED_BYTES_MAX / 512;
+/// Doubles represent all integers up to this one exactly.
+const WHOLE_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+
+impl Node {
+    /// Removes unknown fields, and nulls that are neither allowed nor replaced by a default. Returns messages about the unknown
+    /// fields.
+    ///
+    /// # Errors
+    /// The metadata of the resource or of an embedded one has a wrong type.
+    pub fn prune(&self, value: &mut Value) -> Result<Vec<String>, String> {
+        let mut unknown = Vec::new();
+        self.prune_at(&At::Root, value, false, &mut unknown).map(|()| unknown)
+    }
+
+    /// `keeps` is true for the items of a list that keeps unknown fields.
+    fn prune_at(&self, at: &At<'_>, value: &mut Value, keeps: bool, unknown: &mut Vec<String>) -> Result<(), String> {
+        let keeps = keeps || self.keeps_unknown_fields;
+        match value {
+            Value::Object(fields) => {
+                let mut removed = Vec::new();
+                for (name, value) in fields.iter_mut() {
+                    let here = At::Field(at, name);
+                    match self.member(name) {
+                        _ if self.is_resource && RESOURCE_FIELDS.contains(&name.as_str()) => match name.as_str() {
+                            _ if value.is_null() => removed.push(name.clone()),
+                            "metadata" => prune_metadata(&here, value, unknown)?,
+                            _ if value.is_string() => {}
+                            _ => {
+                                return Err(Error::invalid(&here.path(), value.clone(), "must be a string").to_string());
+                            }
+                        },
+                        Some(node) if value.is_null() && !node.is_nullable && node.default.is_none() => {
+                            removed.push(name.clone())
+                        }
+                        Some(node) => node.prune_at(&here, value, false, unknown)?,
+                        None if keeps => {}
+                        None => {
+                            if unknown.len() < COMPLAINTS_MAX {
+                                unknown.push(format!("unknown field \"{}\"", here.dotted()));
+                            }
+                            removed.push(name.clone());
+                        }
+                    }
+                }
+                removed.iter().for_each(|name| drop(fields.remove(name)));
+            }
+            Value::Array(items) => {
+                let none = Self::default();
+                let node = self.items.as_deref().unwrap_or(&none);
+                for (index, item) in items.iter_mut().enumerate() {
+                    node.prune_at(&At::Index(at, index), item, keeps, unknown)?;
+                }
+            }
+            // Go writes 1.0 as 1, and its clients cannot read 1.0 into an integer.
+            Value::Number(number) if number.is_f64() => {
+                if let Some(whole) = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() <= WHOLE_MAX)
+                {
+                    *number = (whole as i64).into();
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sets the defaults of absent fields, and of nulls that are not allowed. Returns false if the object has become too large.
+    pub fn set_defaults(&self, value: &mut Value) -> bool {
+        let mut used = Used::default();
+        self.default_within(value, &mut used);
+        used.is_allowed()
+    }
+
+    fn default_within(&self, value: &mut Value, used: &mut Used) {
+        if !used.is_allowed() {
+            return;
+        }
+        if value.is_null() && !self.is_nullable {
+            *value = self.counted_default(used);
+        }
+        match (value, &self.items) {
+            (Value::Object(fields), _) => {
+                for (name, node) in self.defaulted.iter().map(|at| &self.properties[*at]) {
+                    if !fields.contains_key(&**name) {
+                        used.bytes += name.len();
+                        fields.insert(name.to_string(), node.counted_default(used));
+                    }
+                }
+                used.maps += usize::from(!fields.is_empty());
+                for (name, value) in fields {
+                    if let Some(node) = self.member(name) {
+                        node.default_within(value, used);
+                    }
+                }
+            }
+            (Value::Array(items), Some(node)) => items.iter_mut().for_each(|item| node.default_within(item, used)),
+            _ => {}
+        }
+    }
+
+    fn counted_default(&self, used: &mut Used) -> Value {
+        self.default.as_deref().inspect(|default| used.bytes += encoded_bytes(default)).cloned().unwrap_or_default()
+    }
+}
+
+#[derive(Default)]
+struct Used {
+    bytes: usize,
+    maps: usize,
+}
+
+impl Used {
+    fn is_allowed(&self) -> bool {
+        self.bytes <= DEFAULTS_BYTES_MAX && self.maps <= MAPS_MAX
+    }
+}
+
+fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) -> Result<(), String> {
+    let schema = Schema::built_in();
+    let found = schema.named(OBJECT_META).expect("ObjectMeta is built in").conform(schema, metadata)?;
+    let found = found.iter().take(COMPLAINTS_MAX.saturating_sub(unknown.len()));
+    unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
+    Ok(())
+}

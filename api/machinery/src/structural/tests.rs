@@ -1,0 +1,136 @@
+use super::*;
+use crate::codec::{self, Format};
+use serde_json::json;
+
+/// Parses YAML in which `x-` stands for `x-kubernetes-`.
+fn yaml(text: &str) -> Value {
+    codec::decode(Format::Yaml, text.replace("x-", "x-kubernetes-").as_bytes()).unwrap().value
+}
+
+/// The schema of a resource with the field `f`.
+fn with_field(schema: &str) -> Value {
+    json!({"type": "object", "properties": {"f": yaml(schema)}})
+}
+
+/// The errors of a value of `f`.
+fn errors(schema: &str, new: &str, old: Option<&str>) -> String {
+    let (schema, object) = (with_field(schema), |text: &str| yaml(&format!("f: {text}")));
+    assert_eq!(check(&schema, &Path::root("s")).aggregate(), None);
+    Node::root(&schema).validate(&object(new), old.map(object).as_ref()).aggregate().unwrap_or_default()
+}
+
+// proves: EX-01
+#[test]
+fn unknown_fields_are_pruned_unless_the_schema_keeps_them() {
+    let root =
+        Node::root(&with_field("{type: object, x-preserve-unknown-fields: true, properties: {known: {type: object}}}"));
+    let mut object = yaml("{kind: K, metadata: {name: a, b: 1}, other: 1, f: {kept: {a: null}, known: {c: 1}}}");
+    let unknown = root.prune(&mut object).unwrap();
+    assert_eq!(unknown, ["f.known.c", "metadata.b", "other"].map(|path| format!("unknown field \"{path}\"")));
+    assert_eq!(object, yaml("{kind: K, metadata: {name: a}, f: {kept: {a: null}, known: {}}}"));
+    assert!(root.prune(&mut yaml("{metadata: {labels: 1}}")).is_err());
+}
+
+// proves: EX-02
+#[test]
+fn nulls_are_kept_defaulted_or_removed() {
+    let fields =
+        "a: {nullable: true, default: 1}, b: {default: 2}, c: {}, d: {default: {}, properties: {e: {default: 3}}}";
+    let root = Node::root(&yaml(&format!("properties: {{{fields}}}")));
+    let mut object = yaml("{a: null, b: null, c: null}");
+    root.prune(&mut object).unwrap();
+    root.set_defaults(&mut object);
+    assert_eq!(object, yaml("{a: null, b: 2, d: {e: 3}}"));
+}
+
+#[test]
+fn a_long_list_multiplies_neither_defaults_nor_constraints_without_limit() {
+    let root = Node::root(&json!({"items": {"properties": {"a": {"default": "a".repeat(100_000)}}}}));
+    let mut list = Value::from(vec![json!({}); 1_000]);
+    assert!(!root.set_defaults(&mut list));
+    assert!(crate::value::encoded_bytes(&list) < 4_000_000);
+    let root = Node::root(&json!({"items": {"enum": vec![0; 10_000]}}));
+    assert!(root.validate(&vec![0; 10_000].into(), None).aggregate().unwrap().contains("too many steps"));
+}
+
+// proves: EX-04
+#[test]
+fn values_are_checked_against_their_schema() {
+    let keyed = "{type: array, x-list-type: map, x-list-map-keys: [k], \
+                 items: {type: object, required: [k], properties: {k: {type: string}}}}";
+    let embedded = "{type: object, x-embedded-resource: true, x-preserve-unknown-fields: true}";
+    for (schema, valid, invalid, error) in [
+        ("{type: integer}", "1", "1.5", r#"f: Invalid value: "number": f in body must be of type integer: "number""#),
+        ("{type: number, minimum: 1, exclusiveMinimum: true}", "2", "1", "f in body should be greater than 1"),
+        ("{type: number, multipleOf: 0.1}", "0.3", "0.35", "should be a multiple of 0.1"),
+        ("{type: integer, format: int32}", "7", "3000000000", "with format int32"),
+        ("{type: string, maxLength: 2}", "ää", "abc", "f: Too long"),
+        (r"{type: string, pattern: '^\w+$'}", "a", "ä", r"should match '^\w+$'"),
+        ("{type: string, enum: [a]}", "a", "b", r#"Unsupported value: "b": supported values: "a""#),
+        ("{type: string, format: date-time}", "'2020-01-02T03:04:05.6+01:00'", "noon", "of type date-time"),
+        ("{type: string, format: cidr}", "10.0.0.0/8", "10.0.0.0/33", "of type cidr"),
+        ("{type: string, format: duration}", "3 days", "soon", "of type duration"),
+        ("{type: string, format: isbn}", "0-8044-2957-X", "0-8044-2957-1", "of type isbn"),
+        ("{type: integer, oneOf: [{minimum: 1}, {maximum: 2}]}", "3", "2", "Found 2 valid alternatives"),
+        ("{type: integer, not: {enum: [1]}}", "2", "1", "must not validate the schema (not)"),
+        ("{x-int-or-string: true, anyOf: [{type: integer}, {type: string}]}", "5%", "true", "integer,string"),
+        ("{type: array, x-list-type: set, items: {type: integer}}", "[1, 2]", "[1, 1]", "f[1]: Duplicate value: 1"),
+        (keyed, "[{k: a}, {k: b}]", "[{k: a}, {k: a}]", r#"f[1]: Duplicate value: {"k":"a"}"#),
+        (keyed, "[]", "[{}]", "f[0].k: Required value"),
+        (embedded, "{apiVersion: v1, kind: Pod}", "{apiVersion: v1}", "f.kind: Required value"),
+    ] {
+        assert_eq!(errors(schema, valid, None), "", "{schema}");
+        let found = errors(schema, invalid, None);
+        assert!(found.contains(error), "{schema}: {found}");
+        assert_eq!(errors(schema, invalid, Some(invalid)), "", "unchanged values are not checked");
+    }
+}
+
+// proves: EX-03
+#[test]
+fn rules_see_old_values_and_spare_unchanged_ones() {
+    let schema = "
+        type: array
+        x-list-type: map
+        x-list-map-keys: [k]
+        items:
+          type: object
+          required: [k]
+          properties: {k: {type: string}, v: {type: integer, x-validations: [{rule: self >= oldSelf}]}}
+          x-validations: [{rule: self.v < 9, fieldPath: .v, reason: FieldValueForbidden, messageExpression: self.k}]";
+    assert_eq!(errors(schema, "[{k: a, v: 9}]", None), "f[0].v: Forbidden: a");
+    let old = Some("[{k: a, v: 9}, {k: b, v: 2}]");
+    assert_eq!(errors(schema, "[{k: b, v: 3}, {k: a, v: 9}]", old), "");
+    assert_eq!(errors(schema, "[{k: b, v: 1}]", old), "f[0].v: Invalid value: 1: failed rule: self >= oldSelf");
+    assert!(errors(schema, "[{v: 9}]", None).contains("some validation rules were not checked"));
+    let pairs = "{type: array, maxItems: 1500, items: {type: integer}, \
+                 x-validations: [{rule: 'self.all(a, self.all(b, a == b))'}]}";
+    assert!(errors(pairs, &format!("{:?}", [0; 1_500]), None).contains("call cost exceeds limit"));
+}
+
+// proves: EX-01
+#[test]
+fn invalid_schemas_are_rejected() {
+    let list = |rest: &str| format!("{{type: array, items: {{type: integer{rest}}}");
+    for (schema, error) in [
+        ("{}", "s.properties[f].type: Required value: must not be empty for specified object fields"),
+        ("{type: array}", "items: Required value"),
+        ("{type: string, $ref: a}", "$ref is not supported"),
+        ("{type: string, pattern: '('}", "must be a valid regular expression"),
+        ("{type: string, anyOf: [{type: string}]}", "anyOf[0].type: Forbidden: must be empty to be structural"),
+        ("{type: string, default: 1}", "default in body must be of type string"),
+        ("{type: object, default: {a: 1}}", "must not have unknown fields"),
+        ("{type: object, x-validations: [{rule: self.z > 0}]}", "undefined field 'z'"),
+        ("{type: integer, x-validations: [{rule: self}]}", "must evaluate to a bool"),
+        (&list("}, x-list-type: map"), "must not be empty if"),
+        (&list(", x-validations: [{rule: self == oldSelf}]}"), "uncorrelatable"),
+        (&list("}, x-validations: [{rule: 'self.all(a, self.all(b, a == b))'}]"), "exceeds budget"),
+        (
+            &format!("{{type: array, items: {}}}", list("}, x-validations: [{rule: 'self.all(a, a > 0)'}]")),
+            "exceeds budget",
+        ),
+    ] {
+        let found = check(&with_field(schema), &Path::root("s")).aggregate().unwrap_or_default();
+        assert!(found.contains(error), "{schema}: {found}");
+    }
+}

@@ -1,0 +1,178 @@
+//! Validation of objects. Values that an update leaves unchanged are not checked again ("ratcheting"), so that a stricter schema
+//! does not block other changes of existing objects.
+
+use super::constraint::{Constraint, wrong_type};
+use super::{At, INTEGER_OR_STRING, Node, ROOT_PATH, rules};
+use crate::field::{Error, ErrorKind, ErrorList};
+use crate::gotext::quote;
+use crate::gvk::GroupVersion;
+use crate::{meta, names};
+use serde_json::{Value, json};
+use std::collections::HashMap;
+
+/// Work for the constraints of one object, about one step per value and constraint. An object that needs more is rejected.
+const STEPS_MAX: usize = 20_000_000;
+/// Bytes of a string or of a message that count as one step.
+const STEP_BYTES: usize = 4;
+
+const RULES_SKIPPED: &str = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
+
+impl Node {
+    /// Validates a pruned and defaulted value. `old` is `None` for a create.
+    pub fn validate(&self, value: &Value, old: Option<&Value>) -> ErrorList {
+        self.validate_at(&At::Root, value, old, &mut 0, &rules::budget())
+    }
+
+    pub(super) fn validate_at(
+        &self,
+        at: &At<'_>,
+        value: &Value,
+        old: Option<&Value>,
+        steps: &mut usize,
+        budget: &crate::cel::Budget,
+    ) -> ErrorList {
+        let mut walk = Walk { errors: ErrorList::new(), steps };
+        walk.value(self, at, value, old);
+        let mut errors = walk.errors;
+        if *steps > STEPS_MAX {
+            return Error::forbidden(&at.path(), "validation against the schema takes too many steps").into();
+        }
+        // Rules rely on types, required fields and sizes.
+        let blocks_rules =
+            |error: &Error| !matches!(error.kind, ErrorKind::Invalid | ErrorKind::Duplicate | ErrorKind::Forbidden);
+        if self.has_rules && errors.iter().any(blocks_rules) {
+            errors.push(Error::invalid(&at.path(), Value::Null, RULES_SKIPPED));
+        } else {
+            errors.append(rules::validate(self, at, value, old, budget));
+        }
+        errors
+    }
+}
+
+struct Walk<'a> {
+    errors: ErrorList,
+    steps: &'a mut usize,
+}
+
+impl Walk<'_> {
+    fn is_over(&self) -> bool {
+        *self.steps > STEPS_MAX || self.errors.is_full()
+    }
+
+    fn fail(&mut self, error: Error) {
+        *self.steps += error.bytes() / STEP_BYTES;
+        self.errors.push(error);
+    }
+
+    fn value(&mut self, node: &Node, at: &At<'_>, value: &Value, old: Option<&Value>) {
+        if self.is_over() || old == Some(value) || value.is_null() && (node.is_nullable || node.type_name.is_empty()) {
+            return;
+        }
+        *self.steps += 1 + value.as_object().map_or(0, |fields| fields.len());
+        match (node.type_name, type_name(value)) {
+            ("", _) | ("number", "integer") | (INTEGER_OR_STRING, "integer" | "string") => {}
+            (expected, found) if expected == found => {}
+            (expected, found) => self.fail(wrong_type(at, expected, found)),
+        }
+        node.children(at, value, old, &mut |node, at, value, old| self.value(node, at, value, old));
+        node.constraints.iter().for_each(|constraint| self.constraint(constraint, at, value));
+        if let (Some(_), Value::Array(items)) = (node.list, value) {
+            self.unique(node, at, items);
+        }
+        if node.is_resource && value.is_object() && !matches!(at, At::Root) {
+            self.embedded(at, value);
+        }
+    }
+
+    fn constraint(&mut self, constraint: &Constraint, at: &At<'_>, value: &Value) {
+        *self.steps += match constraint {
+            Constraint::Enum(values) => values.len(),
+            _ => 1 + value.as_str().map_or(0, str::len) / STEP_BYTES,
+        };
+        let nodes = match constraint {
+            _ if self.is_over() => return,
+            Constraint::AllOf(nodes) | Constraint::AnyOf(nodes) | Constraint::OneOf(nodes) => &nodes[..],
+            Constraint::Not(node) => std::slice::from_ref(&**node),
+            _ => return constraint.check(at, value).into_iter().for_each(|error| self.fail(error)),
+        };
+        // For alternatives, the errors are those of the one that fits best.
+        let (mut passed, mut errors) = (0, ErrorList::new());
+        for node in nodes {
+            let mut walk = Walk { errors: ErrorList::new(), steps: self.steps };
+            walk.value(node, at, value, None);
+            match constraint {
+                _ if walk.errors.is_empty() => passed += 1,
+                Constraint::AllOf(_) => errors.append(walk.errors),
+                _ if errors.is_empty() || distance(&walk.errors) < distance(&errors) => errors = walk.errors,
+                _ => {}
+            }
+        }
+        let text = match (constraint, passed) {
+            (Constraint::AllOf(_), 0) => "must validate all the schemas (allOf). None validated",
+            (Constraint::AllOf(_), _) if passed < nodes.len() => "must validate all the schemas (allOf)",
+            (Constraint::AnyOf(_), 0) => "must validate at least one schema (anyOf)",
+            (Constraint::OneOf(_), 0) => "must validate one and only one schema (oneOf). Found none valid",
+            (Constraint::OneOf(_), 2..) => {
+                errors = ErrorList::new();
+                &format!("must validate one and only one schema (oneOf). Found {passed} valid alternatives")
+            }
+            (Constraint::Not(_), 1) => "must not validate the schema (not)",
+            _ => return,
+        };
+        self.fail(Error::invalid(&At::Root.path(), "", format!("{} {text}", quote(&at.dotted()))));
+        self.errors.append(errors);
+    }
+
+    /// Reports the second occurrence of each item of a set or key of a list.
+    fn unique(&mut self, node: &Node, at: &At<'_>, items: &[Value]) {
+        let mut counts: HashMap<Value, usize> = HashMap::new();
+        for (index, item) in items.iter().enumerate() {
+            let count = counts.entry(node.identity(item)).or_default();
+            *count += 1;
+            if *count == 2 && !self.is_over() {
+                self.fail(Error::duplicate(&at.path().index(index), node.identity(item)));
+            }
+        }
+    }
+
+    fn embedded(&mut self, at: &At<'_>, resource: &Value) {
+        let path = at.path();
+        for field in ["apiVersion", "kind"] {
+            let problem = match (field, resource[field].as_str()) {
+                (_, None) => {
+                    self.fail(Error::required(&path.child(field), ""));
+                    continue;
+                }
+                (_, Some("")) => Some("must not be empty".to_owned()),
+                ("kind", Some(kind)) => names::is_kind(kind).pop(),
+                (_, Some(version)) => GroupVersion::parse(version).err(),
+            };
+            self.errors.extend(problem.map(|text| Error::invalid(&path.child(field), resource[field].clone(), text)));
+        }
+        // Templates have no name.
+        let mut named = json!({"metadata": resource["metadata"]});
+        if meta::name(&named).is_empty() {
+            meta::set_name(&mut named, "name");
+        }
+        let is_namespaced = !meta::namespace(&named).is_empty();
+        self.errors.append(meta::validate_custom(
+            &named,
+            is_namespaced,
+            names::name_is_path_segment,
+            &path.child("metadata"),
+        ));
+    }
+}
+
+/// Orders failed alternatives. Errors that name a field are more helpful than others.
+fn distance(errors: &ErrorList) -> (bool, usize) {
+    (errors.iter().all(|error| error.path == ROOT_PATH), errors.len())
+}
+
+fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_i64() => "integer",
+        other => crate::value::type_of(other),
+    }
+}

@@ -1,0 +1,65 @@
+//! The table of a custom kind: the name, then its printer columns or the age.
+
+use super::spec::ColumnSpec;
+use crate::registry::Column;
+use crate::resources::cells;
+use api_machinery::jsonpath::JsonPath;
+use api_machinery::{meta, time};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+/// Length of the text in one row, after which cells are empty. Many columns could repeat a large field.
+const ROW_BYTES_MAX: usize = 1024 * 1024;
+
+pub(super) struct Columns {
+    /// The `columnDefinitions` of a Table.
+    pub(super) definitions: Value,
+    /// Type and path of each column after the name. A column with an unsupported path is empty.
+    cells: Vec<(String, Option<JsonPath>)>,
+}
+
+impl Columns {
+    pub(super) fn new(columns: &[ColumnSpec]) -> Self {
+        let age = [ColumnSpec {
+            name: "Age".into(),
+            kind: "date".into(),
+            json_path: ".metadata.creationTimestamp".into(),
+            ..ColumnSpec::default()
+        }];
+        let columns = if columns.is_empty() { &age } else { columns };
+        let definitions = columns.iter().map(|ColumnSpec { name, kind, format, description, priority, json_path }| {
+            let default = || format!("Custom resource definition column (in JSONPath format): {json_path}");
+            let description = description.clone().unwrap_or_else(default);
+            json!({"name": name, "type": kind, "format": format, "description": description, "priority": priority})
+        });
+        Self {
+            definitions: std::iter::once(Column::NAME.definition()).chain(definitions).collect(),
+            cells: columns.iter().map(|column| (column.kind.clone(), JsonPath::parse(&column.json_path))).collect(),
+        }
+    }
+
+    pub(super) fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let (mut row, mut bytes) = (vec![meta::name(object).into()], 0);
+        for (kind, path) in &self.cells {
+            let found = path.as_ref().filter(|_| bytes < ROW_BYTES_MAX).and_then(|path| path.first(object));
+            let cell = found.map_or(Value::Null, |value| cell(kind, value, now));
+            bytes += cell.as_str().map_or(0, str::len);
+            row.push(cell);
+        }
+        row
+    }
+}
+
+/// A value as the type of its column; null if it has another one.
+fn cell(kind: &str, value: &Value, now: Timestamp) -> Value {
+    match (kind, value) {
+        ("string", Value::String(_) | Value::Null) | ("boolean", Value::Bool(_)) | ("number", Value::Number(_)) => {
+            value.clone()
+        }
+        ("string", _) => value.to_string().into(),
+        ("integer", Value::Number(number)) => number.as_i64().or(number.as_f64().map(|number| number as i64)).into(),
+        ("date", Value::String(text)) if time::parse(text).is_some() => cells::since(text, now).into(),
+        ("date", Value::String(_)) => "<invalid>".into(),
+        _ => Value::Null,
+    }
+}

@@ -1,0 +1,149 @@
+//! Conversion between the version of a request and that in the store.
+//!
+//! An object that was written in the requested version, under its present schema, is served as stored. Others are pruned and
+//! defaulted by the present schema of their version, then converted. The result is kept with the object.
+
+use super::Custom;
+use super::resource::FINGERPRINT_KEY;
+use crate::registry::{Kind, Object, Registry};
+use api_machinery::codec::NESTING_DEPTH_MAX;
+use api_machinery::status::Status;
+use api_machinery::{meta, value};
+use api_storage::{ListPage, Predicate, Stored};
+use serde_json::Value;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Objects are decoded and sent to a webhook together until they have this length.
+const BATCH_BYTES: usize = 256 * 1024;
+/// Nesting of a stored object. It can still be decoded as a part of a ConversionReview.
+const DEPTH_MAX: usize = NESTING_DEPTH_MAX - 3;
+
+impl Custom {
+    /// The object in this version, if that needs no work.
+    pub(crate) fn shown(&self, stored: &Arc<Stored>) -> Option<Arc<Stored>> {
+        match stored.field(FINGERPRINT_KEY) == Some(self.version.fingerprint()) {
+            true => Some(Arc::clone(stored)),
+            false => stored.view(self.version.view_key),
+        }
+    }
+
+    /// Converts objects to a version of the definition, and prunes them by its schema.
+    ///
+    /// # Errors
+    /// 500 if the definition lacks a version, or if its webhook fails.
+    pub async fn convert(&self, registry: &Registry, objects: &mut [Value], api_version: &str) -> Result<(), Status> {
+        let resource = &self.resource;
+        let target = resource.version(api_version).ok_or_else(|| unknown_version("to", api_version))?;
+        let mut others: Vec<&mut Value> =
+            objects.iter_mut().filter(|object| meta::api_version(object) != api_version).collect();
+        if let (Some(webhook), Some(first)) = (&resource.webhook, others.first()) {
+            let source = format!("conversion webhook for {}, Kind={}", meta::api_version(first), resource.kind);
+            // Boxed, because the futures of all writes would otherwise have the size of an HTTP client's.
+            let converted = Box::pin(webhook.convert(registry, &mut others, api_version)).await;
+            converted.map_err(|error| failure(format!("{source} {error}")))?;
+        }
+        others.into_iter().try_for_each(|object| target.conform(object)).map_err(failure)
+    }
+}
+
+impl Registry {
+    /// A stored object in the version of the kind. Objects of built-in kinds are returned as they are.
+    ///
+    /// # Errors
+    /// 500 if the conversion fails, 429 without memory for it.
+    pub(crate) async fn show(&self, kind: &Kind, stored: Arc<Stored>) -> Result<Arc<Stored>, Status> {
+        let mut one = [stored];
+        self.show_all(kind, &mut one).await?;
+        let [shown] = one;
+        Ok(shown)
+    }
+
+    /// As [`Self::show`], for the result of a write.
+    pub(crate) async fn show_result(&self, kind: &Kind, object: Object) -> Result<Object, Status> {
+        match object {
+            Object::Stored(stored) => self.show(kind, stored).await.map(Object::Stored),
+            imagined => Ok(imagined),
+        }
+    }
+
+    /// As [`Self::show`], for a page. Keeps the converted objects that `selected` matches.
+    pub(crate) async fn show_page(&self, kind: &Kind, page: &mut ListPage, selected: &Predicate) -> Result<(), Status> {
+        self.show_all(kind, &mut page.items).await?;
+        if !selected.matches_all() {
+            page.items.retain(|item| selected.matches(item));
+            page.remaining_item_count = None;
+        }
+        Ok(())
+    }
+
+    /// As [`Self::show`], in place.
+    pub(crate) async fn show_all(&self, kind: &Kind, items: &mut [Arc<Stored>]) -> Result<(), Status> {
+        let Some(custom) = kind.custom() else { return Ok(()) };
+        let (mut batch, mut bytes, count) = (Vec::new(), 0, items.len());
+        for (at, item) in items.iter_mut().enumerate() {
+            match custom.shown(item) {
+                Some(shown) => *item = shown,
+                None => {
+                    bytes += item.json_bytes_max();
+                    batch.push(item);
+                }
+            }
+            if bytes >= BATCH_BYTES || at + 1 == count && !batch.is_empty() {
+                self.show_batch(kind, custom, std::mem::take(&mut batch)).await?;
+                bytes = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn show_batch(&self, kind: &Kind, custom: &Custom, batch: Vec<&mut Arc<Stored>>) -> Result<(), Status> {
+        let (mut objects, mut memory) = (Vec::new(), Vec::new());
+        for stored in &batch {
+            let (mut object, reserved) = self.decode(kind, stored)?;
+            let own = meta::api_version(&object);
+            let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
+            // A newer schema may see an embedded resource in other data. The object must remain readable, so that it can be repaired.
+            let _ = version.conform(&mut object);
+            version.structure().set_defaults(&mut object);
+            objects.push(object);
+            memory.push(reserved);
+        }
+        custom.convert(self, &mut objects, &kind.api_version).await?;
+        for (stored, object) in batch.into_iter().zip(objects) {
+            let view = stored.add_view(custom.version.view_key, &object, &custom.version.fields(&object));
+            *stored = view.map_err(|error| kind.status(&error, meta::name(&object)))?;
+        }
+        Ok(())
+    }
+
+    /// An object as it is written to the store. Objects of built-in kinds are returned as they are.
+    ///
+    /// # Errors
+    /// 500 if the conversion fails, 400 or 413 for an object that could not be read again.
+    pub(crate) async fn storable<'v>(&self, kind: &Kind, mut object: Cow<'v, Value>) -> Result<Cow<'v, Value>, Status> {
+        if let Some(custom) = kind.custom() {
+            let storage = &custom.resource.storage;
+            custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
+            // Reads of this version set no defaults, such as that of a status which the create has dropped.
+            if !storage.structure().set_defaults(object.to_mut()) {
+                return Err(Status::request_entity_too_large("the object is too large with its defaults"));
+            }
+            if value::depth(&object) > DEPTH_MAX {
+                return Err(Status::bad_request(format!(
+                    "the object with its managedFields has more than {DEPTH_MAX} levels"
+                )));
+            }
+        }
+        Ok(object)
+    }
+}
+
+fn unknown_version(direction: &str, api_version: &str) -> Status {
+    failure(format!("request to convert CR {direction} an invalid group/version: {api_version}"))
+}
+
+fn failure(message: String) -> Status {
+    Status::failure(500, "", message)
+}

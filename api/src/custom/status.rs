@@ -1,0 +1,91 @@
+//! The status of definitions: the names that each may use in its group, and its conditions.
+
+use super::definitions::Definition;
+use crate::resources::apiextensions::{Approval, Condition, is_true};
+use crate::resources::value::keep;
+use api_machinery::gotext::quote;
+use jiff::Timestamp;
+use serde_json::Value;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Names of resources and names of kinds do not conflict with each other.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Space {
+    Resources,
+    Kinds,
+}
+
+/// The fields with names that must be unique in a group, and the reason of a conflict.
+const UNIQUE: [(&str, Space, &str); 5] = [
+    ("plural", Space::Resources, "PluralConflict"),
+    ("singular", Space::Resources, "SingularConflict"),
+    ("shortNames", Space::Resources, "ShortNamesConflict"),
+    ("kind", Space::Kinds, "KindConflict"),
+    ("listKind", Space::Kinds, "ListKindConflict"),
+];
+
+/// The definition that has a name in a group.
+type Owners<'a> = HashMap<(&'a str, Space, &'a str), &'a str>;
+
+/// The definitions whose status must change, with the new one. A free name goes to the definition that was written first, so
+/// that all servers decide alike.
+pub(super) fn changes(all: &[Arc<Definition>], now: Timestamp) -> Vec<(&Definition, Value)> {
+    let mut all: Vec<&Definition> = all.iter().map(Arc::as_ref).collect();
+    all.sort_by_key(|definition| definition.stored.resource_version());
+    let mut owners = Owners::new();
+    for &definition in &all {
+        for (field, space, _) in UNIQUE {
+            claim(&mut owners, definition, space, &definition.status["acceptedNames"][field]);
+        }
+    }
+    let planned = all.into_iter().map(|definition| (definition, status(definition, &mut owners, now)));
+    planned.filter(|(definition, status)| definition.status != *status).collect()
+}
+
+fn status<'a>(definition: &'a Definition, owners: &mut Owners<'a>, now: Timestamp) -> Value {
+    let (spec, mut status) = (&*definition.spec, definition.status.clone());
+    let mut accepted = Condition::new("NamesAccepted", true, "NoConflicts", "no conflicts found");
+    for (field, space, reason) in UNIQUE {
+        let is_taken = |name: &&str| {
+            let is_built_in = field == "plural" && definition.objects.is_none();
+            is_built_in
+                || owners.get(&(&*spec.group, space, *name)).is_some_and(|owner| *owner != definition.stored.name())
+        };
+        let taken = names(&spec.names[field]).find(is_taken);
+        if let Some(name) = taken {
+            accepted = Condition::new("NamesAccepted", false, reason, format!("{} is already in use", quote(name)));
+        } else {
+            keep(&mut status["acceptedNames"], &spec.names, field);
+            claim(owners, definition, space, &spec.names[field]);
+        }
+    }
+    keep(&mut status["acceptedNames"], &spec.names, "categories");
+    accepted.set(&mut status, now);
+    if !is_true(&status, "Established") {
+        // Two steps: this server serves the kind as soon as it has read the accepted names, and only then reports so.
+        const ACCEPTED: &str = "the initial names have been accepted";
+        let (is_established, reason, message) =
+            match [&definition.status, &status].map(|status| is_true(status, "NamesAccepted")) {
+                [true, true] => (true, "InitialNamesAccepted", ACCEPTED),
+                [false, true] => (false, "Installing", ACCEPTED),
+                [_, false] => (false, "NotAccepted", "not all names are accepted"),
+            };
+        Condition::new("Established", is_established, reason, message).set(&mut status, now);
+    }
+    if let Some(approval) = Approval::of(&spec.group, &definition.approval) {
+        approval.condition(&definition.approval).set(&mut status, now);
+    }
+    status
+}
+
+fn claim<'a>(owners: &mut Owners<'a>, definition: &'a Definition, space: Space, field: &'a Value) {
+    for name in names(field) {
+        owners.entry((&definition.spec.group, space, name)).or_insert(definition.stored.name());
+    }
+}
+
+/// One name, or those of a list.
+fn names(field: &Value) -> impl Iterator<Item = &str> {
+    field.as_array().map_or(std::slice::from_ref(field), Vec::as_slice).iter().filter_map(Value::as_str)
+}

@@ -1,0 +1,185 @@
+//! The rules of a custom kind in one version.
+
+use super::resource::{FIELD_KEYS, Resource, Version, at_path};
+use crate::registry::strategy::{Claim, REPLICAS_PATHS, Reservation, SelectableFields, keep_all_but_status};
+use crate::registry::{Cx, Hooks, KindInfo, Registry, Strategy};
+use crate::resources::lifecycle;
+use crate::resources::value::{keep, remove};
+use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::gvk::GroupResource;
+use api_machinery::meta;
+use api_machinery::schema::Schema;
+use api_machinery::status::Status;
+use async_trait::async_trait;
+use jiff::Timestamp;
+use serde_json::Value;
+use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
+use tokio_util::sync::CancellationToken;
+
+/// The facts that all custom kinds share. Their definitions add names, scope and subresources.
+pub(super) static TEMPLATE: KindInfo = KindInfo {
+    verbs: &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"],
+    ..KindInfo::namespaced("", "", "", "")
+};
+
+/// The strategy of a custom kind.
+pub struct Custom {
+    pub(super) resource: Arc<Resource>,
+    pub(super) version: Arc<Version>,
+    pub(super) deprecation: Option<String>,
+}
+
+impl Custom {
+    pub(crate) fn schema(&self) -> Arc<Schema> {
+        Arc::clone(self.version.schema())
+    }
+
+    /// Cancelled when the definition has changed or is gone.
+    pub(crate) fn retired(&self) -> &CancellationToken {
+        &self.resource.retired
+    }
+
+    /// The `columnDefinitions` of tables.
+    pub(crate) fn column_definitions(&self) -> &Value {
+        &self.version.columns().definitions
+    }
+
+    /// The name of a selectable field in the objects that [`Registry::show`] returns.
+    pub(crate) fn field_key(&self, label: &str) -> Option<&'static str> {
+        let position = self.version.spec().selectable_fields.iter().position(|field| field.label() == label)?;
+        FIELD_KEYS.get(position).copied()
+    }
+
+    fn has_status(&self) -> bool {
+        self.version.spec().subresources.status.is_some()
+    }
+
+    fn check(&self, new: &Value, old: Option<&Value>) -> ErrorList {
+        let mut errors = self.version.structure().validate(new, old);
+        for path in self.replicas_paths().into_iter().filter(|_| self.version.spec().subresources.scale.is_some()) {
+            let replicas = at_path(new, path);
+            let problem = match replicas.as_u64().map(i32::try_from) {
+                None if !replicas.is_null() => "should be a non-negative integer".to_owned(),
+                Some(Err(_)) => format!("should be less than or equal to {}", i32::MAX),
+                _ => continue,
+            };
+            errors.push(Error::invalid(&Path::root(path.to_owned()), replicas.clone(), problem));
+        }
+        errors
+    }
+}
+
+impl Strategy for Custom {
+    fn info(&self) -> &'static KindInfo {
+        &TEMPLATE
+    }
+
+    fn default(&self, object: &mut Value) {
+        self.version.structure().set_defaults(object);
+    }
+
+    fn prepare_for_create(&self, _cx: &Cx<'_>, object: &mut Value) {
+        if self.has_status() {
+            remove(object, "status");
+        }
+        lifecycle::set_generation(object, 1);
+    }
+
+    fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        if self.has_status() {
+            keep(new, old, "status");
+        }
+        let is_changed = content(new).ne(content(old));
+        lifecycle::bump_generation_if(is_changed, new, old);
+    }
+
+    fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        keep_all_but_status(new, old);
+        let sent = std::mem::replace(&mut new["metadata"], old["metadata"].clone());
+        keep(&mut new["metadata"], &sent, "managedFields");
+    }
+
+    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
+        if self.has_status() { lifecycle::reset_with_metadata(subresource) } else { &[] }
+    }
+
+    fn validate(&self, object: &Value) -> ErrorList {
+        self.check(object, None)
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
+        self.check(new, Some(old))
+    }
+
+    fn validate_status_update(&self, new: &Value, old: &Value) -> ErrorList {
+        self.check(new, Some(old))
+    }
+
+    fn deprecation(&self) -> Option<&str> {
+        self.deprecation.as_deref()
+    }
+
+    fn hooks(&self) -> Option<&dyn Hooks> {
+        Some(self)
+    }
+
+    fn field_label_error(&self, label: &str) -> String {
+        format!("field label not supported: {label}")
+    }
+
+    /// The object is a result of [`Registry::storable`].
+    fn fields(&self, object: &Value) -> SelectableFields {
+        self.resource.storage.fields(object)
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        self.version.columns().row(object, now)
+    }
+
+    fn allow_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn replicas_paths(&self) -> [&str; 2] {
+        let scale = self.version.spec().subresources.scale.as_ref();
+        scale.map_or(REPLICAS_PATHS, |scale| [&scale.spec_replicas_path, &scale.status_replicas_path])
+    }
+
+    fn scale_selector(&self, object: &Value) -> Option<String> {
+        at_path(object, &self.version.spec().subresources.scale.as_ref()?.label_selector_path)
+            .as_str()
+            .map(String::from)
+    }
+}
+
+/// The fields whose change increments the generation.
+fn content(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata")
+}
+
+/// A running create. The definition is not removed before its end, or the object would remain in the store.
+struct Creating {
+    _counted: Arc<()>,
+}
+
+#[async_trait]
+impl Claim for Creating {
+    async fn release(self: Box<Self>) {}
+}
+
+#[async_trait]
+impl Hooks for Custom {
+    async fn begin_create(&self, _: &Cx<'_>, _: &Registry, object: &mut Value) -> Result<Reservation, Status> {
+        let objects = &self.resource.objects;
+        let creating = Creating { _counted: Arc::clone(&objects.creates) };
+        fence(Ordering::SeqCst);
+        if objects.is_terminating.load(Ordering::SeqCst) {
+            let own = objects.store.resource();
+            let resource = GroupResource { group: &own.group, resource: &own.resource };
+            let why = "create not allowed while custom resource definition is terminating";
+            return Err(Status::forbidden(resource, meta::name(object), why));
+        }
+        Ok(vec![Box::new(creating)])
+    }
+}

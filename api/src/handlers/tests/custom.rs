@@ -1,0 +1,228 @@
+//! Custom resources.
+
+use super::watches::Events;
+use super::{Answer, Server};
+use crate::custom::controller;
+use crate::outbound::testing;
+use ::http::Method;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use store_client::MemoryStore;
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/hats.example.com";
+const HATS: &str = "/apis/example.com/v1/namespaces/default/hats";
+const HAT: &str = "/apis/example.com/v1/namespaces/default/hats/a";
+const HATS_V2: &str = "/apis/example.com/v2/namespaces/default/hats";
+
+/// A version with a selectable field of this name.
+fn version(name: &str, field: &str) -> Value {
+    let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"m": {"type": "integer"}}});
+    let fields = json!({field: {"type": "string"}, "size": {"type": "integer"}, "open": open});
+    let part = json!({"type": "object", "properties": fields});
+    json!({"name": name, "served": true, "storage": name == "v1",
+        "selectableFields": [{"jsonPath": format!(".spec.{field}")}],
+        "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}},
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": part, "status": part}}}})
+}
+
+fn definition(group: &str, plural: &str) -> Value {
+    json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": {"group": group, "scope": "Namespaced",
+        "names": {"plural": plural, "kind": "Hat"}, "versions": [version("v1", "color"), version("v2", "colour")]}})
+}
+
+fn hat(name: &str, spec: Value) -> Value {
+    json!({"metadata": {"name": name}, "spec": spec})
+}
+
+fn reason<'a>(definition: &'a Value, condition: &str) -> &'a Value {
+    &definition["status"]["conditions"].as_array().unwrap().iter().find(|one| one["type"] == condition).unwrap()["reason"]
+}
+
+impl Server {
+    async fn with_hats() -> Self {
+        let server = Self::start().await;
+        server.define(&definition("example.com", "hats")).await;
+        server
+    }
+
+    async fn define(&self, definition: &Value) {
+        self.post(DEFINITIONS, definition).await.expect(201);
+        self.sync_definitions().await;
+    }
+
+    /// Runs the controller for more steps than any change needs.
+    async fn sync_definitions(&self) {
+        for _ in 0..6 {
+            self.handlers.registry().load_definitions().await.unwrap();
+            controller::sync(self.handlers.registry()).await;
+        }
+    }
+
+    async fn redefine(&self, path: &str, value: Value) -> Answer {
+        self.patch(DEFINITION, "json-patch", &json!([{"op": "add", "path": path, "value": value}])).await
+    }
+}
+
+// proves: EX-05
+#[tokio::test]
+async fn status_and_scale_change_only_their_part() {
+    let server = Server::with_hats().await;
+    let sized = |size: i64| json!({"metadata": {"name": "a"}, "spec": {"size": size}, "status": {"size": size}});
+    let state = |hat: Value| json!([hat["spec"]["size"], hat["status"]["size"], hat["metadata"]["generation"]]);
+    assert_eq!(state(server.post(HATS, &sized(0)).await.expect(201)), json!([0, null, 1]));
+    assert_eq!(
+        state(server.patch(&format!("{HAT}/status"), "merge-patch", &sized(2)).await.expect(200)),
+        json!([0, 2, 1])
+    );
+    assert_eq!(state(server.patch(HAT, "merge-patch", &sized(3)).await.expect(200)), json!([3, 2, 2]));
+    let scale = server.put(&format!("{HAT}/scale"), &hat("a", json!({"replicas": 4}))).await.expect(200);
+    assert_eq!(scale["status"]["replicas"], 2);
+    assert_eq!(state(server.get(HAT).await.expect(200)), json!([4, 2, 3]));
+    server.patch(HAT, "merge-patch", &sized(-1)).await.expect(422);
+    server.patch(HAT, "strategic-merge-patch", &sized(1)).await.expect(415);
+    let list = server.get_as(HATS, "application/vnd.kubernetes.protobuf,application/json").await.expect(200);
+    assert_eq!([&list["kind"], &list["items"][0]["kind"]], ["HatList", "Hat"]);
+}
+
+#[tokio::test]
+async fn unknown_fields_that_are_kept_have_owners() {
+    let server = Server::with_hats().await;
+    let apply = async |manager: &str, open: Value| {
+        let mut config = hat("a", json!({"open": open}));
+        api_machinery::meta::set_gvk(&mut config, "example.com/v1", "Hat");
+        let headers = [("content-type", "application/apply-patch+yaml")];
+        server.send(Method::PATCH, &format!("{HAT}?fieldManager={manager}"), &headers, config.to_string()).await
+    };
+    apply("one", json!({"a": {"b": 1}, "m": 0, "z": 1})).await.expect(201);
+    assert!(apply("two", json!({"a": {"b": 2}})).await.refusal().2.ends_with(".spec.open.a.b"));
+    apply("two", json!({"a": {"c": 2}})).await.expect(200);
+    assert_eq!(apply("one", json!({"z": 1})).await.expect(200)["spec"]["open"], json!({"a": {"c": 2}, "z": 1}));
+}
+
+// proves: EX-02
+#[tokio::test]
+async fn a_new_schema_applies_to_stored_objects_and_ends_only_their_watches() {
+    let server = Server::with_hats().await;
+    let mut events = Events::open(&server, &format!("{HATS}?watch=1"), "*/*").await;
+    server.define(&definition("example.org", "hats")).await;
+    server.redefine("/metadata/labels", json!({"a": "b"})).await.expect(200);
+    assert!(futures::FutureExt::now_or_never(events.next()).is_none(), "the watch is open");
+    server.post(HATS, &hat("a", json!({"color": "red", "open": {}}))).await.expect(201);
+    events.expect("ADDED", "a").await;
+    let fields = json!({"color": {"type": "string"}, "size": {"type": "integer", "default": 7}});
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties", fields).await.expect(200);
+    assert_eq!(server.get(HAT).await.expect(200)["spec"], json!({"color": "red", "size": 7}));
+    assert_eq!(events.next().await, None);
+}
+
+fn convert(_: &str, review: &Value) -> Value {
+    let request = &review["request"];
+    let [from, to] =
+        if request["desiredAPIVersion"] == "example.com/v2" { ["color", "colour"] } else { ["colour", "color"] };
+    let mut objects = request["objects"].clone();
+    for object in objects.as_array_mut().unwrap() {
+        object["spec"][to] = object["spec"][from].clone();
+        object["apiVersion"] = request["desiredAPIVersion"].clone();
+    }
+    json!({"kind": review["kind"], "apiVersion": review["apiVersion"],
+        "response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": objects}})
+}
+
+// proves: EX-06
+// proves: EX-07
+#[tokio::test]
+async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_version() {
+    let (server, webhook) = (Server::with_hats().await, testing::Server::start(convert).await);
+    let conversion = |path| {
+        json!({"strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": webhook.config(path)}})
+    };
+    server.redefine("/spec/conversion", conversion("/")).await.expect(200);
+    let red = format!("{HATS_V2}?fieldSelector=spec.colour=red");
+    let mut events = Events::open(&server, &format!("{red}&watch=1"), "*/*").await;
+    server.post(HATS, &hat("a", json!({"color": "blue"}))).await.expect(201);
+    assert!(webhook.take().is_empty());
+    server.post(HATS_V2, &hat("b", json!({"colour": "red"}))).await.expect(201);
+    assert_eq!(server.get(&format!("{HATS}/b")).await.expect(200)["spec"], json!({"color": "red"}));
+    events.expect("ADDED", "b").await;
+    for (color, event) in [("red", "ADDED"), ("green", "DELETED")] {
+        server.patch(HAT, "merge-patch", &json!({"spec": {"color": color}})).await.expect(200);
+        assert_eq!(events.expect(event, "a").await["spec"], json!({"colour": "red"}));
+    }
+    webhook.take();
+    assert_eq!(server.get(&red).await.expect(200)["items"].as_array().unwrap().len(), 1);
+    assert!(webhook.take().is_empty(), "each state is converted once");
+    server.get(&format!("{HATS}?fieldSelector=spec.colour=red")).await.expect(400);
+    server.delete(&red).await.expect(200);
+    events.expect("DELETED", "b").await;
+    server.get(HAT).await.expect(200);
+
+    server.redefine("/spec/conversion", conversion("/fail")).await.expect(200);
+    assert!(
+        server.get(HATS_V2).await.refusal().2.starts_with("conversion webhook for example.com/v1, Kind=Hat failed")
+    );
+    let mut only = version("v2", "colour");
+    only["storage"] = true.into();
+    assert!(server.redefine("/spec/versions", json!([only])).await.refusal().2.contains("status.storedVersions[0]"));
+}
+
+// proves: EX-08
+#[tokio::test]
+async fn a_deleted_definition_waits_for_its_objects_and_then_releases_its_names() {
+    let server = Server::with_hats().await;
+    let kind =
+        Arc::downgrade(server.handlers.registry().snapshot().kinds().shared("example.com", "v1", "hats").unwrap());
+    server.define(&definition("example.com", "caps")).await;
+    let caps = format!("{DEFINITIONS}/caps.example.com");
+    assert_eq!(reason(&server.get(&caps).await.json(), "NamesAccepted"), "ListKindConflict");
+    server.get("/apis/example.com/v1/caps").await.expect(404);
+
+    server.post(HATS, &json!({"metadata": {"name": "a", "finalizers": ["hold.example.com"]}})).await.expect(201);
+    server.post(HATS, &hat("b", json!({}))).await.expect(201);
+    server.delete(DEFINITION).await.expect(200);
+    server.post(HATS, &hat("c", json!({}))).await.expect(403);
+    server.sync_definitions().await;
+    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Terminating"), "InstanceDeletionInProgress");
+    server.get(&format!("{HATS}/b")).await.expect(404);
+    server.patch(HAT, "merge-patch", &json!({"metadata": {"finalizers": null}})).await.expect(200);
+    server.sync_definitions().await;
+    server.get(DEFINITION).await.expect(404);
+    server.get(HATS).await.expect(404);
+    assert!(kind.upgrade().is_none());
+    assert_eq!(reason(&server.get(&caps).await.json(), "Established"), "InitialNamesAccepted");
+}
+
+#[tokio::test]
+async fn a_definition_can_neither_serve_nor_delete_built_in_objects() {
+    let server = Server::start().await;
+    let mut roles = definition("rbac.authorization.k8s.io", "clusterroles");
+    roles["spec"]["scope"] = "Cluster".into();
+    server.post(DEFINITIONS, &roles).await.expect(422);
+    roles["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved"});
+    server.define(&roles).await;
+    server.get("/apis/rbac.authorization.k8s.io/v2/clusterroles").await.expect(404);
+    server.delete(DEFINITIONS).await.expect(200);
+    server.sync_definitions().await;
+    assert_eq!(server.get(DEFINITIONS).await.json()["items"], json!([]));
+    server.get("/apis/rbac.authorization.k8s.io/v1/clusterroles/admin").await.expect(200);
+}
+
+// proves: AG-18
+#[tokio::test]
+async fn another_server_serves_an_established_definition_at_once() {
+    let store = Arc::new(MemoryStore::new());
+    let one = Server::on(Arc::clone(&store), |registry| registry).await;
+    let other = Server::on(store, |registry| registry).await;
+    one.define(&definition("example.com", "hats")).await;
+    other.post(HATS, &hat("a", json!({}))).await.expect(201);
+}
+
+#[tokio::test]
+async fn an_object_whose_owners_would_be_too_deep_to_read_is_rejected() {
+    let server = Server::with_hats().await;
+    let deep = |levels| hat("a", (0..levels).fold(json!(1), |inner, _| json!({"open": inner})));
+    assert!(server.post(HATS, &deep(118)).await.refusal().2.contains("levels"));
+    server.post(HATS, &deep(110)).await.expect(201);
+    server.delete(HAT).await.expect(200);
+}

@@ -1,0 +1,93 @@
+//! The events of a watch of a custom kind: converted to its version, then filtered by the selectable fields of that version.
+
+use crate::registry::{Kind, Registry};
+use api_machinery::status::Status;
+use api_storage::{EventKind, Predicate, Watch, WatchItem};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+type Items = Vec<Arc<WatchItem>>;
+
+pub(super) struct CustomEvents {
+    /// `None` if the client needs only metadata, which no conversion should hold up.
+    conversion: Option<Arc<Conversion>>,
+    running: Option<BoxFuture<'static, Result<Items, Status>>>,
+    /// Ends the watch when the definition has changed. The client resumes it with the new one.
+    retired: Pin<Box<WaitForCancellationFutureOwned>>,
+    has_failed: bool,
+}
+
+struct Conversion {
+    registry: Arc<Registry>,
+    kind: Arc<Kind>,
+    selected: Predicate,
+}
+
+impl CustomEvents {
+    /// `None` for built-in kinds.
+    pub(super) fn new(
+        registry: &Arc<Registry>,
+        kind: &Arc<Kind>,
+        selected: Predicate,
+        needs_content: bool,
+    ) -> Option<Box<Self>> {
+        let retired = Box::pin(kind.custom()?.retired().clone().cancelled_owned());
+        let conversion = (needs_content || !selected.matches_all())
+            .then(|| Arc::new(Conversion { registry: Arc::clone(registry), kind: Arc::clone(kind), selected }));
+        Some(Box::new(Self { conversion, running: None, retired, has_failed: false }))
+    }
+
+    /// As [`Watch::poll_batch`], for an empty `items`.
+    pub(super) fn poll_batch(&mut self, watch: &mut Watch, cx: &mut Context<'_>, items: &mut Items) -> Poll<bool> {
+        let running = match &mut self.running {
+            _ if self.has_failed => return Poll::Ready(false),
+            Some(running) => running,
+            idle => match (watch.poll_batch(cx, items), &self.conversion) {
+                (Poll::Pending, _) => return self.retired.poll_unpin(cx).map(|()| false),
+                (Poll::Ready(true), Some(conversion)) => {
+                    idle.insert(Arc::clone(conversion).apply(std::mem::take(items)).boxed())
+                }
+                (ready, _) => return ready,
+            },
+        };
+        let outcome = ready!(running.poll_unpin(cx));
+        (self.running, self.has_failed) = (None, outcome.is_err());
+        *items = outcome.unwrap_or_else(|status| vec![WatchItem::failure(status)]);
+        if items.is_empty() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(true)
+    }
+}
+
+impl Conversion {
+    async fn apply(self: Arc<Self>, items: Items) -> Result<Items, Status> {
+        let mut objects: Vec<_> = items.iter().filter_map(|item| item.object().cloned()).collect();
+        self.registry.show_all(&self.kind, &mut objects).await?;
+        let (mut objects, mut events) = (objects.into_iter(), Items::with_capacity(items.len()));
+        for item in items {
+            let Some((stored, shown)) = item.object().and_then(|stored| Some((stored, objects.next()?))) else {
+                events.push(item);
+                continue;
+            };
+            let before = match item.previous().filter(|_| !self.selected.matches_all()) {
+                Some(previous) => self.registry.show(&self.kind, Arc::clone(previous)).await?,
+                None => Arc::clone(&shown),
+            };
+            events.push(match (self.selected.matches(&before), self.selected.matches(&shown)) {
+                // All watches share the encoding of an unchanged event.
+                (true, true) if Arc::ptr_eq(stored, &shown) => item,
+                (true, true) => WatchItem::object_event(item.kind(), shown),
+                (false, true) => WatchItem::object_event(EventKind::Added, shown),
+                (true, false) => WatchItem::object_event(EventKind::Deleted, before.at_revision(item.revision())),
+                (false, false) => continue,
+            });
+        }
+        Ok(events)
+    }
+}
