@@ -37,6 +37,7 @@ pub mod scheduling;
 pub mod storage;
 pub mod storagemigration;
 
+mod beta;
 pub(crate) mod cells;
 mod check;
 mod create_only;
@@ -49,7 +50,7 @@ mod testing;
 
 use crate::registry::Strategy;
 
-/// All kinds, in the order of discovery: by group, then by resource.
+/// All built-in kinds: by group, then by resource.
 pub static TABLE: &[&dyn Strategy] = &[
     &core::binding::BINDING,
     &core::component_status::ComponentStatus,
@@ -122,6 +123,24 @@ pub static TABLE: &[&dyn Strategy] = &[
     &storage::volume_attachment::VolumeAttachment,
     &storage::volume_attributes_class::VolumeAttributesClass,
     &storagemigration::migration::StorageVersionMigration,
+    // Switched off by default.
+    &beta::MUTATING_POLICY,
+    &beta::MUTATING_BINDING,
+    &beta::TRUST_BUNDLE,
+    &beta::POD_REQUEST,
+    &beta::MIGRATION,
+    &beta::DEVICE_CLASS_1,
+    &beta::DEVICE_CLASS_2,
+    &beta::CLAIM_1,
+    &beta::CLAIM_2,
+    &beta::CLAIM_TEMPLATE_1,
+    &beta::CLAIM_TEMPLATE_2,
+    &beta::SLICE_1,
+    &beta::SLICE_2,
+    &beta::TAINT_RULE,
+    &coordination::lease_candidate::LeaseCandidate,
+    &scheduling::pod_group::PodGroup,
+    &scheduling::workload::Workload,
 ];
 
 #[cfg(test)]

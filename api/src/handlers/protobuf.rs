@@ -25,8 +25,16 @@ use super::negotiate::Encoding;
 const FRAME_BYTES: usize = 64 * 1024;
 
 const MESSAGE: EncodingKey = EncodingKey("protobuf");
-/// Messages of objects that a form has converted; a stored kind has at most one form.
-const FORM: EncodingKey = EncodingKey("protobuf.Form");
+
+/// Cache key of objects and events that the form of a kind has converted. A stored kind has at most one form besides v1beta2.
+pub(super) fn form_key(shown: &Kind, encoding: Encoding) -> EncodingKey {
+    EncodingKey(match (shown.info.version.as_str(), encoding) {
+        ("v1beta2", Encoding::Protobuf) => "protobuf.v1beta2",
+        ("v1beta2", _) => "v1beta2",
+        (_, Encoding::Protobuf) => "protobuf.Form",
+        _ => "Form",
+    })
+}
 
 /// Converts the JSON of any built-in type.
 ///
@@ -53,7 +61,7 @@ pub(super) fn object(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
 /// The message of a stored object without its kind, as it is in lists.
 fn message(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
     let form = shown.strategy.form();
-    let key = if form.is_some() { FORM } else { MESSAGE };
+    let key = if form.is_some() { form_key(shown, Encoding::Protobuf) } else { MESSAGE };
     let bytes = stored.encoded(key, |stored| encode(shown, form, stored).unwrap_or_default());
     // Every object has at least a name.
     if bytes.is_empty() {

@@ -3,6 +3,7 @@
 mod accounts;
 mod apply;
 mod autoscalers;
+mod betas;
 mod budgets;
 mod certificates;
 mod custom;

@@ -24,14 +24,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 /// Ready events are joined up to this size, into one chunk and one TLS record.
 const JOINED_BYTES_MAX: usize = 16 * 1024;
 
-/// Cache key of events that a form has converted; a stored kind has at most one form.
-const FORM: EncodingKey = EncodingKey("Form");
-
 /// Cache key of events in protobuf; the objects in them are shared with other responses.
 const PROTOBUF: EncodingKey = EncodingKey("protobuf");
-
-/// Cache key of events in protobuf that a form has converted.
-const PROTOBUF_FORM: EncodingKey = EncodingKey("protobuf.Form");
 
 /// Encodes events that are not sent as they are stored.
 pub(super) struct Encoder {
@@ -166,7 +160,8 @@ impl Encoder {
         }
         match &mut self.view {
             view @ (EncodedView::Object | EncodedView::Form(_)) if is_protobuf => {
-                let key = if matches!(view, EncodedView::Form(_)) { PROTOBUF_FORM } else { PROTOBUF };
+                let key =
+                    if matches!(view, EncodedView::Form(_)) { protobuf::form_key(kind, encoding) } else { PROTOBUF };
                 item.encoded(key, |item| match item.object().map(|object| protobuf::object(kind, object)) {
                     Some(Ok(object)) => schema::protobuf::event(item.kind().as_str(), &object).into(),
                     Some(Err(status)) => failure(&status),
@@ -178,7 +173,7 @@ impl Encoder {
                 frame(encoding, item, &table::bookmark(&kind.api_version, &kind.info.kind, item))
             }
             EncodedView::Object => item.wire(),
-            EncodedView::Form(form) => item.encoded(FORM, |item| {
+            EncodedView::Form(form) => item.encoded(protobuf::form_key(kind, encoding), |item| {
                 let object = match item.object() {
                     Some(object) => {
                         let mut out = BytesMut::new();

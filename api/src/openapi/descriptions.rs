@@ -62,6 +62,7 @@ fn documented() -> Map<String, Value> {
         api::admissionregistration::v1 [MutatingAdmissionPolicy MutatingAdmissionPolicyBinding
             MutatingWebhookConfiguration ValidatingAdmissionPolicy ValidatingAdmissionPolicyBinding
             ValidatingWebhookConfiguration]
+        api::admissionregistration::v1beta1 [MutatingAdmissionPolicy MutatingAdmissionPolicyBinding]
         api::apps::v1 [ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet]
         api::authentication::v1 [SelfSubjectReview TokenRequest TokenReview]
         api::authorization::v1 [LocalSubjectAccessReview SelfSubjectAccessReview SelfSubjectRulesReview
@@ -70,7 +71,9 @@ fn documented() -> Map<String, Value> {
         api::autoscaling::v2 [HorizontalPodAutoscaler]
         api::batch::v1 [CronJob Job]
         api::certificates::v1 [CertificateSigningRequest ClusterTrustBundle PodCertificateRequest]
+        api::certificates::v1beta1 [ClusterTrustBundle PodCertificateRequest]
         api::coordination::v1 [Lease]
+        api::coordination::v1beta1 [LeaseCandidate]
         api::core::v1 [Binding ComponentStatus ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolume
             PersistentVolumeClaim Pod PodTemplate ReplicationController ResourceQuota Secret Service ServiceAccount]
         api::discovery::v1 [EndpointSlice]
@@ -81,9 +84,13 @@ fn documented() -> Map<String, Value> {
         api::policy::v1 [Eviction PodDisruptionBudget]
         api::rbac::v1 [ClusterRole ClusterRoleBinding Role RoleBinding]
         api::resource::v1 [DeviceClass DeviceTaintRule ResourceClaim ResourceClaimTemplate ResourceSlice]
+        api::resource::v1beta1 [DeviceClass ResourceClaim ResourceClaimTemplate ResourceSlice]
+        api::resource::v1beta2 [DeviceClass DeviceTaintRule ResourceClaim ResourceClaimTemplate ResourceSlice]
         api::scheduling::v1 [PriorityClass]
+        api::scheduling::v1beta1 [PodGroup Workload]
         api::storage::v1 [CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment VolumeAttributesClass]
         api::storagemigration::v1 [StorageVersionMigration]
+        api::storagemigration::v1beta1 [StorageVersionMigration]
         apiextensions_apiserver::pkg::apis::apiextensions::v1 [CustomResourceDefinition]
         kube_aggregator::pkg::apis::apiregistration::v1 [APIService]
         apimachinery::pkg::apis::meta::v1 [DeleteOptions Status]

@@ -15,7 +15,7 @@ pub struct Form {
     /// Resource of the stored kind.
     pub resource: &'static str,
     pub conversion: Conversion,
-    /// Supported field labels: as served, and as stored.
+    /// Supported field labels: as served, and as stored. Empty if they are those of the stored kind.
     pub labels: &'static [(&'static str, &'static str)],
     /// Validation in addition to that of the stored kind. It runs before defaults are set.
     pub rules: Option<Rules>,
@@ -101,6 +101,9 @@ impl Form {
 
     /// Translates a selector to the field labels of the stored kind. The error is the first unsupported label.
     pub fn select(&self, selector: &FieldSelector) -> Result<FieldSelector, String> {
+        if self.labels.is_empty() {
+            return Ok(selector.clone());
+        }
         let requirements = selector.requirements().iter().map(|one| {
             let found = self.labels.iter().find(|(here, _)| *here == one.field);
             let (_, stored) = found.ok_or_else(|| one.field.clone())?;

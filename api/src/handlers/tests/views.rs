@@ -40,7 +40,7 @@ async fn a_table_has_the_columns_of_the_kind_and_a_row_an_object() {
 #[tokio::test]
 async fn every_kind_that_is_stored_prints_as_a_table_with_a_cell_for_every_column() {
     let server = Server::start().await;
-    for kind in server.handlers.registry().kinds().iter().filter(|kind| kind.info.stored) {
+    for kind in server.handlers.registry().snapshot().kinds().iter().filter(|kind| kind.info.stored) {
         let root = if kind.info.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", kind.info.group) };
         let path = format!("{root}/{}/{}", kind.info.version, kind.info.resource);
         let table = server.get_as(&path, TABLE).await.expect(200);

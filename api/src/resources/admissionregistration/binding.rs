@@ -29,7 +29,7 @@ static VALIDATING_INFO: KindInfo = KindInfo {
     )
 };
 
-static MUTATING_INFO: KindInfo = KindInfo {
+pub(crate) static MUTATING_INFO: KindInfo = KindInfo {
     categories: CATEGORIES,
     ..KindInfo::cluster(
         GROUP,

@@ -12,7 +12,7 @@ use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::Value;
 
-static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     categories: CATEGORIES,
     ..KindInfo::cluster(GROUP, "MutatingAdmissionPolicy", "mutatingadmissionpolicies", "mutatingadmissionpolicy")
 };

@@ -23,7 +23,7 @@ const KUBERNETES_EXPIRATION_SECONDS_MAX: i64 = 24 * 3600;
 /// Conditions that end a request. It has at most one of them.
 const FINAL: [&str; 3] = ["Issued", "Denied", "Failed"];
 
-static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     subresources: &[Subresource::STATUS],
     ..KindInfo::namespaced(
         "certificates.k8s.io",

@@ -15,7 +15,7 @@ use x509_parser::prelude::FromDer;
 
 const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
-static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     name_rule: NameRule::Any,
     ..KindInfo::cluster("certificates.k8s.io", "ClusterTrustBundle", "clustertrustbundles", "clustertrustbundle")
 };

@@ -14,7 +14,7 @@ use api_machinery::field::{ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     subresources: &[Subresource::STATUS],
     ..KindInfo::namespaced(GROUP, "ResourceClaim", "resourceclaims", "resourceclaim")
 };

@@ -10,7 +10,7 @@ use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::Value;
 
-static INFO: KindInfo =
+pub(crate) static INFO: KindInfo =
     KindInfo::namespaced(GROUP, "ResourceClaimTemplate", "resourceclaimtemplates", "resourceclaimtemplate");
 
 static ACCESS: AdminAccess = AdminAccess { kind: "ResourceClaimTemplate", spec: |template| &template["spec"]["spec"] };

@@ -11,7 +11,7 @@ use api_machinery::names;
 use jiff::Timestamp;
 use serde_json::Value;
 
-static INFO: KindInfo = KindInfo::cluster(GROUP, "DeviceClass", "deviceclasses", "deviceclass");
+pub(crate) static INFO: KindInfo = KindInfo::cluster(GROUP, "DeviceClass", "deviceclasses", "deviceclass");
 
 #[derive(Debug)]
 pub struct DeviceClass;

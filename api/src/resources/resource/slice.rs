@@ -21,7 +21,7 @@ const DEVICES_MAX: usize = 128;
 const ADVANCED_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 
-static INFO: KindInfo = KindInfo::cluster(GROUP, "ResourceSlice", "resourceslices", "resourceslice");
+pub(crate) static INFO: KindInfo = KindInfo::cluster(GROUP, "ResourceSlice", "resourceslices", "resourceslice");
 
 #[derive(Debug)]
 pub struct ResourceSlice;

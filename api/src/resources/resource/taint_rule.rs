@@ -12,7 +12,7 @@ use serde_json::Value;
 
 const CONDITIONS_MAX: usize = 8;
 
-static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     subresources: &[Subresource::STATUS],
     ..KindInfo::cluster(GROUP, "DeviceTaintRule", "devicetaintrules", "devicetaintrule")
 };

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// Conditions that end a migration. They never become false.
 const FINAL: [(&str, &str); 2] = [("Succeeded", "Success"), ("Failed", "Failed")];
 
-static INFO: KindInfo = KindInfo {
+pub(crate) static INFO: KindInfo = KindInfo {
     subresources: &[Subresource::STATUS],
     ..KindInfo::cluster(
         "storagemigration.k8s.io",

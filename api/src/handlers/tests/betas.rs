@@ -1,0 +1,59 @@
+//! Beta versions.
+
+use super::Server;
+use crate::runtime_config::RuntimeConfig;
+use api_machinery::gvk::GroupVersionKind;
+use api_machinery::schema::{Schema, protobuf};
+use serde_json::json;
+
+async fn with_betas() -> Server {
+    Server::with(|registry| registry.serving(&RuntimeConfig::parse(&["api/beta".into()]).unwrap())).await
+}
+
+// proves: AG-24
+#[tokio::test]
+async fn beta_versions_show_the_objects_of_v1_once_they_are_switched_on() {
+    let claims = |version: &str| format!("/apis/resource.k8s.io/{version}/namespaces/default/resourceclaims");
+    Server::start().await.get(&claims("v1beta1")).await.expect(404);
+    let server = with_betas().await;
+    let spec = json!({"devices": {"requests": [{"name": "r", "deviceClassName": "gpu"}]}});
+    server.post(&claims("v1beta1"), &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
+    for (version, within) in [("v1beta1", ""), ("v1beta2", "/exactly"), ("v1", "/exactly")] {
+        let (path, kind) = (claims(version) + "/a", GroupVersionKind::new("resource.k8s.io", version, "ResourceClaim"));
+        let message = server.get_as(&path, "application/vnd.kubernetes.protobuf").await.bytes;
+        for claim in [server.get(&path).await.json(), protobuf::decode(Schema::built_in(), &message, &kind).unwrap()] {
+            assert_eq!(claim["apiVersion"], kind.api_version());
+            assert_eq!(claim.pointer(&format!("/spec/devices/requests/0{within}/deviceClassName")).unwrap(), "gpu");
+        }
+    }
+    let devices = json!([{"name": "d", "basic": {"attributes": {"cores": {"int": 4}}}}]);
+    let slice = json!({"metadata": {"name": "s"}, "spec": {"driver": "a.example.com", "nodeName": "n",
+        "pool": {"name": "p", "resourceSliceCount": 1}, "devices": devices}});
+    let slices = "/apis/resource.k8s.io/v1beta1/resourceslices";
+    server.post(slices, &slice).await.expect(201);
+    let list = server.get(&format!("{slices}?fieldSelector=spec.nodeName=n")).await.expect(200);
+    assert_eq!(list["items"][0]["spec"]["devices"], devices);
+}
+
+#[tokio::test]
+async fn kinds_that_exist_only_as_betas_are_validated() {
+    let server = with_betas().await;
+    let gang = |count: i64| json!({"name": "t", "schedulingPolicy": {"gang": {"minCount": count}}});
+    let candidate = json!({"leaseName": "l", "binaryVersion": "1.37.0", "strategy": "example.com/first"});
+    for (group, resource, spec, change, error) in [
+        ("coordination", "leasecandidates", candidate, json!({"emulationVersion": "1.38.0"}), "spec.binaryVersion"),
+        ("scheduling", "podgroups", gang(2), json!({"disruptionMode": {"single": null, "all": {}}}), "immutable"),
+        (
+            "scheduling",
+            "workloads",
+            json!({"podGroupTemplates": [gang(2)]}),
+            json!({"podGroupTemplates": [gang(0)]}),
+            "minCount",
+        ),
+    ] {
+        let path = format!("/apis/{group}.k8s.io/v1beta1/namespaces/default/{resource}");
+        server.post(&path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
+        let (.., message) = server.patch(&format!("{path}/a"), "merge-patch", &json!({"spec": change})).await.refusal();
+        assert!(message.contains(error), "{message}");
+    }
+}

@@ -1,0 +1,106 @@
+//! PodGroup (beta): pods that are to be scheduled together, by a scheduler that supports it.
+
+use crate::registry::strategy::{Cx, KindInfo, Strategy, Subresource};
+use crate::resources::value::{has, int, remove, text};
+use crate::resources::{check, lifecycle};
+use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::value;
+use serde_json::{Value, json};
+
+/// Highest priority outside of the system classes.
+const PRIORITY_MAX: i64 = 1_000_000_000;
+/// Fields of features that are disabled by default in kube-apiserver 1.37.
+const DISABLED: [&str; 4] =
+    ["parentCompositePodGroupName", "preemptionPolicy", "resourceClaims", "schedulingConstraints"];
+
+static INFO: KindInfo = KindInfo {
+    version: "v1beta1",
+    subresources: &[Subresource::STATUS],
+    ..KindInfo::namespaced("scheduling.k8s.io", "PodGroup", "podgroups", "podgroup")
+};
+
+#[derive(Debug)]
+pub struct PodGroup;
+
+impl Strategy for PodGroup {
+    fn info(&self) -> &'static KindInfo {
+        &INFO
+    }
+
+    fn default(&self, object: &mut Value) {
+        value::set_default(object, &["spec", "disruptionMode"], json!({"single": {}}));
+        value::remove(object, &["status", "resourceClaimStatuses"]);
+        drop_disabled(&mut object["spec"]);
+    }
+
+    fn prepare_for_create(&self, _cx: &Cx<'_>, object: &mut Value) {
+        lifecycle::create_with_status(object);
+    }
+
+    fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        lifecycle::update_with_status(new, old);
+    }
+
+    fn validate(&self, object: &Value) -> ErrorList {
+        self.validate_update(object, object)
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
+        let (path, mut errors) = (Path::root("spec"), ErrorList::new());
+        if let Some(workload) = new["spec"].get("workloadRef") {
+            let path = path.child("workloadRef");
+            check::subdomain(text(workload, "workloadName"), &path.child("workloadName"), &mut errors);
+            check::dns_label(text(workload, "templateName"), &path.child("templateName"), &mut errors);
+        }
+        validate_spec(&new["spec"], &old["spec"], &path, &mut errors);
+        errors
+    }
+}
+
+pub(super) fn drop_disabled(spec: &mut Value) {
+    DISABLED.iter().for_each(|field| remove(spec, field));
+}
+
+/// Validates the spec of a group, or a template for it. Only the size of a gang may change.
+pub(super) fn validate_spec(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
+    let (policy, policy_path) = (&spec["schedulingPolicy"], path.child("schedulingPolicy"));
+    either(policy, ["basic", "gang"], &policy_path, errors);
+    if let Some(count @ ..1) = policy.get("gang").map(|gang| int(gang, "minCount").unwrap_or(0)) {
+        errors.push(Error::invalid(
+            &policy_path.child("gang").child("minCount"),
+            count,
+            "must be greater than or equal to 1",
+        ));
+    }
+    if has(spec, "disruptionMode") {
+        either(&spec["disruptionMode"], ["single", "all"], &path.child("disruptionMode"), errors);
+    }
+    if has(spec, "priorityClassName") {
+        check::subdomain(text(spec, "priorityClassName"), &path.child("priorityClassName"), errors);
+    }
+    if let Some(priority) = int(spec, "priority").filter(|priority| *priority > PRIORITY_MAX) {
+        errors.push(Error::invalid(
+            &path.child("priority"),
+            priority,
+            format!("must be less than or equal to {PRIORITY_MAX}"),
+        ));
+    }
+    // An empty map is a choice here, so the comparison is exact.
+    for field in [
+        &["schedulingPolicy", "basic"][..],
+        &["disruptionMode"],
+        &["priorityClassName"],
+        &["priority"],
+        &["workloadRef"],
+    ] {
+        if value::get(spec, field) != value::get(old, field) {
+            errors.push(Error::invalid(&path.child(field.join(".")), Value::Null, check::IMMUTABLE));
+        }
+    }
+}
+
+fn either(union: &Value, [one, other]: [&str; 2], path: &Path, errors: &mut ErrorList) {
+    if has(union, one) == has(union, other) {
+        errors.push(Error::invalid_hidden(path, format!("must specify exactly one of: `{one}`, `{other}`")));
+    }
+}
