@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
     ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
+use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::resource::v1::{
@@ -59,9 +59,12 @@ impl Cached for DaemonSet {}
 impl Cached for Deployment {}
 impl Cached for Endpoints {}
 impl Cached for IPAddress {}
+impl Cached for Ingress {}
+impl Cached for IngressClass {}
 impl Cached for Job {}
 impl Cached for Lease {}
 impl Cached for Namespace {}
+impl Cached for NetworkPolicy {}
 impl Cached for PersistentVolume {}
 impl Cached for PersistentVolumeClaim {}
 impl Cached for PodCertificateRequest {}

@@ -47,6 +47,14 @@ impl<K> Delta<K> {
             Self::Deleted(old) => old,
         }
     }
+
+    /// The object before and after the change.
+    pub fn states(&self) -> [Option<&K>; 2] {
+        match self {
+            Self::Applied { old, new } => [old.as_deref(), Some(new)],
+            Self::Deleted(old) => [Some(old), None],
+        }
+    }
 }
 
 type Handler<K> = Box<dyn Fn(&Delta<K>) + Send>;

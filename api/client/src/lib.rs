@@ -9,11 +9,13 @@ pub mod devices;
 pub mod events;
 pub mod index;
 pub mod informer;
+pub mod isolation;
 pub mod key;
 pub mod leader;
 pub mod metrics;
 pub mod queue;
 pub mod selector;
+pub mod slices;
 pub mod taints;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

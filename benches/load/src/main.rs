@@ -18,6 +18,7 @@ mod phase;
 mod report;
 mod schedule;
 mod server;
+mod services;
 mod sync;
 
 use anyhow::Result;
@@ -46,6 +47,8 @@ enum Command {
     Kv(kv::Arguments),
     /// Pods for many nodes without agents: scheduled pods per second, CPU time per pod
     Schedule(schedule::Arguments),
+    /// A real node with many Services: time until a changed endpoint gets connections
+    Services(services::Arguments),
     /// Informers that start at once: time until all are in sync, CPU time per object, memory
     Sync(sync::Arguments),
 }
@@ -72,6 +75,7 @@ fn run(command: Command) -> Result<bool> {
             Command::Fanout(arguments) => fanout::run(&arguments).await,
             Command::Kv(arguments) => kv::run(&arguments).await,
             Command::Schedule(arguments) => schedule::run(&arguments).await,
+            Command::Services(arguments) => services::run(&arguments).await,
             Command::Sync(arguments) => sync::run(&arguments).await,
         }
     })

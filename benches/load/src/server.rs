@@ -58,11 +58,16 @@ impl Server {
 
     /// Like [`Self::start`], with further flags of `raftsman server`.
     pub(crate) async fn start_with(arguments: &ServerArguments, flags: &[String]) -> Result<Self> {
+        Self::start_with_node(arguments, &[flags, &["--no-node".to_owned()]].concat()).await
+    }
+
+    /// Like [`Self::start_with`], with a real node unless the flags turn it off.
+    pub(crate) async fn start_with_node(arguments: &ServerArguments, flags: &[String]) -> Result<Self> {
         std::fs::create_dir_all(&arguments.scratch)?;
         let data = tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(&arguments.scratch)?;
         let log = std::fs::File::create(data.path().join("log"))?;
         let mut child = Command::new(&arguments.server)
-            .args(["server", "--no-node"])
+            .arg("server")
             .arg("--data-dir")
             .arg(data.path().join("data"))
             .args(["--secure-port", &arguments.secure_port.to_string()])

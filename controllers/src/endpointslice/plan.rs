@@ -3,7 +3,9 @@
 use super::ports;
 use crate::objects::{controller_reference, is_finished, is_terminating, name, ready_condition, reference};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{
+    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -97,10 +99,12 @@ fn wanted(
             let Some(address) = address(pod, family) else { continue };
             let ports = ports::resolve(pod, ports::of(service)).map(|(port, number)| Port(endpoint_port(port, number)));
             let ports = ports.collect();
-            wanted.entry((family.clone(), ports)).or_default().push(Endpoint {
+            let mut endpoint = Endpoint {
                 zone: pod.spec.as_ref().and_then(|spec| zone(spec.node_name.as_deref()?)),
                 ..endpoint(service, pod, address, publish)
-            });
+            };
+            endpoint.hints = hints(spec.traffic_distribution.as_deref(), &endpoint);
+            wanted.entry((family.clone(), ports)).or_default().push(endpoint);
         }
     }
     if wanted.is_empty() {
@@ -110,6 +114,17 @@ fn wanted(
         }
     }
     wanted
+}
+
+/// Makes the service proxies in the zone or on the node of a ready endpoint prefer it.
+fn hints(distribution: Option<&str>, endpoint: &Endpoint) -> Option<EndpointHints> {
+    let for_nodes = match distribution? {
+        "PreferSameNode" => endpoint.node_name.clone().map(|name| vec![ForNode { name }]),
+        "PreferSameZone" | "PreferClose" => None,
+        _ => return None,
+    };
+    let hints = EndpointHints { for_nodes, for_zones: endpoint.zone.clone().map(|name| vec![ForZone { name }]) };
+    (endpoint.conditions.as_ref()?.ready? && hints != EndpointHints::default()).then_some(hints)
 }
 
 fn fill(

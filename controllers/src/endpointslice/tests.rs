@@ -47,6 +47,22 @@ fn a_service_gets_the_addresses_and_ports_of_its_pods() {
     assert_eq!(ready, [Some(true), Some(false)]);
 }
 
+// proves: NW-07
+#[test]
+fn a_traffic_distribution_becomes_hints() {
+    let (zones, nodes) = (json!([{"name": "z"}]), json!([{"name": "n"}]));
+    for (distribution, wanted) in [
+        (None, json!(null)),
+        (Some("PreferSameZone"), json!({"forZones": zones})),
+        (Some("PreferSameNode"), json!({"forZones": zones, "forNodes": nodes})),
+    ] {
+        let mut service = service();
+        service.spec.as_mut().unwrap().traffic_distribution = distribution.map(str::to_owned);
+        let plan = plan::plan(&service, &[pod(0, true)], &[], |_| Some("z".to_owned()));
+        assert_eq!(json!(plan.create[0].endpoints)[0]["hints"], wanted);
+    }
+}
+
 #[test]
 fn correct_slices_are_not_changed() {
     let pods = [pod(0, true), pod(1, true)];

@@ -27,6 +27,8 @@ mod materials;
 mod probes;
 #[path = "containers/restarts.rs"]
 mod restarts;
+#[path = "containers/services.rs"]
+mod services;
 #[path = "containers/streams.rs"]
 mod streams;
 #[path = "containers/survival.rs"]
@@ -50,6 +52,8 @@ type ExclusiveScenario = (&'static str, fn(&mut Cluster) -> Result<()>);
 
 const SCENARIOS: &[Scenario] = &[
     ("a Deployment serves pages", web::a_deployment_serves_pages),
+    ("network: Services and DNS", services::pods_reach_services_and_the_api_server_by_name),
+    ("network: the shop", services::the_shop_of_the_readme_works),
     ("environment and volumes", materials::containers_get_their_environment_and_volumes),
     ("StatefulSet with volumes", volumes::a_stateful_set_keeps_the_data_of_its_pods),
     ("PersistentVolumes of an administrator", volumes::static_volumes_are_bound_and_mounted),

@@ -98,7 +98,15 @@ fn down_stops_everything_and_up_works_again_afterwards() -> Result<()> {
     let replaced = machine.deploy_build(&newer, "up", &["--sandbox"])?;
     let pod = |text: &str| text.lines().find(|line| line.contains(page)).map(str::to_owned);
     ensure!(replaced.contains("an older build is running") && pod(&replaced) == pod(&up), "{replaced}");
+    // Keeps the network namespace alive after `down` has deleted its name.
+    let namespace = fs::File::open(Path::new("/run/netns").join(&machine.namespace))?;
+    let network = || -> Result<String> {
+        let list = ["--net=/proc/self/fd/0", "sh", "-c", "nft list tables; ip link"];
+        Ok(String::from_utf8(Command::new("nsenter").args(list).stdin(namespace.try_clone()?).output()?.stdout)?)
+    };
+    ensure!(network()?.contains("raftsman-services"), "{}", network()?);
     let down = machine.deploy("down", &[])?;
+    ensure!(!network()?.contains("raftsman-"), "{}", network()?);
     ensure!(down.contains("stopped 2 pods"), "{down}");
     ensure!(machine.left().is_empty(), "{:#?}", machine.left());
     ensure!(!Path::new("/run/netns").join(&machine.namespace).exists(), "the network namespace was not deleted");

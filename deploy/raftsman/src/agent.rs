@@ -100,7 +100,12 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     } else {
         Peers::None(client.clone())
     };
-    let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()))?;
+    let cluster_dns = match &peers {
+        Peers::All(machine) => crate::network::start(machine.clone(), &config, supervisor).await,
+        // Another cluster has its own service proxy and DNS.
+        Peers::None(_) => config.cluster_dns.clone(),
+    };
+    let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()), cluster_dns)?;
     options.labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());
     node::start_real(client, options, nodes::engine(&config, peers)?, supervisor).await;
     tracing::info!(node = config.node.name, address = %config.advertise_address, "ready");

@@ -155,6 +155,12 @@ pub(crate) struct Settings {
     /// Component that does not run here, because another program takes its place; may be repeated
     #[arg(long, value_delimiter = ',')]
     pub(crate) disable: Vec<Component>,
+    /// Mechanism of the service proxy: nftables, iptables, userspace, or auto for the first that works [default: auto]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) proxy_mode: Option<String>,
+    /// Name servers of pods, comma-separated [default: the built-in one]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    pub(crate) cluster_dns: Vec<IpAddr>,
     /// Directory of regular backups [default: DATA_DIR/backups]
     #[arg(long)]
     pub(crate) backup_dir: Option<PathBuf>,
@@ -177,6 +183,16 @@ pub(crate) enum Component {
     Controllers,
     /// The scheduler, for a kube-scheduler
     Scheduler,
+    /// The service proxy, for a kube-proxy
+    Proxy,
+    /// The DNS server, for the one that --cluster-dns names
+    Dns,
+    /// The addresses of Services of the type LoadBalancer
+    LoadBalancer,
+    /// The Ingress controller
+    Ingress,
+    /// The enforcement of NetworkPolicies
+    NetworkPolicy,
 }
 
 /// The settings with their defaults, checked.
@@ -209,6 +225,8 @@ pub(crate) struct Config {
     pub(crate) controllers: controllers::Selection,
     pub(crate) scheduler_config: Option<PathBuf>,
     pub(crate) disabled: Vec<Component>,
+    pub(crate) proxy_mode: node_proxy::Mode,
+    pub(crate) cluster_dns: Vec<IpAddr>,
     pub(crate) backups: BackupConfig,
     pub(crate) log_format: daemon::logs::Format,
     /// The settings as they were given, as a configuration file.
@@ -305,6 +323,8 @@ impl Settings {
             controllers: if self.controllers.is_empty() { other.controllers } else { self.controllers },
             scheduler_config: self.scheduler_config.or(other.scheduler_config),
             disable: if self.disable.is_empty() { other.disable } else { self.disable },
+            proxy_mode: self.proxy_mode.or(other.proxy_mode),
+            cluster_dns: if self.cluster_dns.is_empty() { other.cluster_dns } else { self.cluster_dns },
             backup_dir: self.backup_dir.or(other.backup_dir),
             backup_interval: self.backup_interval.or(other.backup_interval),
             backup_count: self.backup_count.or(other.backup_count),
@@ -365,6 +385,13 @@ impl Settings {
                 .context("--controllers")?,
             scheduler_config: self.scheduler_config,
             disabled: self.disable,
+            proxy_mode: self
+                .proxy_mode
+                .as_deref()
+                .unwrap_or("auto")
+                .parse()
+                .map_err(|error| anyhow::anyhow!("--proxy-mode: {error}"))?,
+            cluster_dns: self.cluster_dns,
             settings_toml,
             data_dir,
             bind_address,

@@ -6,6 +6,7 @@ mod files;
 mod join;
 mod kubeconfig;
 mod local_socket;
+mod network;
 mod open_files;
 mod pki;
 mod reencrypt;

@@ -9,6 +9,7 @@ pub(crate) mod clients;
 mod control;
 mod encryption;
 mod expiry;
+mod network;
 pub(crate) mod nodes;
 #[cfg(test)]
 mod path_of_a_write;

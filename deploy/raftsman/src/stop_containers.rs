@@ -26,7 +26,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let directory = data_dir.join("node/containerd");
     if !directory.is_dir() {
         println!("no containers to stop: {} has never run any", data_dir.display());
-        return Ok(());
+        // A node with another container runtime has network services, too.
+        return if data_dir.join("node").is_dir() { remove_network() } else { Ok(()) };
     }
     let _lock = lock(&data_dir)?;
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
@@ -34,8 +35,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     logs::init(logs::Format::Text, DEFAULT_LOG_FILTER);
     let tools = Tools::find().context("containers cannot be stopped")?;
     let stopped = runtimes::one()?.block_on(node::stop_containers(&directory, tools, has_installed_cni));
+    let removed = remove_network();
     println!("stopped {} pods", stopped.context("not all containers could be stopped")?);
-    Ok(())
+    removed
+}
+
+fn remove_network() -> Result<()> {
+    runtimes::one()?.block_on(crate::network::remove()).context("failed to remove the network of the node")
 }
 
 /// The lock of the server or agent, so that it cannot start meanwhile.

@@ -59,6 +59,7 @@ pub(super) async fn start(
             async move { run_controllers(&handle, &shared, options, &term, &fence).await }
         });
     }
+    super::network::start_controllers(config, api, informers.clone(), supervisor);
     if config.disabled.contains(&Component::Scheduler) {
         return Ok(());
     }
@@ -108,7 +109,7 @@ async fn run_controllers(
 }
 
 /// Runs `start` in a supervisor of its own for each term of leadership.
-fn compete<F, R>(client: &Client, lease: &'static str, identity: &str, supervisor: &Supervisor, start: F)
+pub(super) fn compete<F, R>(client: &Client, lease: &'static str, identity: &str, supervisor: &Supervisor, start: F)
 where
     F: Fn(Supervisor, Fence) -> R + Send + Sync + 'static,
     R: Future<Output = ()> + Send + 'static,

@@ -41,7 +41,10 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: 
         };
     volumes::start(config, api, engine.is_some(), &hollow, supervisor)?;
     let Some(engine) = engine else { return Ok(()) };
-    let options = options(config, own_server(config, pki)).context("cannot read the resources of this machine")?;
+    super::network::start_ingress(config, api, supervisor);
+    let cluster_dns = crate::network::start(machine(api, &config.node.name), config, supervisor).await;
+    let options =
+        options(config, own_server(config, pki), cluster_dns).context("cannot read the resources of this machine")?;
     let client = client(&options.node_name);
     node::start_real(client, options, engine, supervisor).await;
     Ok(())
@@ -110,7 +113,7 @@ fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
 }
 
 /// The settings of this machine's node, in a server or an agent.
-pub(crate) fn options(config: &Config, server: ServerOptions) -> Result<Options> {
+pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<IpAddr>) -> Result<Options> {
     let mode = config.node.pod_network.to_possible_value().map(|mode| mode.get_name().to_owned());
     Ok(Options {
         node_name: config.node.name.clone(),
@@ -122,7 +125,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions) -> Result<Options>
         real: Some(Real {
             root: config.data_dir.join("node"),
             cluster_domain: "cluster.local".to_owned(),
-            cluster_dns: Vec::new(),
+            cluster_dns,
             secrets_in_memory: true,
         }),
     })

@@ -1,0 +1,143 @@
+//! Publishes the addresses of nodes in the status of Ingresses and of Services of the type LoadBalancer.
+//!
+//! The service proxy of each node forwards the published ports, so a load balancer needs no further machine or address. Since
+//! the Services compete for ports, all objects are reconciled together.
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use crate::Context;
+use api_client::events::Level;
+use api_client::worker::{self, Next};
+use api_client::{Index, Informer, Key, Queue, slices};
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kube::api::{Patch, PatchParams};
+use kube::core::Request;
+use kube::{Resource, ResourceExt};
+use plan::Nodes;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time in which changes are collected.
+const BATCH_DELAY: Duration = Duration::from_millis(100);
+/// Longest delay after errors. One object that cannot be written must not delay the others for long.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub struct Options {
+    pub has_load_balancer: bool,
+    /// TCP ports of the nodes that no load balancer gets.
+    pub reserved_ports: Vec<u16>,
+    /// Selects the Ingresses that the servers serve.
+    pub is_served: fn(&Ingress, &Index<IngressClass>) -> bool,
+    /// Reserved as long as there are such Ingresses.
+    pub ingress_ports: [u16; 2],
+}
+
+struct Controller {
+    context: Context,
+    options: Options,
+    nodes: Arc<Informer<Node>>,
+    services: Arc<Informer<Service>>,
+    slices: Arc<Informer<EndpointSlice>>,
+    ingresses: Arc<Informer<Ingress>>,
+    classes: Arc<Informer<IngressClass>>,
+}
+
+pub fn start(context: &Context, options: Options) {
+    let Context { informers, term, .. } = context;
+    let controller = Arc::new(Controller {
+        context: context.clone(),
+        options,
+        nodes: informers.informer(term),
+        services: informers.informer(term),
+        slices: informers.informer(term),
+        ingresses: informers.informer(term),
+        classes: informers.informer(term),
+    });
+    let queue = Queue::with_backoff_max("load-balancer", BACKOFF_MAX);
+    controller.follow(queue.clone());
+    worker::start(&queue, 1, term, move |_| Arc::clone(&controller).reconcile());
+}
+
+impl Controller {
+    fn follow(&self, queue: Queue<Key>) {
+        let trigger = move |is_relevant: bool| {
+            if is_relevant {
+                queue.add_after(Key::default(), BATCH_DELAY);
+            }
+        };
+        let [for_nodes, for_services, for_slices, for_ingresses] = [(); 4].map(|()| trigger.clone());
+        self.nodes.on_change(move |delta| {
+            let [old, new] = delta.states().map(|node| node.and_then(plan::usable));
+            for_nodes(old != new);
+        });
+        self.services.on_change(move |delta| for_services(delta.states().into_iter().flatten().any(plan::is_balanced)));
+        let services = Arc::clone(&self.services);
+        self.slices.on_change(move |delta| {
+            let is_local = |key: &Key| services.index().get(key).is_some_and(|service| plan::is_local(&service));
+            for_slices(slices::affected_services(delta).any(|key| key == api_service() || is_local(&key)));
+        });
+        self.ingresses.on_change(move |_| for_ingresses(true));
+        self.classes.on_change(move |_| trigger(true));
+    }
+
+    async fn reconcile(self: Arc<Self>) -> Result<Next, kube::Error> {
+        let Self { nodes, services, slices, ingresses, classes, options, .. } = &*self;
+        if !(nodes.is_synced()
+            && services.is_synced()
+            && slices.is_synced()
+            && ingresses.is_synced()
+            && classes.is_synced())
+        {
+            return Ok(Next::After(BATCH_DELAY));
+        }
+        let nodes = Nodes::new(&nodes.index().list());
+        let servers = nodes.of_servers(&slices::of_service(slices.index(), &api_service()));
+        let mut ingresses = ingresses.index().list();
+        ingresses.retain(|ingress| (options.is_served)(ingress, classes.index()));
+        let mut outcome = Ok(());
+        for ingress in &ingresses {
+            let current = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
+            if current.unwrap_or_default() != servers {
+                outcome = outcome.and(self.publish(&**ingress, json!(servers)).await);
+            }
+        }
+        let mut services = services.index().list();
+        services.retain(|service| options.has_load_balancer && plan::is_balanced(service));
+        let ingress_ports = if ingresses.is_empty() { &[][..] } else { &options.ingress_ports };
+        for (service, conflict) in plan::assign_ports(services, &options.reserved_ports, ingress_ports) {
+            let mut points = Vec::new();
+            match conflict {
+                Some(message) => {
+                    self.context.recorder.event(&*service, Level::Warning, "SyncLoadBalancerFailed", message)
+                }
+                None => points = nodes.of_service(&service, &slices::of_service(slices.index(), &Key::of(&*service))),
+            }
+            if plan::published(&service) != points {
+                outcome = outcome.and(self.publish(&*service, json!(points)).await);
+            }
+        }
+        outcome.map(|()| Next::Wait)
+    }
+
+    async fn publish<K: Resource<DynamicType = ()>>(&self, object: &K, points: Value) -> Result<(), kube::Error> {
+        let patch = json!({"metadata": {"resourceVersion": object.resource_version()}, "status": {"loadBalancer": {"ingress": points}}});
+        let request = Request::new(K::url_path(&(), object.meta().namespace.as_deref()))
+            .patch_subresource("status", &object.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+            .map_err(kube::Error::BuildRequest)?;
+        match self.context.client.request_text(request).await {
+            // The object has changed, which causes another reconciliation.
+            Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+            outcome => outcome.map(drop),
+        }
+    }
+}
+
+fn api_service() -> Key {
+    Key::new("default", "kubernetes")
+}

@@ -1,0 +1,120 @@
+//! Assigns the ports of the nodes to Services, and selects the addresses to publish. Pure.
+
+use api_client::slices;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::IngressLoadBalancerIngress;
+use kube::ResourceExt;
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Most addresses of a load balancer. Each is a frontend in the proxy of every node.
+const ADDRESSES_MAX: usize = 16;
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The nodes that can accept connections, in the order of their names.
+pub(super) struct Nodes(Vec<Usable>);
+
+#[derive(PartialEq)]
+pub(super) struct Usable {
+    name: String,
+    addresses: Vec<IpAddr>,
+    is_excluded: bool,
+}
+
+impl Nodes {
+    pub(super) fn new(nodes: &[Arc<Node>]) -> Self {
+        Self(nodes.iter().filter_map(|node| usable(node)).collect())
+    }
+
+    /// The addresses of the nodes on servers. `api` are the slices of the Service `kubernetes`, which lack loopback addresses.
+    pub(super) fn of_servers(&self, api: &[Arc<EndpointSlice>]) -> Vec<IngressLoadBalancerIngress> {
+        let servers: HashSet<_> = api.iter().flat_map(|slice| slices::ready(slice)).map(|(ip, _)| ip).collect();
+        let is_server = |ip: &&IpAddr| servers.contains(*ip) || (servers.is_empty() && ip.is_loopback());
+        let addresses = self.0.iter().flat_map(|node| &node.addresses).filter(is_server).take(ADDRESSES_MAX);
+        addresses.map(|ip| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..Default::default() }).collect()
+    }
+
+    pub(super) fn of_service(&self, service: &Service, slices: &[Arc<EndpointSlice>]) -> Vec<LoadBalancerIngress> {
+        let endpoints = slices.iter().flat_map(|slice| slices::ready(slice));
+        let hosts: HashSet<_> = endpoints.flat_map(|(_, endpoint)| &endpoint.node_name).collect();
+        let nodes =
+            self.0.iter().filter(|node| !node.is_excluded && (!is_local(service) || hosts.contains(&node.name)));
+        let families = || service.spec.iter().flat_map(|spec| &spec.ip_families).flatten();
+        let has_family = |ip: &&IpAddr| families().any(|family| (family == "IPv4") == ip.is_ipv4());
+        let point = |ip: &IpAddr| LoadBalancerIngress {
+            ip: Some(ip.to_string()),
+            ip_mode: Some("VIP".to_owned()),
+            ports: Some(
+                ports(service)
+                    .map(|(port, protocol)| PortStatus { port, protocol: protocol.to_owned(), error: None })
+                    .collect(),
+            ),
+            hostname: None,
+        };
+        nodes.flat_map(|node| &node.addresses).filter(has_family).take(ADDRESSES_MAX).map(point).collect()
+    }
+}
+
+/// Returns `None` for a node that is not ready, or simulated.
+pub(super) fn usable(node: &Node) -> Option<Usable> {
+    let status = node.status.as_ref().filter(|_| node.labels().get("type").is_none_or(|kind| kind != "hollow"))?;
+    status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
+    let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
+    let parsed =
+        internal.filter_map(|address| address.address.parse::<IpAddr>().ok()).filter(|ip| !ip.is_unspecified());
+    let addresses =
+        [IpAddr::is_ipv4, IpAddr::is_ipv6].iter().filter_map(|family| parsed.clone().find(family)).collect();
+    Some(Usable { name: node.name_any(), addresses, is_excluded: node.labels().contains_key(EXCLUDED) })
+}
+
+/// Returns each Service with the reason why it cannot have all its ports, if there is one. Reserved ports come first, then
+/// those that a Service already has, those of Ingresses, and those of the other Services by age.
+pub(super) fn assign_ports(
+    mut services: Vec<Arc<Service>>,
+    reserved: &[u16],
+    of_ingresses: &[u16],
+) -> Vec<(Arc<Service>, Option<String>)> {
+    services.sort_by_key(|service| service.creation_timestamp());
+    // The position of the Service that has a port; `None` for the cluster itself.
+    let mut owners = HashMap::new();
+    let of_cluster = |port: &u16| ((i32::from(*port), "TCP"), None);
+    owners.extend(of_ingresses.iter().map(of_cluster));
+    for (position, service) in services.iter().enumerate().rev() {
+        let held = published(service).iter().take(1).flat_map(|point| &point.ports).flatten();
+        owners.extend(held.map(|port| ((port.port, port.protocol.as_str()), Some(position))));
+    }
+    owners.extend(reserved.iter().map(of_cluster));
+    let mut outcomes = Vec::new();
+    for (position, service) in services.iter().enumerate() {
+        let taken = ports(service).find(|port| owners.get(port).is_some_and(|owner| *owner != Some(position)));
+        if taken.is_none() {
+            owners.extend(ports(service).map(|port| (port, Some(position))));
+        }
+        let conflict = taken.map(|(port, protocol)| format!("Port {port}/{protocol} of the nodes is already in use"));
+        outcomes.push((Arc::clone(service), conflict));
+    }
+    outcomes
+}
+
+/// True for a load balancer that does not name another implementation.
+pub(super) fn is_balanced(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none())
+}
+
+pub(super) fn is_local(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+}
+
+pub(super) fn published(service: &Service) -> &[LoadBalancerIngress] {
+    service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref()).unwrap_or_default()
+}
+
+fn ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {
+    let ports = service.spec.iter().flat_map(|spec| &spec.ports).flatten();
+    ports.map(|port| (port.port, port.protocol.as_deref().unwrap_or("TCP")))
+}

@@ -1,0 +1,50 @@
+use super::plan::{Nodes, assign_ports};
+use serde_json::{Value, from_value, json};
+
+// proves: NW-13
+#[test]
+fn a_port_belongs_to_one_service_and_is_never_taken_away() {
+    let ports = |numbers: &[u16]| Vec::from_iter(numbers.iter().map(|port| json!({"port": port, "protocol": "TCP"})));
+    // From the oldest to the newest: wanted ports, ports in the status, success.
+    let rows: [(&[u16], &[u16], bool); 7] = [
+        (&[81, 82], &[], false),
+        (&[81], &[81], true),
+        (&[82], &[], true),
+        (&[82], &[], false),
+        (&[6443], &[6443], false),
+        (&[80], &[], false),
+        (&[443], &[443], true),
+    ];
+    let services = rows.iter().enumerate().rev().map(|(age, (wanted, held, _))| {
+        let service = json!({"metadata": {"creationTimestamp": format!("2026-01-01T00:00:0{age}Z")},
+            "spec": {"ports": ports(wanted)}, "status": {"loadBalancer": {"ingress": [{"ports": ports(held)}]}}});
+        from_value(service).unwrap()
+    });
+    let outcomes = assign_ports(services.collect(), &[6443], &[80, 443]);
+    assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), rows.map(|row| row.2));
+}
+
+#[test]
+fn only_nodes_that_can_serve_are_published() {
+    let node = |host: u8, ready: &str, labels: Value| {
+        let addresses =
+            [format!("fd00::{host}"), format!("192.0.2.{host}")].map(|ip| json!({"type": "InternalIP", "address": ip}));
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}], "addresses": addresses});
+        from_value(json!({"metadata": {"name": format!("n{host}"), "labels": labels}, "status": status})).unwrap()
+    };
+    let nodes = Nodes::new(&[
+        node(1, "True", json!({})),
+        node(2, "True", json!({})),
+        node(3, "Unknown", json!({})),
+        node(4, "True", json!({"type": "hollow"})),
+        node(5, "True", json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""})),
+    ]);
+    let endpoints =
+        [2, 3].map(|host| json!({"addresses": [format!("192.0.2.{host}")], "nodeName": format!("n{host}")}));
+    let slices = [from_value(json!({"addressType": "IPv4", "endpoints": endpoints})).unwrap()];
+    for (policy, wanted) in [("Cluster", &["192.0.2.1", "192.0.2.2"][..]), ("Local", &["192.0.2.2"])] {
+        let service = from_value(json!({"spec": {"ipFamilies": ["IPv4"], "externalTrafficPolicy": policy}})).unwrap();
+        assert_eq!(Vec::from_iter(nodes.of_service(&service, &slices).into_iter().flat_map(|point| point.ip)), wanted);
+    }
+    assert_eq!(json!(nodes.of_servers(&slices)), json!([{"ip": "192.0.2.2"}]));
+}

@@ -1,0 +1,113 @@
+//! Keeps a ConfigMap with the resolved addresses of each NetworkPolicy, for the nodes. See [`api_client::isolation`].
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use crate::{Context, NAME};
+use api_client::events::Level;
+use api_client::isolation::{DATA_KEY, LABEL, NAMESPACE, Policy};
+use api_client::worker::{self, Next};
+use api_client::{Informer, Key, Queue, Recorder};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::api::{DeleteParams, Patch, PatchParams, WatchParams};
+use kube::{Api, ResourceExt};
+use plan::Cluster;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use std::time::Duration;
+
+const WORKERS: usize = 2;
+/// Time in which changes of pods are collected for one write.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+
+struct Controller {
+    api: Api<ConfigMap>,
+    recorder: Recorder,
+    policies: Arc<Informer<NetworkPolicy>>,
+    pods: Arc<Informer<Pod>>,
+    namespaces: Arc<Informer<Namespace>>,
+    resolved: Arc<Informer<ConfigMap>>,
+}
+
+pub fn start(Context { client, informers, recorder, term }: &Context) {
+    let api = Api::namespaced(client.clone(), NAMESPACE);
+    let controller = Arc::new(Controller {
+        recorder: recorder.clone(),
+        policies: informers.informer(term),
+        pods: informers.informer(term),
+        namespaces: informers.informer(term),
+        resolved: Informer::start(api.clone(), WatchParams::default().labels(LABEL), term),
+        api,
+    });
+    let queue = Queue::new("network-policy");
+    controller.follow(&queue);
+    worker::start(&queue, WORKERS, term, move |key| Arc::clone(&controller).reconcile(key));
+}
+
+impl Controller {
+    fn follow(&self, queue: &Queue<Key>) {
+        let [for_policies, for_resolved, for_pods, for_namespaces] = [(); 4].map(|()| queue.clone());
+        self.policies.on_change(move |delta| for_policies.add(Key::of(&**delta.object())));
+        self.resolved.on_change(move |delta| {
+            if let Some((namespace, name)) = delta.object().annotations().get(LABEL).and_then(|key| key.split_once('/'))
+            {
+                for_resolved.add(Key::new(namespace, name));
+            }
+        });
+        let policies = Arc::clone(&self.policies);
+        self.pods.on_change(move |delta| {
+            let [old, new] = delta.states().map(|pod| pod.filter(|pod| plan::addresses(pod).next().is_some()));
+            let is_same = |(old, new): (&Pod, &Pod)| {
+                old.labels() == new.labels() && plan::addresses(old).eq(plan::addresses(new))
+            };
+            if old.zip(new).is_some_and(is_same) {
+                return;
+            }
+            for policy in policies.index().list() {
+                if old.into_iter().chain(new).any(|pod| plan::may_depend_on(&policy, pod)) {
+                    for_pods.add_after(Key::of(&*policy), BATCH_DELAY);
+                }
+            }
+        });
+        let policies = Arc::clone(&self.policies);
+        self.namespaces.on_change(move |_| {
+            policies.index().list().iter().for_each(|policy| for_namespaces.add_after(Key::of(&**policy), BATCH_DELAY));
+        });
+    }
+
+    async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, kube::Error> {
+        if !(self.policies.is_synced()
+            && self.pods.is_synced()
+            && self.namespaces.is_synced()
+            && self.resolved.is_synced())
+        {
+            return Ok(Next::After(BATCH_DELAY));
+        }
+        // Namespace and name together can be too long for a name.
+        let name = format!("network-policy-{:.32x}", Sha256::digest(key.to_string()));
+        let existing = self.resolved.index().get(&Key::new(NAMESPACE, &name));
+        let Some(policy) = self.policies.index().get(&key) else {
+            if existing.is_some() {
+                self.api.delete(&name, &DeleteParams::default()).await?;
+            }
+            return Ok(Next::Wait);
+        };
+        let (wanted, is_cut) =
+            Cluster { pods: self.pods.index(), namespaces: self.namespaces.index() }.resolve(&policy);
+        if existing.is_some_and(|existing| Policy::read(&existing).is_ok_and(|existing| existing == wanted)) {
+            return Ok(Next::Wait);
+        }
+        if is_cut {
+            let message = "The policy has too many rules or peers; its last rules allow no connections";
+            self.recorder.event(&*policy, Level::Warning, "PolicyTooLarge", message);
+        }
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"name": name, "labels": {LABEL: ""}, "annotations": {LABEL: key.to_string()}},
+            "data": {DATA_KEY: serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?}});
+        self.api.patch(&name, &PatchParams::apply(NAME).force(), &Patch::Apply(object)).await?;
+        Ok(Next::Wait)
+    }
+}

@@ -1,0 +1,224 @@
+//! Replaces the selectors and named ports of a NetworkPolicy by addresses and numbers. Pure.
+
+use api_client::Index;
+use api_client::isolation::{Policy, Ports, Rule};
+use api_client::selector::matches_labels;
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::networking::v1::{
+    IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+/// Limit for a resolved policy, below that of a ConfigMap.
+const BYTES_MAX: usize = 1_000_000;
+/// A rule counts as at least this size, which limits the rules in the kernel.
+const RULE_BYTES_MIN: usize = 2000;
+/// Most objects that are examined for one policy.
+const STEPS_MAX: usize = 2_000_000;
+
+pub(super) struct Cluster<'a> {
+    pub(super) pods: &'a Index<Pod>,
+    pub(super) namespaces: &'a Index<Namespace>,
+}
+
+/// A rule of the API in either direction. Empty lists match everything.
+struct Source<'a> {
+    is_egress: bool,
+    peers: &'a [NetworkPolicyPeer],
+    ports: &'a [NetworkPolicyPort],
+}
+
+/// The state while one policy is resolved. Its methods return `None` at a limit.
+struct Resolver<'a> {
+    cluster: &'a Cluster<'a>,
+    namespace: &'a str,
+    selected: Vec<Arc<Pod>>,
+    bytes_left: usize,
+    steps_left: usize,
+}
+
+impl Cluster<'_> {
+    /// Also returns true if rules are left out because of a limit. The pods are isolated in any case.
+    pub(super) fn resolve(&self, object: &NetworkPolicy) -> (Policy, bool) {
+        let Some(spec) = &object.spec else { return Default::default() };
+        let namespace = object.metadata.namespace.as_deref().unwrap_or_default();
+        let mut selected = self.pods.in_namespace(namespace);
+        selected.retain(|pod| addresses(pod).next().is_some() && selects(spec.pod_selector.as_ref(), &pod.metadata));
+        let rules = |direction: &str| spec.policy_types.iter().flatten().any(|other| other == direction).then(Vec::new);
+        let mut policy = Policy { pods: BTreeMap::new(), ingress: rules("Ingress"), egress: rules("Egress") };
+        for pod in &selected {
+            let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
+            policy.pods.entry(node).or_default().extend(addresses(pod));
+        }
+        let bytes_left = BYTES_MAX.saturating_sub(serde_json::to_vec(&policy).map_or(0, |bytes| bytes.len()));
+        let mut resolver = Resolver { cluster: self, namespace, selected, bytes_left, steps_left: STEPS_MAX };
+        let is_cut = sources(spec).any(|source| {
+            let rules = if source.is_egress { &mut policy.egress } else { &mut policy.ingress };
+            rules.as_mut().is_some_and(|rules| resolver.add(&source, rules).is_none())
+        });
+        (policy, is_cut)
+    }
+}
+
+impl Resolver<'_> {
+    fn add(&mut self, source: &Source, rules: &mut Vec<Rule>) -> Option<()> {
+        let peers = if source.peers.is_empty() { None } else { Some(self.peers(source.peers)?) };
+        let mut numbered: BTreeMap<&str, Vec<(u16, u16)>> = BTreeMap::new();
+        let mut named: BTreeMap<(&str, u16), BTreeSet<IpAddr>> = BTreeMap::new();
+        for port in source.ports {
+            let protocol = port.protocol.as_deref().unwrap_or("TCP");
+            match &port.port {
+                None => numbered.entry(protocol).or_default().push((0, u16::MAX)),
+                Some(IntOrString::Int(first)) => {
+                    let [first, last] = [*first, port.end_port.unwrap_or(*first)].map(|port| u16::try_from(port).ok());
+                    numbered.entry(protocol).or_default().extend(first.zip(last));
+                }
+                Some(IntOrString::String(name)) => {
+                    for pod in self.destinations(source)?.into_iter().filter(|pod| addresses(pod).next().is_some()) {
+                        for number in port_numbers(&pod, name, protocol) {
+                            named.entry((protocol, number)).or_default().extend(addresses(&pod));
+                        }
+                    }
+                }
+            }
+        }
+        let mut push = |ports: Option<(&str, _)>, destinations| {
+            let ports = ports.map(|(protocol, ranges)| Ports { protocol: protocol.to_owned(), ranges });
+            let rule = Rule { peers: peers.clone(), ports, destinations };
+            self.bytes_left = self.bytes_left.checked_sub(serde_json::to_vec(&rule).ok()?.len().max(RULE_BYTES_MIN))?;
+            rules.push(rule);
+            Some(())
+        };
+        if source.ports.is_empty() {
+            return push(None, None);
+        }
+        numbered.into_iter().try_for_each(|ports| push(Some(ports), None))?;
+        named.into_iter().try_for_each(|((protocol, port), pods)| {
+            push(Some((protocol, vec![(port, port)])), Some(Vec::from_iter(pods)))
+        })
+    }
+
+    fn peers(&mut self, peers: &[NetworkPolicyPeer]) -> Option<Vec<(IpAddr, IpAddr)>> {
+        let mut ranges = BTreeSet::new();
+        for peer in peers {
+            match &peer.ip_block {
+                Some(block) => ranges.extend(block_ranges(block).unwrap_or_default()),
+                None => ranges.extend(self.pods(peer)?.iter().flat_map(|pod| addresses(pod)).map(|ip| (ip, ip))),
+            }
+        }
+        Some(Vec::from_iter(ranges))
+    }
+
+    /// The pods in which the named ports of a rule are searched.
+    fn destinations(&mut self, source: &Source) -> Option<Vec<Arc<Pod>>> {
+        if !source.is_egress {
+            self.counted(self.selected.clone())
+        } else if has_any_destination(source) {
+            self.counted(self.cluster.pods.list())
+        } else {
+            source.peers.iter().map(|peer| self.pods(peer)).collect::<Option<Vec<_>>>().map(|pods| pods.concat())
+        }
+    }
+
+    fn pods(&mut self, peer: &NetworkPolicyPeer) -> Option<Vec<Arc<Pod>>> {
+        let Cluster { pods, namespaces } = self.cluster;
+        let candidates = match &peer.namespace_selector {
+            None => pods.in_namespace(self.namespace),
+            Some(selector) => {
+                let all = self.counted(namespaces.list())?;
+                let matching = all.iter().filter(|namespace| selects(Some(selector), &namespace.metadata));
+                matching
+                    .flat_map(|namespace| &namespace.metadata.name)
+                    .flat_map(|name| pods.in_namespace(name))
+                    .collect()
+            }
+        };
+        Some(
+            self.counted(candidates)?
+                .into_iter()
+                .filter(|pod| selects(peer.pod_selector.as_ref(), &pod.metadata))
+                .collect(),
+        )
+    }
+
+    fn counted<T>(&mut self, objects: Vec<T>) -> Option<Vec<T>> {
+        self.steps_left = self.steps_left.checked_sub(objects.len() + 1)?;
+        Some(objects)
+    }
+}
+
+/// False if the pod has no effect on the resolved policy.
+pub(super) fn may_depend_on(policy: &NetworkPolicy, pod: &Pod) -> bool {
+    let is_named = |port: &NetworkPolicyPort| matches!(port.port, Some(IntOrString::String(_)));
+    let crosses_namespaces = |source: Source| {
+        source.peers.iter().any(|peer| peer.namespace_selector.is_some())
+            || (has_any_destination(&source) && source.ports.iter().any(is_named))
+    };
+    policy.metadata.namespace == pod.metadata.namespace || policy.spec.iter().flat_map(sources).any(crosses_namespaces)
+}
+
+/// The addresses that belong to the pod. That of a finished pod may already belong to another one.
+pub(super) fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
+    let is_on_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+    let status = pod
+        .status
+        .iter()
+        .filter(move |status| !is_on_host && !matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")));
+    status.flat_map(|status| &status.pod_ips).flatten().filter_map(|address| address.ip.parse().ok())
+}
+
+fn sources(spec: &NetworkPolicySpec) -> impl Iterator<Item = Source<'_>> {
+    let ingress = spec.ingress.iter().flatten().map(|rule| (false, &rule.from, &rule.ports));
+    let egress = spec.egress.iter().flatten().map(|rule| (true, &rule.to, &rule.ports));
+    ingress.chain(egress).map(|(is_egress, peers, ports)| Source {
+        is_egress,
+        peers: peers.as_deref().unwrap_or_default(),
+        ports: ports.as_deref().unwrap_or_default(),
+    })
+}
+
+/// True if the rule can allow connections to pods that it does not select.
+fn has_any_destination(source: &Source) -> bool {
+    source.is_egress && (source.peers.is_empty() || source.peers.iter().any(|peer| peer.ip_block.is_some()))
+}
+
+fn selects(selector: Option<&LabelSelector>, object: &ObjectMeta) -> bool {
+    selector.is_none() || matches_labels(selector, object.labels.as_ref())
+}
+
+fn port_numbers(pod: &Pod, name: &str, protocol: &str) -> impl Iterator<Item = u16> {
+    let containers =
+        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let ports = containers.flat_map(|container| &container.ports).flatten();
+    let named = ports.filter(move |port| {
+        port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
+    });
+    named.filter_map(|port| port.container_port.try_into().ok())
+}
+
+/// The ranges between the exceptions of a block; `None` if one of its networks is malformed.
+fn block_ranges(block: &IPBlock) -> Option<Vec<(IpAddr, IpAddr)>> {
+    let network: IpNet = block.cidr.parse().ok()?;
+    let exceptions =
+        block.except.iter().flatten().map(|text| text.parse().ok().filter(|part: &IpNet| network.contains(part)));
+    let (mut ranges, mut first) = (Vec::new(), Some(network.network()));
+    for exception in IpNet::aggregate(&exceptions.collect::<Option<_>>()?) {
+        ranges.extend(first.zip(moved(exception.network(), -1)));
+        first = moved(exception.broadcast(), 1);
+    }
+    ranges.extend(first.zip(Some(network.broadcast())));
+    ranges.retain(|(first, last)| first <= last);
+    Some(ranges)
+}
+
+fn moved(ip: IpAddr, step: i32) -> Option<IpAddr> {
+    Some(match ip {
+        IpAddr::V4(ip) => Ipv4Addr::from(ip.to_bits().checked_add_signed(step)?).into(),
+        IpAddr::V6(ip) => Ipv6Addr::from(ip.to_bits().checked_add_signed(step.into())?).into(),
+    })
+}

@@ -1,0 +1,76 @@
+use super::plan::{Cluster, may_depend_on};
+use api_client::isolation::Policy;
+use api_client::{Informer, Key};
+use serde_json::{Value, from_value, json};
+
+/// Resolves a policy for the pods `db` of the namespace `shop`, and checks that `may_depend_on` misses no pod.
+fn resolve(mut spec: Value) -> (Policy, bool) {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    for (host, namespace, app, phase, is_on_host) in [
+        (1, "shop", "db", "Running", false),
+        (2, "shop", "web", "Pending", false),
+        (3, "shop", "web", "Failed", false),
+        (4, "shop", "db", "Running", true),
+        (5, "ops", "web", "Running", false),
+        (6, "ops", "probe", "Running", false),
+    ] {
+        let pod = json!({"metadata": {"namespace": namespace, "name": format!("p{host}"), "labels": {"app": app}},
+            "spec": {"nodeName": "n", "hostNetwork": is_on_host,
+                "containers": [{"name": "c", "ports": [{"name": app, "containerPort": 8000 + host}]}]},
+            "status": {"phase": phase, "podIPs": [{"ip": format!("10.0.0.{host}")}]}});
+        pods.apply(from_value(pod).unwrap());
+        namespaces.apply(from_value(json!({"metadata": {"name": namespace, "labels": {"team": namespace}}})).unwrap());
+    }
+    spec["podSelector"] = json!({"matchLabels": {"app": "db"}});
+    let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+    let cluster = Cluster { pods: pods.index(), namespaces: namespaces.index() };
+    let resolved = cluster.resolve(&policy);
+    pods.index().list().iter().filter(|pod| !may_depend_on(&policy, pod)).for_each(|pod| pods.delete(&Key::of(&**pod)));
+    assert_eq!(cluster.resolve(&policy), resolved);
+    resolved
+}
+
+#[track_caller]
+fn check(direction: &str, rule: Value, wanted: Value) {
+    let resolved = resolve(json!({"policyTypes": [direction], "ingress": [rule], "egress": [rule]}));
+    let wanted = from_value(json!({"pods": {"n": ["10.0.0.1"]}, direction.to_lowercase(): wanted})).unwrap();
+    assert_eq!(resolved, (wanted, false));
+}
+
+// proves: NW-12
+#[test]
+fn peers_become_ranges_of_addresses() {
+    let (web, ops) = (json!({"matchLabels": {"app": "web"}}), json!({"matchLabels": {"team": "ops"}}));
+    for (from, hosts) in [
+        (json!([{"podSelector": web}]), &[2][..]),
+        (json!([{"podSelector": web}, {"namespaceSelector": ops}]), &[2, 5, 6]),
+        (json!([{"podSelector": web, "namespaceSelector": ops}]), &[5]),
+        (json!([{"namespaceSelector": {}}]), &[1, 2, 5, 6]),
+        (json!([{"podSelector": ops}]), &[]),
+    ] {
+        let peers: Vec<_> = hosts.iter().map(|host| vec![format!("10.0.0.{host}"); 2]).collect();
+        check("Ingress", json!({"from": from}), json!([{"peers": peers}]));
+    }
+    check("Ingress", json!({"from": []}), json!([{}]));
+    let block = json!({"cidr": "0.0.0.0/0", "except": ["128.0.0.0/1", "10.1.0.0/16", "10.0.0.0/8", "0.0.0.0/8"]});
+    let peers = json!([["1.0.0.0", "9.255.255.255"], ["11.0.0.0", "127.255.255.255"]]);
+    check("Egress", json!({"to": [{"ipBlock": block}]}), json!([{"peers": peers}]));
+}
+
+#[test]
+fn a_named_port_has_the_number_of_each_destination() {
+    let ports = |protocol, first: u16, last: u16| json!({"protocol": protocol, "ranges": [[first, last]]});
+    let named = |host: u16| json!({"ports": ports("TCP", 8000 + host, 8000 + host), "destinations": [format!("10.0.0.{host}")]});
+    check("Ingress", json!({"ports": [{"port": "db"}]}), json!([named(1)]));
+    check("Ingress", json!({"ports": [{"port": "web"}, {"port": "db", "protocol": "UDP"}]}), json!([]));
+    check("Egress", json!({"ports": [{"port": "web"}]}), json!([named(2), named(5)]));
+    let numbers = json!({"ports": [{"port": 80, "endPort": 90}, {"protocol": "UDP"}]});
+    check("Egress", numbers, json!([{"ports": ports("TCP", 80, 90)}, {"ports": ports("UDP", 0, 65535)}]));
+}
+
+#[test]
+fn a_policy_above_the_limit_still_isolates_its_pods() {
+    let (policy, is_cut) =
+        resolve(json!({"policyTypes": ["Ingress", "Egress"], "ingress": vec![json!({}); 600], "egress": [{}]}));
+    assert_eq!((is_cut, policy.pods.len(), policy.egress), (true, 1, Some(Vec::new())));
+}

@@ -1,0 +1,92 @@
+//! Starts and removes the network services of a real node. They read from the API server with the identity of the machine.
+
+use crate::config::{Component, Config, PodNetwork};
+use anyhow::{Context, Result};
+use api_client::{Informer, InformerFactory, isolation};
+use daemon::Supervisor;
+use kube::api::WatchParams;
+use kube::{Api, Client};
+use node_proxy::{firewall, host};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+const CLUSTER_DOMAIN: &str = "cluster.local";
+const DNS_PORT: u16 = 53;
+
+/// Starts the services that are not disabled, and returns the name servers for pods. Errors are only logged, since many pods
+/// work without these services.
+pub(crate) async fn start(client: Client, config: &Config, supervisor: &Supervisor) -> Vec<IpAddr> {
+    let built_in = try_to_start(client, config, &supervisor.child()).await.unwrap_or_else(|error| {
+        tracing::error!(error = format!("{error:#}"), "failed to start the network services of this node");
+        None
+    });
+    if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() }
+}
+
+/// Removes the rules, addresses and routes of a stopped node, unless another node of this machine uses them.
+pub(crate) async fn remove() -> Result<()> {
+    let Ok(_lock) = host::lock() else { return Ok(()) };
+    node_proxy::remove_rules().await;
+    firewall::remove().await;
+    Ok(host::remove_link().await?)
+}
+
+async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) -> Result<Option<IpAddr>> {
+    let lock = host::lock().context("another node runs in this network namespace")?;
+    node_sockets::spawn(supervisor, "network lock", async move {
+        let _lock = lock;
+        std::future::pending::<()>().await;
+    });
+    let is_enabled = |component| !config.disabled.contains(&component);
+    if is_enabled(Component::NetworkPolicy) {
+        let api = Api::namespaced(client.clone(), isolation::NAMESPACE);
+        let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
+        firewall::start(resolved, config.node.name.clone(), supervisor);
+    } else {
+        firewall::remove().await;
+    }
+    if !is_enabled(Component::Proxy) {
+        node_proxy::remove_rules().await;
+        host::remove_link().await?;
+    }
+    host::prepare().await?;
+    let factory = InformerFactory::new(client.clone());
+    let named = |name: &str| WatchParams::default().fields(&format!("metadata.name={name}"));
+    if is_enabled(Component::Proxy) {
+        let informers = node_proxy::Informers {
+            services: factory.informer(supervisor),
+            slices: factory.informer(supervisor),
+            service_cidrs: factory.informer(supervisor),
+            nodes: Informer::start(Api::all(client.clone()), named(&config.node.name), supervisor),
+        };
+        node_proxy::start(informers, proxy_options(config), supervisor);
+    }
+    if !is_enabled(Component::Dns) {
+        return Ok(None);
+    }
+    let (namespace, name) = node_dns::SETTINGS;
+    let informers = node_dns::Informers {
+        services: factory.informer(supervisor),
+        slices: factory.informer(supervisor),
+        settings: Informer::start(Api::namespaced(client, namespace), named(name), supervisor),
+    };
+    let address = host::local_address(config.service_cidr.addr());
+    let listen = SocketAddr::new(address, DNS_PORT);
+    let dns = node_dns::Options { listen, domain: CLUSTER_DOMAIN.to_owned(), resolv_conf: "/etc/resolv.conf".into() };
+    node_dns::start(informers, dns, supervisor).await.with_context(|| format!("cannot serve DNS at {listen}"))?;
+    Ok(Some(address))
+}
+
+fn proxy_options(config: &Config) -> node_proxy::Options {
+    let ip = config.advertise_address;
+    let is_hidden = ip.is_loopback() || ip.is_unspecified();
+    let own = if ip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { ip };
+    node_proxy::Options {
+        mode: config.proxy_mode,
+        node_name: config.node.name.clone(),
+        // Node ports are meant for other machines, also if the API server is not.
+        node_addresses: host::primary_address().filter(|_| is_hidden).into_iter().chain([own]).collect(),
+        pod_cidrs: Vec::from_iter(config.node.pod_cidr),
+        has_foreign_cni: config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some(),
+        local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),
+    }
+}

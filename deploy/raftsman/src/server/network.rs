@@ -1,0 +1,59 @@
+//! The network components that run on servers only, because they write to the API or read Secrets.
+
+use super::{clients, control};
+use crate::config::{Component, Config};
+use api::server::Handle;
+use api_client::leader::Fence;
+use api_client::{Informer, InformerFactory, Recorder};
+use daemon::Supervisor;
+use kube::Api;
+use kube::api::WatchParams;
+use network_controllers::{Context, NAME, addresses, policies};
+use std::net::SocketAddr;
+
+const INGRESS_PORTS: [u16; 2] = [80, 443];
+const SSH_PORT: u16 = 22;
+
+/// Competes for the lease of the network controllers, unless all are disabled.
+pub(super) fn start_controllers(config: &Config, api: &Handle, informers: InformerFactory, supervisor: &Supervisor) {
+    let components = [Component::LoadBalancer, Component::Ingress, Component::NetworkPolicy];
+    let [has_load_balancer, has_ingress, has_policies] = components.map(|one| !config.disabled.contains(&one));
+    if !(has_load_balancer || has_ingress || has_policies) {
+        return;
+    }
+    let options = addresses::Options {
+        has_load_balancer,
+        reserved_ports: vec![SSH_PORT, config.secure_port, config.peer_port, config.join_port, config.node.port],
+        is_served: if has_ingress { node_ingress::is_served } else { |_, _| false },
+        ingress_ports: INGRESS_PORTS,
+    };
+    let (candidate, api) = (clients::component(api, NAME, &Fence::open()), api.clone());
+    control::compete(&candidate, NAME, &config.name, supervisor, move |term, fence| {
+        let client = clients::component(&api, NAME, &fence);
+        let recorder = Recorder::start(client.clone(), NAME, &term);
+        let context = Context { client, informers: informers.clone(), recorder, term };
+        addresses::start(&context, options.clone());
+        if has_policies {
+            policies::start(&context);
+        }
+        std::future::ready(())
+    });
+}
+
+/// Starts the proxy for Ingresses. It needs a real node on this machine to reach pods.
+pub(super) fn start_ingress(config: &Config, api: &Handle, supervisor: &Supervisor) {
+    if config.disabled.contains(&Component::Ingress) {
+        return;
+    }
+    let (client, supervisor) = (clients::component(api, "raftsman-ingress", &Fence::open()), &supervisor.child());
+    let factory = InformerFactory::new(client.clone());
+    let informers = node_ingress::Informers {
+        ingresses: factory.informer(supervisor),
+        classes: factory.informer(supervisor),
+        services: factory.informer(supervisor),
+        slices: factory.informer(supervisor),
+        secrets: Informer::start(Api::all(client), WatchParams::default().fields("type=kubernetes.io/tls"), supervisor),
+    };
+    let [http, https] = INGRESS_PORTS.map(|port| SocketAddr::new(config.bind_address, port));
+    node_ingress::start(informers, node_ingress::Options { http, https }, supervisor);
+}

@@ -1,0 +1,69 @@
+//! Finds the Services that have an address, for PTR records.
+
+use crate::Informers;
+use crate::zone::cluster_ips;
+use api_client::{Key, slices};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+/// Most Services that one query examines.
+const SERVICES_MAX: usize = 16;
+
+/// The Services by their cluster addresses and by those of their endpoints with a host name. A Service is listed once for each
+/// time that it has the address.
+#[derive(Default)]
+pub(crate) struct Owners(Mutex<HashMap<IpAddr, Vec<Key>>>);
+
+/// A Service and some of its addresses.
+type Entry = Option<(Key, Vec<IpAddr>)>;
+
+impl Owners {
+    pub(crate) fn follow(informers: &Informers) -> Arc<Self> {
+        let owners = Arc::<Self>::default();
+        let (for_services, for_slices) = (Arc::clone(&owners), Arc::clone(&owners));
+        informers.services.on_change(move |delta| {
+            for_services.replace(delta.states().map(|service| Some((Key::of(service?), cluster_ips(service?)))));
+        });
+        informers.slices.on_change(move |delta| {
+            for_slices.replace(delta.states().map(|slice| {
+                let named = slices::ready(slice?).filter(|(_, endpoint)| endpoint.hostname.is_some());
+                Some((slices::service_of(slice?)?, named.map(|(ip, _)| ip).collect()))
+            }));
+        });
+        owners
+    }
+
+    pub(crate) fn of(&self, address: IpAddr) -> Vec<Key> {
+        self.0.lock().get(&address).into_iter().flatten().take(SERVICES_MAX).cloned().collect()
+    }
+
+    fn replace(&self, [old, new]: [Entry; 2]) {
+        let mut owners = self.0.lock();
+        let (service, addresses) = old.unwrap_or_default();
+        for address in addresses {
+            let services = owners.entry(address).or_default();
+            if let Some(position) = services.iter().position(|other| *other == service) {
+                services.swap_remove(position);
+            }
+            if services.is_empty() {
+                owners.remove(&address);
+            }
+        }
+        let (service, addresses) = new.unwrap_or_default();
+        for address in addresses {
+            owners.entry(address).or_default().push(service.clone());
+        }
+    }
+}
+
+/// The address of a name in `in-addr.arpa` or `ip6.arpa`.
+pub(crate) fn address(name: &str) -> Option<IpAddr> {
+    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
+        return octets.rsplit('.').collect::<Vec<_>>().join(".").parse().ok().map(IpAddr::V4);
+    }
+    let digits: Vec<_> = name.strip_suffix(".ip6.arpa")?.rsplit('.').collect();
+    let is_complete = digits.len() == 32 && digits.iter().all(|digit| digit.len() == 1);
+    u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_complete).map(|bits| Ipv6Addr::from(bits).into())
+}

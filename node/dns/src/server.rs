@@ -1,0 +1,102 @@
+//! Receives queries over UDP and TCP.
+
+use crate::forward::Forwarder;
+use crate::resolver::Resolver;
+use crate::zone::Zone;
+use crate::{Informers, Options};
+use daemon::Supervisor;
+use node_sockets::{ERROR_PAUSE, Quota, accept, spawn};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+
+/// Limits for UDP queries in progress, and separately for TCP connections. Further ones are dropped.
+const QUERIES_MAX: usize = 2048;
+const QUERIES_PER_CLIENT_MAX: usize = 256;
+const QUERY_BYTES_MAX: usize = 1232;
+/// Time for the next query of a TCP connection and its response.
+const EXCHANGE_MAX: Duration = Duration::from_secs(15);
+/// The machine's name servers change when it joins another network.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Udp,
+    Tcp,
+}
+
+/// Starts the server. It responds with SERVFAIL for the cluster's domain until the informers are synced.
+///
+/// # Errors
+/// The address cannot be bound.
+pub async fn start(informers: Informers, options: Options, supervisor: &Supervisor) -> io::Result<()> {
+    let (udp, tcp) = (UdpSocket::bind(options.listen).await?, TcpListener::bind(options.listen).await?);
+    let forwarder = Forwarder::follow(&informers);
+    forwarder.reload(&options).await;
+    let resolver = Arc::new(Resolver { zone: Zone::new(informers, &options), forwarder: Arc::clone(&forwarder) });
+    spawn(supervisor, "DNS over UDP", serve_udp(Arc::new(udp), Arc::clone(&resolver), supervisor.clone()));
+    spawn(supervisor, "DNS over TCP", serve_tcp(tcp, resolver, supervisor.clone()));
+    spawn(supervisor, "name servers", async move {
+        loop {
+            sleep(RELOAD_INTERVAL).await;
+            forwarder.reload(&options).await;
+        }
+    });
+    Ok(())
+}
+
+async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: Supervisor) {
+    let quota = Quota::new(QUERIES_MAX, QUERIES_PER_CLIENT_MAX);
+    let mut buffer = [0; QUERY_BYTES_MAX];
+    loop {
+        let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+            sleep(ERROR_PAUSE).await;
+            continue;
+        };
+        let Some(slot) = quota.take(client.ip()) else { continue };
+        let (query, socket, resolver) = (buffer[..length].to_vec(), Arc::clone(&socket), Arc::clone(&resolver));
+        spawn(&supervisor, "DNS query", async move {
+            let _slot = slot;
+            if let Some(response) = resolver.respond(&query, Transport::Udp).await {
+                // The client repeats its query if the response gets lost.
+                let _ = socket.send_to(&response, client).await;
+            }
+        });
+    }
+}
+
+async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, supervisor: Supervisor) {
+    let quota = Quota::new(QUERIES_MAX, QUERIES_PER_CLIENT_MAX);
+    loop {
+        let (mut stream, slot) = accept(&listener, &quota).await;
+        let resolver = Arc::clone(&resolver);
+        spawn(&supervisor, "DNS connection", async move {
+            let _slot = slot;
+            while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver)).await {}
+        });
+    }
+}
+
+async fn exchange(stream: &mut TcpStream, resolver: &Resolver) -> io::Result<()> {
+    let query = read_message(stream, QUERY_BYTES_MAX).await?;
+    let response = resolver.respond(&query, Transport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
+    write_message(stream, &response).await
+}
+
+pub(crate) async fn read_message(stream: &mut TcpStream, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let length = usize::from(stream.read_u16().await?);
+    if length > bytes_max {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut message = vec![0; length];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+pub(crate) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
+}

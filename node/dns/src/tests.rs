@@ -1,0 +1,153 @@
+use crate::forward::Forwarder;
+use crate::resolver::Resolver;
+use crate::server::Transport::{self, Tcp, Udp};
+use crate::zone::Zone;
+use crate::{Informers, Options, start};
+use api_client::{Informer, Key};
+use daemon::Supervisor;
+use serde_json::{Value, from_value, json};
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+fn cluster() -> (Informers, Resolver) {
+    let informers =
+        Informers { services: Informer::detached(), slices: Informer::detached(), settings: Informer::detached() };
+    let alias = |target: &str| json!({"type": "ExternalName", "externalName": target});
+    for (name, spec) in [
+        ("web", json!({"clusterIPs": ["10.96.0.5", "fd96::5"], "ports": [{"name": "http", "port": 80}]})),
+        ("db", json!({"clusterIPs": ["None"]})),
+        ("empty", json!({"clusterIPs": ["None"]})),
+        ("alias", alias("web.ns.svc.cluster.local.")),
+        ("far", alias("web.ns.svc.corp")),
+        ("loop", alias("loop.ns.svc.cluster.local")),
+    ] {
+        informers
+            .services
+            .apply(from_value(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).unwrap());
+    }
+    let endpoints = json!([{"addresses": ["10.42.0.2"], "hostname": "db-0"}, {"addresses": ["10.42.0.3"]},
+        {"addresses": ["10.42.0.4"], "hostname": "db-2", "conditions": {"ready": false}}]);
+    set_endpoints(&informers, endpoints);
+    let zone = Zone::new(informers.clone(), &options("169.254.53.53:53".parse().unwrap(), "cluster.local"));
+    let forwarder = Forwarder::follow(&informers);
+    (informers, Resolver { zone, forwarder })
+}
+
+fn options(listen: SocketAddr, domain: &str) -> Options {
+    Options { listen, domain: domain.to_owned(), resolv_conf: "/dev/null".into() }
+}
+
+fn set_endpoints(informers: &Informers, endpoints: Value) {
+    let slice = json!({"metadata": {"namespace": "ns", "name": "db-x", "labels": {"kubernetes.io/service-name": "db"}},
+        "addressType": "IPv4", "ports": [{"name": "sql", "port": 5432}], "endpoints": endpoints});
+    informers.slices.apply(from_value(slice).unwrap());
+}
+
+/// `@` stands for the domain of the namespace, here and in responses.
+fn query(name: &str, kind: TYPE) -> Vec<u8> {
+    let name = name.replace('@', ".ns.svc.cluster.local");
+    let mut query = Packet::new_query(7);
+    query.questions.push(Question::new(Name::new_unchecked(&name), kind.into(), CLASS::IN.into(), false));
+    query.build_bytes_vec().unwrap()
+}
+
+/// The sorted records of the response, or its code if it has none.
+async fn ask(resolver: &Resolver, name: &str, kind: TYPE, transport: Transport) -> String {
+    let message = resolver.respond(&query(name, kind), transport).await.unwrap();
+    let response = Packet::parse(&message).unwrap();
+    let show = |record: &ResourceRecord| match &record.rdata {
+        RData::A(data) => Ipv4Addr::from(data.address).to_string(),
+        RData::AAAA(data) => Ipv6Addr::from(data.address).to_string(),
+        RData::SRV(data) => format!("{}:{}", data.target, data.port),
+        RData::CNAME(data) => data.0.to_string(),
+        RData::PTR(data) => data.0.to_string(),
+        other => format!("{:?}", other.type_code()),
+    };
+    let mut records: Vec<_> = response.answers.iter().map(show).collect();
+    records.sort();
+    if records.is_empty() {
+        format!("{:?}", response.rcode())
+    } else {
+        records.join(" ").replace(".ns.svc.cluster.local", "@")
+    }
+}
+
+// proves: NW-10, AD-07
+#[tokio::test]
+async fn services_endpoints_and_pods_have_the_records_of_the_specification() {
+    let (informers, resolver) = cluster();
+    let reverse_v6 = format!("5.{}6.9.d.f.ip6.arpa", "0.".repeat(27));
+    for (name, kind, wanted) in [
+        ("WeB@", TYPE::A, "10.96.0.5"),
+        ("web@", TYPE::AAAA, "fd96::5"),
+        ("web@", TYPE::MX, "NoError"),
+        ("_http._tcp.web@", TYPE::SRV, "web@:80"),
+        ("_http._udp.web@", TYPE::SRV, "NameError"),
+        ("5.0.96.10.in-addr.arpa", TYPE::PTR, "web@"),
+        (&reverse_v6, TYPE::PTR, "web@"),
+        ("db@", TYPE::A, "10.42.0.2 10.42.0.3"),
+        ("db@", TYPE::AAAA, "NoError"),
+        ("db@", TYPE::SRV, "10-42-0-3.db@:5432 db-0.db@:5432"),
+        ("_sql._tcp.db@", TYPE::SRV, "10-42-0-3.db@:5432 db-0.db@:5432"),
+        ("db-0.db@", TYPE::A, "10.42.0.2"),
+        ("10-42-0-3.db@", TYPE::A, "10.42.0.3"),
+        ("db-2.db@", TYPE::A, "NameError"),
+        ("2.0.42.10.in-addr.arpa", TYPE::PTR, "db-0.db@"),
+        ("empty@", TYPE::A, "NameError"),
+        ("example.org@", TYPE::A, "NameError"),
+        ("ns.svc.cluster.local", TYPE::A, "NoError"),
+        ("intranet.svc.cluster.local", TYPE::A, "NameError"),
+        ("alias@", TYPE::A, "10.96.0.5 web@"),
+        ("alias@", TYPE::CNAME, "web@"),
+        ("loop@", TYPE::A, "ServerFailure"),
+        ("10-42-0-9.ns.pod.cluster.local", TYPE::A, "10.42.0.9"),
+        ("fd42--9.ns.pod.cluster.local", TYPE::AAAA, "fd42::9"),
+        ("kube-dns.kube-system.svc.cluster.local", TYPE::A, "169.254.53.53"),
+        ("dns-version.cluster.local", TYPE::TXT, "TXT"),
+        ("mycluster.local", TYPE::A, "ServerFailure"),
+    ] {
+        assert_eq!(ask(&resolver, name, kind, Udp).await, wanted, "{name} {kind:?}");
+    }
+    informers.services.delete(&Key::new("ns", "web"));
+    assert_eq!(ask(&resolver, "web@", TYPE::A, Udp).await, "NameError");
+}
+
+#[tokio::test]
+async fn stub_domains_are_forwarded_to_a_server_that_responds() {
+    let (informers, resolver) = cluster();
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    let (listen, supervisor) = (SocketAddr::from(([127, a | 128, b, c], 15353)), Supervisor::new());
+    start(cluster().0, options(listen, "corp"), &supervisor).await.unwrap();
+    let stubs = json!({"corp": ["127.0.0.1:1", listen]}).to_string();
+    informers.settings.apply(from_value(json!({"data": {"stubDomains": stubs}})).unwrap());
+    for transport in [Tcp, Udp] {
+        assert_eq!(ask(&resolver, "web.ns.svc.corp", TYPE::A, transport).await, "10.96.0.5");
+        assert_eq!(ask(&resolver, "far@", TYPE::A, transport).await, "10.96.0.5 web.ns.svc.corp");
+        assert_eq!(ask(&resolver, "nothing.corp", TYPE::A, transport).await, "NameError");
+    }
+}
+
+#[tokio::test]
+async fn a_long_response_is_truncated_over_udp_only() {
+    let (informers, resolver) = cluster();
+    set_endpoints(&informers, (0..200).map(|host| json!({"addresses": [format!("10.42.0.{host}")]})).collect());
+    let message = resolver.respond(&query("db@", TYPE::A), Udp).await.unwrap();
+    assert!((400..=512).contains(&message.len()) && Packet::parse(&message).unwrap().has_flags(PacketFlag::TRUNCATION));
+    assert_eq!(ask(&resolver, "db@", TYPE::A, Tcp).await.split(' ').count(), 200);
+}
+
+#[tokio::test]
+async fn damaged_queries_get_a_valid_response_or_none() {
+    let (_, resolver) = cluster();
+    let valid = query("_http._tcp.web@", TYPE::SRV);
+    for position in 0..valid.len() {
+        for damage in [&[][..], &[0], &[1], &[0xff], b".", &[0xc0, 12], &[0xc0, 0]] {
+            let rest = valid.get(position + damage.len()..).filter(|_| !damage.is_empty()).unwrap_or_default();
+            if let Some(response) = resolver.respond(&[&valid[..position], damage, rest].concat(), Udp).await {
+                assert!(Packet::parse(&response).is_ok());
+                assert_eq!(resolver.respond(&response, Udp).await, None);
+            }
+        }
+    }
+}

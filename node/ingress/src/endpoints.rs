@@ -1,0 +1,66 @@
+//! Selects the endpoints for a request. Those that have just failed come last: the endpoints of a lost node stay ready for
+//! most of a minute.
+
+use crate::Informers;
+use crate::routes::Target;
+use api_client::slices;
+use k8s_openapi::api::core::v1::ServicePort;
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+/// Time for which an endpoint is avoided after a failure.
+const PENALTY: Duration = Duration::from_secs(10);
+/// Most failed endpoints that are remembered.
+const FAILED_MAX: usize = 4096;
+/// Most endpoints that are tried for one request.
+const ATTEMPTS_MAX: usize = 3;
+
+pub(crate) struct Endpoints {
+    informers: Informers,
+    failed: Mutex<HashMap<SocketAddr, Instant>>,
+}
+
+impl Endpoints {
+    pub(crate) fn new(informers: Informers) -> Self {
+        Self { informers, failed: Mutex::default() }
+    }
+
+    /// The endpoints in the order in which to try them.
+    pub(crate) fn select(&self, target: &Target) -> Vec<SocketAddr> {
+        let mut ready = self.ready(target).unwrap_or_default();
+        ready.shuffle(&mut rand::rng());
+        let (failed, now) = (self.failed.lock(), Instant::now());
+        ready.sort_by_cached_key(|endpoint| failed.get(endpoint).is_some_and(|time| now < *time + PENALTY));
+        ready.truncate(ATTEMPTS_MAX);
+        ready
+    }
+
+    pub(crate) fn record_failure(&self, endpoint: SocketAddr) {
+        let (mut failed, now) = (self.failed.lock(), Instant::now());
+        failed.retain(|_, time| now < *time + PENALTY);
+        if failed.len() < FAILED_MAX {
+            failed.insert(endpoint, now);
+        }
+    }
+
+    /// An external name has no endpoints. Following it would let users reach any address from the server (CVE-2021-25740).
+    fn ready(&self, target: &Target) -> Option<Vec<SocketAddr>> {
+        let service = self.informers.services.index().get(&target.service)?;
+        let is_wanted = |port: &&ServicePort| {
+            port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
+                && (target.port.number == Some(port.port) || (port.name.is_some() && port.name == target.port.name))
+        };
+        let name = service.spec.as_ref()?.ports.iter().flatten().find(is_wanted)?.name.as_deref().unwrap_or_default();
+        let mut ready = Vec::new();
+        for slice in slices::of_service(self.informers.slices.index(), &target.service) {
+            let port = slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == name);
+            if let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) {
+                ready.extend(slices::ready(&slice).map(|(ip, _)| SocketAddr::new(ip, port)));
+            }
+        }
+        Some(ready)
+    }
+}

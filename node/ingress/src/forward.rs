@@ -1,0 +1,163 @@
+//! Passes a request to an endpoint, and its response back. Bodies are streamed.
+
+use crate::Informers;
+use crate::endpoints::Endpoints;
+use crate::headers::{self, Peer};
+use crate::routes::{Routes, Target};
+use bytes::Bytes;
+use daemon::Supervisor;
+use http::header::UPGRADE;
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use node_sockets::{Quota, Slot, spawn};
+use parking_lot::{Mutex, RwLock};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Limits for requests in progress, including WebSockets. Further ones get 503.
+const REQUESTS_MAX: usize = 8192;
+const REQUESTS_PER_CLIENT_MAX: usize = 1024;
+/// Time in which the machine of an endpoint must acknowledge a connection or a repeatable request.
+const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(2);
+/// Time until the headers of the response, including the upload of the request.
+const RESPONSE_MAX: Duration = Duration::from_secs(300);
+/// Lifetime of unused connections to endpoints. Common servers close them after 5 s, and a request at that moment would fail.
+const IDLE_MAX: Duration = Duration::from_secs(4);
+const IDLE_PER_ENDPOINT_MAX: usize = 64;
+/// Size of the buffers of a connection, which also limits the headers.
+pub(crate) const BUFFER_BYTES_MAX: usize = 64 * 1024;
+
+type Reply = Response<BoxBody<Bytes, hyper::Error>>;
+
+pub(crate) struct Forwarder {
+    pub(crate) routes: RwLock<Routes>,
+    endpoints: Endpoints,
+    /// For repeatable requests: it also gives up an open connection after [`ACKNOWLEDGE_MAX`].
+    impatient: Client<HttpConnector, SharedBody>,
+    patient: Client<HttpConnector, SharedBody>,
+    quota: Quota,
+    supervisor: Supervisor,
+}
+
+impl Forwarder {
+    pub(crate) fn new(informers: Informers, supervisor: &Supervisor) -> Self {
+        Self {
+            routes: RwLock::default(),
+            endpoints: Endpoints::new(informers),
+            impatient: client(Some(ACKNOWLEDGE_MAX)),
+            patient: client(None),
+            quota: Quota::new(REQUESTS_MAX, REQUESTS_PER_CLIENT_MAX),
+            supervisor: supervisor.clone(),
+        }
+    }
+
+    pub(crate) async fn respond(&self, request: Request<Incoming>, peer: Peer) -> Reply {
+        self.forward(request, peer).await.unwrap_or_else(|status| {
+            let mut reply = Response::new(Full::from(format!("{status}\n")).map_err(|never| match never {}).boxed());
+            *reply.status_mut() = status;
+            reply
+        })
+    }
+
+    async fn forward(&self, mut request: Request<Incoming>, peer: Peer) -> Result<Reply, StatusCode> {
+        let slot = self.quota.take(peer.address).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        let client = hyper::upgrade::on(&mut request);
+        let (mut request, body) = request.into_parts();
+        let is_chunked = !body.is_end_stream() && body.size_hint().exact().is_none();
+        let host = headers::prepare(&mut request, peer, is_chunked).ok_or(StatusCode::BAD_REQUEST)?;
+        let target = self.routes.read().find(host.host(), request.uri.path()).cloned().ok_or(StatusCode::NOT_FOUND)?;
+        let sent = tokio::time::timeout(RESPONSE_MAX, self.send(&request, body, &target)).await;
+        let mut response = sent.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
+        // The version of the endpoint must not end the client's connection.
+        *response.version_mut() = request.version;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            request.headers.get(UPGRADE).ok_or(StatusCode::BAD_GATEWAY)?;
+            spawn(&self.supervisor, "Ingress WebSocket", tunnel(client, hyper::upgrade::on(&mut response), slot));
+            return Ok(response.map(BodyExt::boxed));
+        }
+        headers::remove_hop_by_hop(response.headers_mut());
+        let holding_slot = move |error| {
+            tracing::debug!(client = %slot.client(), %error, "the response of an endpoint is incomplete");
+            error
+        };
+        Ok(response.map(|body| body.map_err(holding_slot).boxed()))
+    }
+
+    /// Tries the next endpoint if the request was not sent, or if it is harmless to repeat.
+    async fn send(&self, request: &Parts, body: Incoming, target: &Target) -> Result<Response<Incoming>, StatusCode> {
+        let is_repeatable = request.method.is_safe() && body.is_end_stream() && !request.headers.contains_key(UPGRADE);
+        let client = if is_repeatable { &self.impatient } else { &self.patient };
+        let body = SharedBody(Arc::new(Mutex::new(body)));
+        let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let mut status = StatusCode::SERVICE_UNAVAILABLE;
+        for endpoint in self.endpoints.select(target) {
+            let mut attempt = Request::from_parts(request.clone(), body.clone());
+            let uri = format!("http://{endpoint}{}{query}", request.uri.path());
+            *attempt.uri_mut() = uri.parse().map_err(|_| StatusCode::URI_TOO_LONG)?;
+            let error = match client.request(attempt).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            tracing::debug!(service = %target.service, %endpoint, ?error, "failed to forward a request of an Ingress");
+            status = StatusCode::BAD_GATEWAY;
+            if !is_repeatable && !error.is_connect() {
+                break;
+            }
+            self.endpoints.record_failure(endpoint);
+        }
+        Err(status)
+    }
+}
+
+fn client(unacknowledged_max: Option<Duration>) -> Client<HttpConnector, SharedBody> {
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(ACKNOWLEDGE_MAX));
+    connector.set_tcp_user_timeout(unacknowledged_max);
+    // Detects the loss of a machine that has already acknowledged the request.
+    connector.set_keepalive(Some(ACKNOWLEDGE_MAX));
+    connector.set_keepalive_interval(Some(ACKNOWLEDGE_MAX));
+    Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE_MAX)
+        .pool_max_idle_per_host(IDLE_PER_ENDPOINT_MAX)
+        .http1_max_buf_size(BUFFER_BYTES_MAX)
+        .build(connector)
+}
+
+async fn tunnel(client: OnUpgrade, endpoint: OnUpgrade, _slot: Slot) {
+    if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
+        // Both sides notice an error by the end of their connection.
+        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(endpoint)).await;
+    }
+}
+
+/// The body of a request, which stays available for the next attempt if a connection fails before it is read.
+#[derive(Clone)]
+struct SharedBody(Arc<Mutex<Incoming>>);
+
+impl Body for SharedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        Pin::new(&mut *self.0.lock()).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.lock().is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.lock().size_hint()
+    }
+}

@@ -1,0 +1,80 @@
+//! Checks a request and rewrites its headers for the backend. Pure.
+
+use http::header::{CONNECTION, COOKIE, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, HeaderValue, Version};
+use std::net::IpAddr;
+
+/// Headers that apply to one connection only (RFC 9110, 7.6.1).
+const HOP_BY_HOP: [&str; 7] =
+    ["connection", "keep-alive", "proxy-authorization", "proxy-connection", "te", "transfer-encoding", "upgrade"];
+
+/// The connection of a client.
+#[derive(Clone, Copy)]
+pub(crate) struct Peer {
+    pub(crate) address: IpAddr,
+    pub(crate) is_tls: bool,
+    /// The port of this proxy.
+    pub(crate) port: u16,
+}
+
+/// Returns the requested host, or `None` for a malformed request. `is_chunked` is true for a body of unknown length.
+pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Option<Authority> {
+    let headers = &mut request.headers;
+    let host = request.uri.authority().cloned().or_else(|| headers.get(HOST)?.as_bytes().try_into().ok())?;
+    if host.as_str().contains('@') || !is_plain_path(request.uri.path()) {
+        return None;
+    }
+    // Other protocols, such as h2c, could carry requests for paths that the Ingress does not publish.
+    let upgrade =
+        headers.get(UPGRADE).filter(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")).cloned();
+    remove_hop_by_hop(headers);
+    if let Some(protocol) = upgrade {
+        headers.extend([(CONNECTION, HeaderValue::from_static("upgrade")), (UPGRADE, protocol)]);
+    }
+    if is_chunked {
+        headers.remove(http::header::CONTENT_LENGTH);
+        headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    for name in headers.keys().filter(|name| is_trusted(name)).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
+    // HTTP/2 sends each cookie separately.
+    let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1 {
+        headers.insert(COOKIE, cookies.join(&b"; "[..]).try_into().ok()?);
+    }
+    let (address, port) = (peer.address.to_string(), peer.port.to_string());
+    for (name, value) in [
+        ("host", host.as_str()),
+        ("x-forwarded-for", &address),
+        ("x-forwarded-host", host.as_str()),
+        ("x-forwarded-port", &port),
+        ("x-forwarded-proto", if peer.is_tls { "https" } else { "http" }),
+        ("x-real-ip", &address),
+    ] {
+        headers.insert(name, value.parse().ok()?);
+    }
+    request.version = Version::HTTP_11;
+    Some(host)
+}
+
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let listed = headers.get_all(CONNECTION).iter().flat_map(HeaderValue::to_str).collect::<Vec<_>>().join(",");
+    for name in listed.split(',').map(str::trim).chain(HOP_BY_HOP) {
+        headers.remove(name);
+    }
+}
+
+/// True for the headers that backends expect from a proxy, not from its clients. CGI reads `_` as `-`, and `Proxy` as `HTTP_PROXY`.
+fn is_trusted(name: &HeaderName) -> bool {
+    let name = name.as_str().replace('_', "-");
+    name.starts_with("x-forwarded-") || ["forwarded", "proxy", "x-real-ip"].contains(&name.as_str())
+}
+
+/// False if a backend could resolve the path to one outside the prefix that it has matched.
+fn is_plain_path(path: &str) -> bool {
+    let decoded = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
+    path.starts_with('/') && decoded.split(['/', '\\', ';']).all(|segment| segment != "..")
+}

@@ -1,0 +1,40 @@
+//! The HTTP proxy that serves Ingresses: host and path rules, TLS, HTTP/2 for clients, and WebSockets.
+//!
+//! It reads TLS Secrets of all namespaces, so it runs on the nodes of servers only. Requests go directly to the endpoints of a
+//! Service. The ports are open only while there is an Ingress to serve.
+
+mod certificates;
+mod endpoints;
+mod forward;
+mod headers;
+mod routes;
+mod server;
+#[cfg(test)]
+mod tests;
+
+pub use routes::is_served;
+pub use server::start;
+
+use api_client::Informer;
+use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    pub http: SocketAddr,
+    pub https: SocketAddr,
+}
+
+/// The objects that the proxy reads.
+#[derive(Clone)]
+pub struct Informers {
+    pub ingresses: Arc<Informer<Ingress>>,
+    pub classes: Arc<Informer<IngressClass>>,
+    pub services: Arc<Informer<Service>>,
+    pub slices: Arc<Informer<EndpointSlice>>,
+    /// Needs to contain only those of the type `kubernetes.io/tls`.
+    pub secrets: Arc<Informer<Secret>>,
+}

@@ -1,0 +1,111 @@
+//! Finds the Service for a host and path, and the Secret for a host. Pure. In a conflict the oldest Ingress wins.
+
+use api_client::{Index, Key};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, ServiceBackendPort};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The class that needs no IngressClass, and the controller that other classes can name.
+const CLASS: &str = "raftsman";
+const CONTROLLER: &str = "raftsman.io/ingress";
+
+/// True if the Ingress has one of this proxy's classes, or none while no other controller is the default.
+pub fn is_served(ingress: &Ingress, classes: &Index<IngressClass>) -> bool {
+    let is_ours =
+        |class: &IngressClass| class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER);
+    let is_default = |class: &IngressClass| {
+        annotation(&class.metadata, "ingressclass.kubernetes.io/is-default-class") == Some("true")
+    };
+    let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    match named.or(annotation(&ingress.metadata, "kubernetes.io/ingress.class")) {
+        Some(name) => classes.get(&Key::new("", name)).map_or(name == CLASS, |class| is_ours(&class)),
+        None => classes.list().iter().all(|class| !is_default(class) || is_ours(class)),
+    }
+}
+
+/// The keys are host names, wildcards such as `*.example.com`, or empty for all hosts.
+#[derive(Default)]
+pub(crate) struct Routes {
+    hosts: HashMap<String, Host>,
+    pub(crate) secrets: HashMap<String, Key>,
+}
+
+#[derive(Default)]
+struct Host {
+    /// The first one that matches applies.
+    paths: Vec<Path>,
+    default: Option<Target>,
+}
+
+struct Path {
+    /// A prefix has no final slash.
+    path: String,
+    is_exact: bool,
+    target: Target,
+}
+
+/// A port of a Service. The name is empty for a backend that is another kind of resource.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) service: Key,
+    pub(crate) port: ServiceBackendPort,
+}
+
+impl Routes {
+    pub(crate) fn new(mut ingresses: Vec<Arc<Ingress>>) -> Self {
+        ingresses.sort_by_key(|ingress| ingress.metadata.creation_timestamp.clone());
+        let mut routes = Self::default();
+        ingresses.iter().for_each(|ingress| routes.add(ingress));
+        for host in routes.hosts.values_mut() {
+            host.paths.sort_by_key(|path| Reverse((path.is_exact, path.path.len())));
+        }
+        routes
+    }
+
+    /// Only the rules of the most specific host count, so that a rule for all hosts does not get requests for a known one.
+    pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Target> {
+        let host = for_host(&self.hosts, host)?;
+        let matches = |rule: &&Path| {
+            path.strip_prefix(&rule.path)
+                .is_some_and(|rest| rest.is_empty() || (!rule.is_exact && rest.starts_with('/')))
+        };
+        host.paths.iter().find(matches).map(|rule| &rule.target).or(host.default.as_ref())
+    }
+
+    fn add(&mut self, ingress: &Ingress) {
+        let (Some(spec), Some(namespace)) = (&ingress.spec, &ingress.metadata.namespace) else { return };
+        let target = |backend: &IngressBackend| {
+            let service = backend.service.clone().unwrap_or_default();
+            Target { service: Key::new(namespace, service.name), port: service.port.unwrap_or_default() }
+        };
+        let rules = spec.rules.iter().flatten().map(|rule| (rule.host.clone().unwrap_or_default(), &rule.http));
+        for (name, http) in rules.chain([(String::new(), &None)]) {
+            let host = self.hosts.entry(name).or_default();
+            host.default = host.default.take().or(spec.default_backend.as_ref().map(target));
+            for rule in http.iter().flat_map(|http| &http.paths) {
+                let (path, is_exact) = (rule.path.as_deref().unwrap_or_default(), rule.path_type == "Exact");
+                let path = if is_exact { path } else { path.trim_end_matches('/') }.to_owned();
+                host.paths.push(Path { path, is_exact, target: target(&rule.backend) });
+            }
+        }
+        for tls in spec.tls.iter().flatten() {
+            let Some(secret) = &tls.secret_name else { continue };
+            for host in tls.hosts.clone().filter(|hosts| !hosts.is_empty()).unwrap_or_else(|| vec![String::new()]) {
+                self.secrets.entry(host).or_insert_with(|| Key::new(namespace, secret));
+            }
+        }
+    }
+}
+
+/// The entry for a host name, for the wildcard of its first label, or for all hosts.
+pub(crate) fn for_host<'a, T>(entries: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    let wildcard = || entries.get(&format!("*.{}", host.split_once('.')?.1));
+    entries.get(&host).or_else(wildcard).or_else(|| entries.get(""))
+}
+
+fn annotation<'a>(object: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    object.annotations.as_ref()?.get(key).map(String::as_str)
+}

@@ -1,0 +1,117 @@
+//! Keeps the routes current, and serves the connections of clients.
+
+use crate::certificates::{Certificates, HTTP2};
+use crate::forward::{BUFFER_BYTES_MAX, Forwarder};
+use crate::headers::Peer;
+use crate::routes::{Routes, is_served};
+use crate::{Informers, Options};
+use daemon::Supervisor;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use node_sockets::{Quota, accept, bind_when_free, spawn};
+use std::convert::Infallible;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
+
+/// Limits for each of the two ports. Further connections are closed.
+const CONNECTIONS_MAX: usize = 4096;
+const CONNECTIONS_PER_CLIENT_MAX: usize = 1024;
+/// Time for the TLS handshake, and for the headers of the next request.
+const HEADERS_MAX: Duration = Duration::from_secs(30);
+/// Limits of an HTTP/2 connection. At its maximum age it takes no new requests, so that an idle one releases its slot.
+const STREAMS_MAX: u32 = 100;
+const WINDOW_BYTES: u32 = 256 * 1024;
+const AGE_MAX: Duration = Duration::from_secs(120);
+/// Time after that for its remaining requests.
+const DRAIN_MAX: Duration = Duration::from_secs(3600);
+/// Shortest time between two updates of the routes.
+const UPDATE_PAUSE: Duration = Duration::from_millis(100);
+
+pub fn start(informers: Informers, options: Options, supervisor: &Supervisor) {
+    spawn(supervisor, "Ingress routes", follow(informers, options, supervisor.clone()));
+}
+
+async fn follow(informers: Informers, options: Options, supervisor: Supervisor) {
+    let Informers { ingresses, classes, services, slices, secrets } = &informers;
+    tokio::join!(ingresses.synced(), classes.synced(), services.synced(), slices.synced(), secrets.synced());
+    let changed = Arc::new(Notify::new());
+    let [for_ingresses, for_classes, for_secrets] = [(); 3].map(|()| Arc::clone(&changed));
+    ingresses.on_change(move |_| for_ingresses.notify_one());
+    classes.on_change(move |_| for_classes.notify_one());
+    secrets.on_change(move |_| for_secrets.notify_one());
+    let (forwarder, certificates) =
+        (Arc::new(Forwarder::new(informers.clone(), &supervisor)), Arc::<Certificates>::default());
+    let open_ports = || {
+        let ports = supervisor.child();
+        for (address, tls) in [(options.http, None), (options.https, Some(Arc::clone(&certificates).acceptor()))] {
+            spawn(&ports, "Ingress port", listen(address, tls, Arc::clone(&forwarder), ports.clone()));
+        }
+        ports.token().clone().drop_guard()
+    };
+    let mut ports = None;
+    loop {
+        let mut served = ingresses.index().list();
+        served.retain(|ingress| is_served(ingress, classes.index()));
+        let (is_needed, routes) = (!served.is_empty(), Routes::new(served));
+        certificates.update(&routes.secrets, secrets.index());
+        *forwarder.routes.write() = routes;
+        ports = is_needed.then(|| ports.unwrap_or_else(open_ports));
+        sleep(UPDATE_PAUSE).await;
+        changed.notified().await;
+    }
+}
+
+async fn listen(address: SocketAddr, tls: Option<TlsAcceptor>, forwarder: Arc<Forwarder>, supervisor: Supervisor) {
+    let listener = bind_when_free(address, node_sockets::listen).await;
+    let quota = Quota::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
+    loop {
+        let (stream, slot) = accept(&listener, &quota).await;
+        let peer = Peer { address: slot.client(), is_tls: tls.is_some(), port: address.port() };
+        let connection = serve(stream, tls.clone(), peer, Arc::clone(&forwarder));
+        spawn(&supervisor, "Ingress connection", async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(client = %slot.client(), %error, "a connection to an Ingress failed");
+            }
+        });
+    }
+}
+
+async fn serve(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    peer: Peer,
+    forwarder: Arc<Forwarder>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let stream = match tls {
+        None => Either::Left(stream),
+        Some(tls) => Either::Right(timeout(HEADERS_MAX, tls.accept(stream)).await??),
+    };
+    let is_http2 = matches!(&stream, Either::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(HTTP2));
+    let service = service_fn(move |request| {
+        let forwarder = Arc::clone(&forwarder);
+        async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await) }
+    });
+    if !is_http2 {
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEADERS_MAX).max_buf_size(BUFFER_BYTES_MAX);
+        return Ok(http.serve_connection(TokioIo::new(stream), service).with_upgrades().await?);
+    }
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.timer(TokioTimer::new()).keep_alive_interval(HEADERS_MAX).max_concurrent_streams(STREAMS_MAX);
+    http.initial_connection_window_size(WINDOW_BYTES).max_send_buf_size(BUFFER_BYTES_MAX);
+    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    if let Ok(outcome) = timeout(AGE_MAX, &mut connection).await {
+        return Ok(outcome?);
+    }
+    connection.as_mut().graceful_shutdown();
+    Ok(timeout(DRAIN_MAX, connection).await??)
+}

@@ -1,0 +1,198 @@
+use crate::routes::Routes;
+use crate::{Informers, Options, is_served, start};
+use api_client::{Informer, Key};
+use daemon::Supervisor;
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use k8s_openapi::ByteString;
+use node_sockets::spawn;
+use serde_json::{Value, from_value, json};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+fn rule(host: &str, kind: &str, path: &str, service: &str) -> Value {
+    let backend = json!({"service": {"name": service, "port": {"number": 80}}});
+    json!({"host": host, "http": {"paths": [{"pathType": kind, "path": path, "backend": backend}]}})
+}
+
+// proves: NW-14
+#[test]
+fn the_most_specific_host_and_path_of_the_oldest_ingress_win() {
+    let ingress = |year: u16, spec: Value| {
+        let metadata = json!({"namespace": "n", "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
+        from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    };
+    let rules = [
+        rule("a.test", "Prefix", "/foo/", "prefix"),
+        rule("a.test", "Exact", "/foo", "exact"),
+        rule("a.test", "ImplementationSpecific", "/foo/bar", "longer"),
+        rule("*.test", "Prefix", "/", "wildcard"),
+        rule("", "Prefix", "/any", "any"),
+    ];
+    let routes = Routes::new(vec![
+        ingress(2022, json!({"defaultBackend": {"service": {"name": "default"}}})),
+        ingress(2021, json!({"rules": [rule("a.test", "Prefix", "/foo", "newer")]})),
+        ingress(2020, json!({"rules": rules})),
+    ]);
+    for (host, path, wanted) in [
+        ("A.test.", "/foo", "exact"),
+        ("a.test", "/foo/", "prefix"),
+        ("a.test", "/foo/barn", "prefix"),
+        ("a.test", "/foo/bar/x", "longer"),
+        ("a.test", "/food", ""),
+        ("a.test", "/any", ""),
+        ("b.test", "/", "wildcard"),
+        ("c.b.test", "/any", "any"),
+        ("test", "/", "default"),
+    ] {
+        assert_eq!(routes.find(host, path).map_or("", |target| &target.service.name), wanted, "{host}{path}");
+    }
+}
+
+#[test]
+fn ingresses_of_other_controllers_are_left_alone() {
+    let classes = Informer::detached();
+    let served = |class| is_served(&from_value(json!({"spec": {"ingressClassName": class}})).unwrap(), classes.index());
+    let names = [None, Some("raftsman"), Some("mine"), Some("nginx")];
+    assert_eq!(names.map(served), [true, true, false, false]);
+    for (name, controller) in [("mine", "raftsman.io/ingress"), ("nginx", "k8s.io/ingress-nginx")] {
+        let metadata = json!({"name": name, "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}});
+        classes.apply(from_value(json!({"metadata": metadata, "spec": {"controller": controller}})).unwrap());
+    }
+    assert_eq!(names.map(served), [false, true, true, false]);
+}
+
+#[tokio::test]
+async fn requests_reach_a_living_endpoint_without_forged_headers() {
+    let (informers, Options { http, .. }, _) = proxy(18080).await;
+    let request = async |start: &str, rest: &str| {
+        let mut stream = TcpStream::connect(http).await.unwrap();
+        let request = format!("{start} HTTP/1.1\r\nHost: shop.test:80\r\nConnection: close, x-hop\r\n{rest}\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
+    };
+    for _ in 0..20 {
+        let rest = "X-Hop: forged\r\nX_Forwarded_For: forged\r\nUpgrade: forged\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n";
+        let seen = request("POST /web/a?b", rest).await;
+        for wanted in ["POST /web/a?b hi ", r#""host": "shop.test:80""#, r#""x-forwarded-for": "127."#] {
+            assert!(seen.contains(wanted) && !seen.contains("forged"), "{seen}");
+        }
+    }
+    for (start, status) in
+        [("GET /", 404), ("GET /gone", 503), ("GET /web/.%2E%2fadmin", 400), ("CONNECT shop.test:22", 400)]
+    {
+        assert!(request(start, "").await.starts_with(&format!("HTTP/1.1 {status} ")), "{start}");
+    }
+
+    let mut socket = TcpStream::connect(http).await.unwrap();
+    let upgrade = b"GET /web HTTP/1.1\r\nHost: shop.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n?";
+    socket.write_all(upgrade).await.unwrap();
+    let mut seen = String::new();
+    socket.read_to_string(&mut seen).await.unwrap();
+    assert!(seen.starts_with("HTTP/1.1 101 ") && seen.ends_with("\r\n\r\n?"), "{seen}");
+
+    informers.ingresses.delete(&Key::new("n", "web"));
+    until(async || TcpStream::connect(http).await.err()).await;
+}
+
+// proves: NW-14
+#[tokio::test]
+async fn tls_uses_the_current_secret_and_offers_http2() {
+    let (informers, Options { https, .. }, supervisor) = proxy(18090).await;
+    for version in ["1", "2"] {
+        let issued = rcgen::generate_simple_self_signed(["shop.test".to_owned(), "other.test".to_owned()]).unwrap();
+        let [certificate, key] =
+            [issued.cert.pem(), issued.signing_key.serialize_pem()].map(|pem| ByteString(pem.into()));
+        let secret = json!({"metadata": {"namespace": "n", "name": "tls", "resourceVersion": version},
+            "data": {"tls.crt": certificate, "tls.key": key}});
+        informers.secrets.apply(from_value(secret).unwrap());
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(issued.cert.der().clone()).unwrap();
+        let config = rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
+        let mut config =
+            config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let connect =
+            async |name: &'static str| tls.connect(name.try_into().unwrap(), TcpStream::connect(https).await?).await;
+        let stream = TokioIo::new(until(async || connect("shop.test").await.ok()).await);
+        assert!(connect("other.test").await.is_err());
+
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        spawn(&supervisor, "client", async { drop(connection.await) });
+        let request = Request::put("https://shop.test/web").header("cookie", "a=1").header("cookie", "b=2");
+        let seen = text(sender.send_request(request.body("hi".to_owned()).unwrap()).await.unwrap().into_body()).await;
+        for wanted in ["PUT /web hi ", r#""cookie": "a=1; b=2""#, r#""x-forwarded-proto": "https""#] {
+            assert!(seen.contains(wanted), "{seen}");
+        }
+    }
+}
+
+/// Starts a proxy on this port and the next one, for a Service with a living and a dead endpoint.
+async fn proxy(port: u16) -> (Informers, Options, Supervisor) {
+    let informers = Informers {
+        ingresses: Informer::detached(),
+        classes: Informer::detached(),
+        services: Informer::detached(),
+        slices: Informer::detached(),
+        secrets: Informer::detached(),
+    };
+    let (supervisor, backend) = (Supervisor::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let rules = [rule("shop.test", "Prefix", "/web", "web"), rule("shop.test", "Exact", "/gone", "gone")];
+    let metadata = json!({"namespace": "n", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
+    let spec = json!({"rules": rules, "tls": [{"hosts": ["shop.test"], "secretName": "tls"}]});
+    informers.ingresses.apply(from_value(json!({"metadata": metadata, "spec": spec})).unwrap());
+    informers.services.apply(from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap());
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": backend.local_addr().unwrap().port()}],
+        "endpoints": [{"addresses": ["127.0.0.1"]}, {"addresses": ["127.99.99.99"]}]});
+    informers.slices.apply(from_value(slice).unwrap());
+    spawn(&supervisor, "backend", async move {
+        while let Ok((stream, _)) = backend.accept().await {
+            let http = hyper::server::conn::http1::Builder::new();
+            let connection = http.serve_connection(TokioIo::new(stream), hyper::service::service_fn(echo));
+            spawn(&Supervisor::new(), "backend", async { drop(connection.with_upgrades().await) });
+        }
+    });
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    let [http, https] = [port, port + 1].map(|port| SocketAddr::from(([127, a | 128, b, c], port)));
+    start(informers.clone(), Options { http, https }, &supervisor);
+    until(async || TcpStream::connect(http).await.ok()).await;
+    (informers, Options { http, https }, supervisor)
+}
+
+/// Responds with the request or, after an upgrade, with the first byte.
+async fn echo(request: Request<Incoming>) -> http::Result<Response<String>> {
+    if request.headers().contains_key("upgrade") {
+        spawn(&Supervisor::new(), "echo", async {
+            let mut stream = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+            let byte = stream.read_u8().await.unwrap();
+            stream.write_u8(byte).await.unwrap();
+        });
+        return Response::builder().status(101).header("upgrade", "websocket").body(String::new());
+    }
+    let (request, body) = request.into_parts();
+    let body = text(body).await;
+    Ok(Response::new(format!("{} {} {body} {:?}", request.method, request.uri, request.headers)))
+}
+
+async fn text(body: Incoming) -> String {
+    String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap()
+}
+
+async fn until<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
+    for _ in 0..3000 {
+        if let Some(value) = attempt().await {
+            return value;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("timed out");
+}

@@ -1,0 +1,44 @@
+//! Runs the programs that configure the kernel: `nft`, `iptables` and `ip`.
+
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::process::Output;
+use std::time::Duration;
+use tokio::process::Command;
+
+/// Time after which a program is killed.
+const RUN_MAX: Duration = Duration::from_secs(120);
+/// Longest part of a program's error message that is reported. `nft` repeats its input.
+const MESSAGE_CHARACTERS_MAX: usize = 600;
+/// Directories searched after `PATH`, which often lacks them in services.
+const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin";
+
+/// The kernel could not be configured.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to run `{command}`: {error}")]
+    Run { command: String, error: io::Error },
+    #[error("`{command}` failed: {message}")]
+    Exit { command: String, message: String },
+}
+
+/// Runs a command, whose words are separated by spaces, without a shell. Returns its output.
+pub(crate) async fn run(command: &str, input: &str) -> Result<String, Error> {
+    let outcome = tokio::time::timeout(RUN_MAX, output(command, input)).await.unwrap_or_else(|late| Err(late.into()));
+    let output = outcome.map_err(|error| Error::Run { command: command.to_owned(), error })?;
+    if !output.status.success() {
+        let message = String::from_utf8_lossy(&output.stderr).trim().chars().take(MESSAGE_CHARACTERS_MAX).collect();
+        return Err(Error::Exit { command: command.to_owned(), message });
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+async fn output(command: &str, input: &str) -> io::Result<Output> {
+    // A file instead of a pipe: if this process dies, the program must not take half of the input for all of it.
+    let file = rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC).map(std::fs::File::from)?;
+    file.write_all_at(input.as_bytes(), 0)?;
+    let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/bin:/bin".to_owned());
+    let mut words = command.split(' ');
+    let mut program = Command::new(words.next().unwrap_or_default());
+    program.args(words).env("PATH", format!("{path}:{SYSTEM_PATH}")).stdin(file).kill_on_drop(true).output().await
+}

@@ -1,0 +1,124 @@
+//! Deletes the kernel's entries of UDP flows that lead to a removed backend, or to none.
+//!
+//! UDP has no end of a connection: a client that keeps sending from one port would never get another backend. The messages are
+//! those of `linux/netfilter/nfnetlink_conntrack.h`.
+
+use crate::route::Protocol;
+use crate::table::Change;
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
+const IPCTNL_MSG_CT_GET: u16 = 0x101;
+const IPCTNL_MSG_CT_DELETE: u16 = 0x102;
+const NLM_F_REQUEST: u16 = 1;
+const NLM_F_DUMP: u16 = 0x300;
+const NLA_TYPE_MASK: u16 = 0x3fff;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
+/// The attributes of one side of a tuple: IPv4 address, IPv6 address and port.
+const SOURCE: [u16; 3] = [1, 3, 2];
+const DESTINATION: [u16; 3] = [2, 4, 3];
+
+/// Sizes of `nlmsghdr` and `nfgenmsg`.
+const HEADER_BYTES: usize = 16;
+const FAMILY_BYTES: usize = 4;
+/// The kernel sends a dump in parts of at most this size.
+const PART_BYTES_MAX: usize = 32 * 1024;
+const RESPONSE_MAX: Duration = Duration::from_secs(10);
+
+/// The valid backends of frontends.
+type Valid = HashMap<SocketAddr, HashSet<SocketAddr>>;
+
+/// Must be called after the rules were changed, so that the next packet finds the new ones.
+pub(crate) async fn clean(changes: &[Change]) -> io::Result<()> {
+    let backends = |change: &Change| {
+        change.new.iter().flat_map(|route| route.all_backends()).map(|backend| backend.address).collect()
+    };
+    let udp = changes.iter().filter(|change| change.frontend.protocol == Protocol::Udp);
+    let valid: Valid = udp.map(|change| (change.frontend.address, backends(change))).collect();
+    if valid.is_empty() {
+        return Ok(());
+    }
+    let (dump, deletions) = (open()?, open()?);
+    tokio::task::spawn_blocking(move || delete_stale(&dump, &deletions, &valid)).await?
+}
+
+fn open() -> io::Result<OwnedFd> {
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::NETFILTER))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_MAX))?;
+    Ok(socket)
+}
+
+fn delete_stale(dump: &OwnedFd, deletions: &OwnedFd, valid: &Valid) -> io::Result<()> {
+    request(dump, IPCTNL_MSG_CT_GET, NLM_F_DUMP, &[0; FAMILY_BYTES])?;
+    let mut buffer = vec![0; PART_BYTES_MAX];
+    loop {
+        let (length, _) = rustix::io::retry_on_intr(|| recv(dump, &mut buffer[..], RecvFlags::empty()))?;
+        let mut rest = &buffer[..length];
+        while let Some((kind, body)) = next_message(&mut rest) {
+            match kind {
+                NLMSG_DONE => return Ok(()),
+                NLMSG_ERROR => {
+                    let code = body.first_chunk().copied().map_or(0, i32::from_ne_bytes);
+                    return Err(io::Error::from_raw_os_error(code.saturating_neg()));
+                }
+                // The description of an entry identifies it. The only expected error is that it has expired.
+                _ if is_stale(body, valid) == Some(true) => request(deletions, IPCTNL_MSG_CT_DELETE, 0, body)?,
+                _ => {}
+            }
+        }
+    }
+}
+
+fn request(socket: &OwnedFd, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?.to_ne_bytes();
+    let message = [&length[..], &kind.to_ne_bytes(), &(NLM_F_REQUEST | flags).to_ne_bytes(), &[0; 8], body].concat();
+    send(socket, &message, SendFlags::empty())?;
+    Ok(())
+}
+
+fn is_stale(entry: &[u8], valid: &Valid) -> Option<bool> {
+    let tuple = |direction| attribute(entry.get(FAMILY_BYTES..)?, direction);
+    let backends = valid.get(&udp_address(tuple(CTA_TUPLE_ORIG)?, DESTINATION)?)?;
+    Some(!backends.contains(&udp_address(tuple(CTA_TUPLE_REPLY)?, SOURCE)?))
+}
+
+fn udp_address(tuple: &[u8], [v4, v6, port]: [u16; 3]) -> Option<SocketAddr> {
+    let (ips, protocol) = (attribute(tuple, CTA_TUPLE_IP)?, attribute(tuple, CTA_TUPLE_PROTO)?);
+    let ip = match attribute(ips, v4) {
+        Some(bytes) => IpAddr::from(*bytes.first_chunk::<4>()?),
+        None => IpAddr::from(*attribute(ips, v6)?.first_chunk::<16>()?),
+    };
+    let port = u16::from_be_bytes(*attribute(protocol, port)?.first_chunk()?);
+    (attribute(protocol, CTA_PROTO_NUM)? == [Protocol::Udp as u8]).then_some(SocketAddr::new(ip, port))
+}
+
+fn next_message<'a>(rest: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
+    let (length, after) = rest.split_first_chunk()?;
+    let length = usize::try_from(u32::from_ne_bytes(*length)).ok()?;
+    let message = (u16::from_ne_bytes(*after.first_chunk()?), rest.get(HEADER_BYTES..length)?);
+    *rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+    Some(message)
+}
+
+fn attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+    loop {
+        let (length, after) = attributes.split_first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes(*length));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes(*after.first_chunk()?) & NLA_TYPE_MASK == wanted {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
+}

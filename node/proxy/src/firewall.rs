@@ -1,0 +1,75 @@
+//! Enforces NetworkPolicies for the pods of this node, with nftables in every mode of the proxy.
+
+mod rules;
+
+use crate::command::Error;
+use crate::nftables::{execute, has_chain, removal};
+use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
+use api_client::isolation::Policy;
+use api_client::{Informer, Key};
+use daemon::Supervisor;
+use k8s_openapi::api::core::v1::ConfigMap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const TABLE: &str = "inet raftsman-policy";
+
+/// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
+/// is synced.
+pub fn start(resolved: Arc<Informer<ConfigMap>>, node: String, supervisor: &Supervisor) {
+    node_sockets::spawn(supervisor, "firewall", async move {
+        resolved.synced().await;
+        let mut policies = follow(&resolved, node);
+        loop {
+            let current: Vec<_> = policies.borrow_and_update().values().cloned().collect();
+            if current.is_empty() {
+                remove().await;
+            } else if let Err(error) = apply(&current).await {
+                tracing::error!(%error, "failed to enforce NetworkPolicies; retrying");
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            sleep(PAUSE).await;
+            // Waits for a change, or until the table and the need for it differ because of another program or an error.
+            while timeout(CHECK_INTERVAL, policies.changed()).await.is_err()
+                && has_chain(&format!("{TABLE} forward")).await != current.is_empty()
+            {}
+        }
+    });
+}
+
+/// Removes the rules, so that no pod is isolated.
+pub async fn remove() {
+    // Expected on a machine without nftables.
+    if let Err(error) = execute(&removal(TABLE)).await {
+        tracing::debug!(%error, "failed to remove the rules of NetworkPolicies");
+    }
+}
+
+/// Replaces all rules in one transaction.
+pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<(), Error> {
+    execute(&(removal(TABLE) + &rules::table(policies))).await
+}
+
+/// The policies that select pods of this node, with only these pods.
+fn follow(resolved: &Informer<ConfigMap>, node: String) -> watch::Receiver<BTreeMap<Key, Arc<Policy>>> {
+    let (sender, receiver) = watch::channel(BTreeMap::new());
+    resolved.on_change(move |delta| {
+        let key = Key::of(&**delta.object());
+        let mut policy = match delta.states()[1].map(Policy::read).transpose() {
+            Ok(policy) => policy.unwrap_or_default(),
+            Err(error) => return tracing::error!(%key, %error, "failed to read a NetworkPolicy; keeping its old rules"),
+        };
+        policy.pods.retain(|other, _| *other == node);
+        let policy = Arc::new(policy);
+        sender.send_if_modified(|policies| {
+            if policy.pods.is_empty() {
+                return policies.remove(&key).is_some();
+            }
+            policies.insert(key, Arc::clone(&policy)) != Some(policy)
+        });
+    });
+    receiver
+}

@@ -1,0 +1,101 @@
+//! Prepares the network of the machine: a link with an address that is the same on every node, and routes to the Services.
+
+use crate::command::{Error, run};
+use ipnet::IpNet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+/// A bridge without ports. A dummy link would do, but not every kernel has them.
+const LINK: &str = "raftsman-node";
+pub(crate) const LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
+pub(crate) const LOCAL_V6: Ipv6Addr = Ipv6Addr::new(0xfd72, 0x6166, 0x7473, 0, 0, 0, 0, 0x53);
+
+/// The right to change the rules of this network namespace. It ends when it is dropped, or with the process.
+#[derive(Debug)]
+pub struct Lock {
+    _socket: UnixDatagram,
+}
+
+/// Prevents that two clusters on one machine overwrite each other's rules.
+///
+/// # Errors
+/// Another process has the lock.
+pub fn lock() -> io::Result<Lock> {
+    // Abstract names belong to the network namespace.
+    Ok(Lock { _socket: UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(LINK)?)? })
+}
+
+/// The address at which pods reach their own node, in the family of `like`.
+pub fn local_address(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() { LOCAL_V4.into() } else { LOCAL_V6.into() }
+}
+
+/// The source address of the machine's default route.
+pub fn primary_address() -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    // Selects a route to an address for documentation, and sends nothing.
+    socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Creates the link, and passes the packets between the pods of a bridge through netfilter. The replies of an endpoint would
+/// otherwise not be translated back.
+///
+/// # Errors
+/// The link cannot be created.
+pub async fn prepare() -> Result<(), Error> {
+    if !has_link().await {
+        run(&format!("ip link add {LINK} type bridge"), "").await?;
+    }
+    run(&format!("ip link set {LINK} arp off up"), "").await?;
+    run(&format!("ip address replace {LOCAL_V4}/32 dev {LINK} scope link"), "").await?;
+    // As a deprecated address it does not become the source of other connections.
+    if let Err(error) = run(&format!("ip address replace {LOCAL_V6}/128 dev {LINK} nodad preferred_lft 0"), "").await {
+        tracing::debug!(%error, "this machine has no IPv6");
+    }
+    let enable = |name: &str| std::fs::write(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1");
+    if enable("iptables").is_err() {
+        // A failure shows in the next step.
+        let _ = run("modprobe br_netfilter", "").await;
+    }
+    if let Err(error) = enable("iptables").and_then(|()| enable("ip6tables")) {
+        tracing::error!(%error, "failed to enable br_netfilter: Services and NetworkPolicies fail between pods of this node");
+    }
+    Ok(())
+}
+
+/// Removes the link with its addresses and routes.
+///
+/// # Errors
+/// The link exists and cannot be removed.
+pub async fn remove_link() -> Result<(), Error> {
+    if has_link().await {
+        run(&format!("ip link delete {LINK}"), "").await?;
+    }
+    Ok(())
+}
+
+/// Routes a network of Services to the link. Programs of the machine need a route before their packets are translated, and
+/// packets for unused addresses must not leave the machine. With `is_local` the addresses belong to this machine's sockets.
+pub(crate) async fn add_route(network: IpNet, is_local: bool) -> Result<(), Error> {
+    let source = local_address(network.addr());
+    run(&format!("ip route replace {} src {source}", route(network, is_local)), "").await?;
+    remove_route(network, !is_local).await;
+    Ok(())
+}
+
+pub(crate) async fn remove_route(network: IpNet, is_local: bool) {
+    // Fails if there is no such route.
+    let _ = run(&format!("ip route delete {}", route(network, is_local)), "").await;
+}
+
+/// The metric leaves precedence to an administrator's route for the same network.
+fn route(network: IpNet, is_local: bool) -> String {
+    format!("{} {} dev {LINK} metric 5353", if is_local { "local" } else { "unicast" }, network.trunc())
+}
+
+async fn has_link() -> bool {
+    run(&format!("ip link show {LINK}"), "").await.is_ok()
+}

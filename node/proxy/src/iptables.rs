@@ -1,0 +1,193 @@
+//! The mode `iptables`: a list of all frontends, and a chain for each of them.
+//!
+//! A changed endpoint replaces the chains of its Service. The table `nat` cannot drop packets, so those that it has not
+//! translated are stopped in the table `filter`.
+
+use crate::command::{Error, run};
+use crate::route::{Backend, Family, Frontend, MASQUERADE_MARK, Protocol, Route};
+use crate::table::Change;
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+
+/// Prefix of all chains of the proxy.
+const PREFIX: &str = "RAFTS-SVC-";
+const SERVICES: &str = "RAFTS-SVC-ALL";
+const MASQUERADE: &str = "RAFTS-SVC-MASQUERADE";
+
+/// The rules of one family.
+pub(crate) struct Iptables {
+    family: Family,
+    pod_cidr: Option<IpNet>,
+    is_installed: bool,
+    /// All frontends, with the target for their packets that are not translated, if there can be such packets.
+    frontends: BTreeMap<Frontend, Option<&'static str>>,
+}
+
+/// Input of `iptables-restore --noflush` for one table. Declaring a chain creates or empties it.
+#[derive(Default)]
+struct Script {
+    /// True for the chains that stay.
+    chains: BTreeMap<String, bool>,
+    commands: Vec<String>,
+}
+
+impl Iptables {
+    pub(crate) fn new(family: Family, pod_cidr: Option<IpNet>) -> Self {
+        Self { family, pod_cidr, is_installed: false, frontends: BTreeMap::new() }
+    }
+
+    /// Applies the changes. After an error this value is out of date and must be replaced.
+    pub(crate) async fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
+        let mut is_list_changed = !self.is_installed;
+        let [mut nat, mut filter] = if self.is_installed { Default::default() } else { base(self.family).await? };
+        self.is_installed = true;
+        for Change { frontend, new, .. } in changes {
+            for part in ["", "A", "E"] {
+                nat.chains.insert(chain(frontend, part), false);
+            }
+            if let Some(route) = new {
+                self.add_route(&mut nat, *frontend, route);
+                let target = stopping_target(*frontend, route);
+                is_list_changed |= self.frontends.insert(*frontend, target) != Some(target);
+            } else {
+                is_list_changed |= self.frontends.remove(frontend).is_some();
+            }
+        }
+        if is_list_changed {
+            let rule = |Frontend { address, protocol }: &Frontend, target: &str| {
+                format!("-d {} -p {protocol} --dport {} -j {target}", address.ip(), address.port())
+            };
+            nat.set(SERVICES, self.frontends.keys().map(|frontend| rule(frontend, &chain(frontend, ""))));
+            filter
+                .set(SERVICES, self.frontends.iter().filter_map(|(frontend, target)| Some(rule(frontend, (*target)?))));
+        }
+        restore(self.family, &nat, &filter).await
+    }
+
+    pub(crate) async fn is_intact(&self) -> bool {
+        run(&format!("{}tables --wait -t nat -C OUTPUT -j {SERVICES}", self.family), "").await.is_ok()
+    }
+
+    /// The chain of a frontend checks the source if that is restricted. Chain `A` is for allowed clients, `E` for external ones.
+    fn add_route(&self, nat: &mut Script, frontend: Frontend, route: &Route) {
+        let mut allowed = chain(frontend, "");
+        if let Some(sources) = &route.sources {
+            let first = std::mem::replace(&mut allowed, chain(frontend, "A"));
+            nat.set(&first, sources.iter().map(|source| format!("-s {source} -g {allowed}")));
+        }
+        let not_pod = self.pod_cidr.map(|pods| format!("! -s {pods}"));
+        let mut rules = Vec::new();
+        if let Some(backends) = &route.external {
+            let (external, not_pod) = (chain(frontend, "E"), not_pod.as_deref().unwrap_or_default());
+            rules.push(format!("{not_pod} -m addrtype ! --src-type LOCAL -g {external}"));
+            nat.set(&external, translations(frontend, route, backends));
+        }
+        let mark = |clients: &str| format!("{clients} -j MARK --or-mark {MASQUERADE_MARK}");
+        if route.masquerades_pods() {
+            rules.push(mark(""));
+        } else {
+            rules.push(mark(not_pod.as_deref().unwrap_or("-m addrtype --src-type LOCAL")));
+            // A backend can be sent to itself, and would drop packets from its own address.
+            let local = route.backends.iter().filter(|backend| backend.may_be_local);
+            rules.extend(local.map(|backend| mark(&format!("-s {}", backend.address.ip()))));
+        }
+        nat.set(&allowed, rules.into_iter().chain(translations(frontend, route, &route.backends)));
+    }
+}
+
+pub(crate) async fn is_available() -> bool {
+    run("iptables --wait -t nat -S OUTPUT", "").await.is_ok()
+}
+
+pub(crate) async fn remove(family: Family) -> Result<(), Error> {
+    let [nat, filter] = removal(family).await?;
+    restore(family, &nat, &filter).await
+}
+
+/// Scripts for `nat` and `filter` that remove all chains of the proxy, and the jumps to them.
+async fn removal(family: Family) -> Result<[Script; 2], Error> {
+    let mut scripts: [Script; 2] = Default::default();
+    for (table, script) in ["nat", "filter"].iter().zip(&mut scripts) {
+        let listed = run(&format!("{family}tables --wait -t {table} -S"), "").await?;
+        for (command, rest) in listed.lines().filter_map(|line| line.split_once(' ')) {
+            if command == "-N" && rest.starts_with(PREFIX) {
+                script.chains.insert(rest.to_owned(), false);
+            } else if command == "-A" && !rest.starts_with(PREFIX) && rest.contains(&format!(" -j {PREFIX}")) {
+                script.commands.push(format!("-D {rest}"));
+            }
+        }
+    }
+    Ok(scripts)
+}
+
+/// Scripts that replace the rules of an earlier run by those that are the same for any set of Services.
+async fn base(family: Family) -> Result<[Script; 2], Error> {
+    let [mut nat, mut filter] = removal(family).await?;
+    let rules = [
+        format!("-m mark ! --mark {MASQUERADE_MARK}/{MASQUERADE_MARK} -j RETURN"),
+        format!("-j MARK --xor-mark {MASQUERADE_MARK}"),
+        "-j MASQUERADE --random-fully".to_owned(),
+    ];
+    nat.set(MASQUERADE, rules);
+    nat.commands.extend(["PREROUTING", "OUTPUT"].map(|hook| format!("-I {hook} -j {SERVICES}")));
+    nat.commands.push(format!("-I POSTROUTING ! -o lo -j {MASQUERADE}"));
+    let jump = |hook| format!("-I {hook} -m conntrack --ctstate NEW -m conntrack ! --ctstate DNAT -j {SERVICES}");
+    filter.commands.extend(["INPUT", "FORWARD", "OUTPUT"].map(jump));
+    Ok([nat, filter])
+}
+
+async fn restore(family: Family, nat: &Script, filter: &Script) -> Result<(), Error> {
+    let input = nat.render("nat") + &filter.render("filter");
+    run(&format!("{family}tables-restore --wait --noflush"), &input).await.map(drop)
+}
+
+/// Rules that select a backend: for clients with an affinity, then by chance.
+fn translations(frontend: Frontend, route: &Route, backends: &[Backend]) -> Vec<String> {
+    let (mut known, mut new) = (Vec::new(), Vec::new());
+    for (position, Backend { address, .. }) in backends.iter().enumerate() {
+        let translate = format!("-p {} -j DNAT --to-destination {address}", frontend.protocol);
+        let mut condition = match backends.len() - position {
+            1 => String::new(),
+            left => format!("-m statistic --mode random --probability {:.10}", 1.0 / left as f64),
+        };
+        if let Some(seconds) = route.affinity_seconds {
+            let clients = format!("-m recent --name {}", chain((frontend, address), ""));
+            known.push(format!("{clients} --update --seconds {seconds} --reap {translate}"));
+            condition += &format!(" {clients} --set");
+        }
+        new.push(format!("{condition} {translate}"));
+    }
+    [known, new].concat()
+}
+
+fn stopping_target(frontend: Frontend, route: &Route) -> Option<&'static str> {
+    if !route.has_endpoints && route.sources.is_none() {
+        return Some(if frontend.protocol == Protocol::Tcp { "REJECT --reject-with tcp-reset" } else { "REJECT" });
+    }
+    let lacks_backends = route.backends.is_empty() || route.external.as_ref().is_some_and(Vec::is_empty);
+    (lacks_backends || route.sources.is_some()).then_some("DROP")
+}
+
+/// A name within the limit of 28 characters. It need not be stable between releases, since a start replaces all chains.
+fn chain(subject: impl Hash, part: &str) -> String {
+    format!("{PREFIX}{:016x}{part}", BuildHasherDefault::<DefaultHasher>::default().hash_one(subject))
+}
+
+impl Script {
+    fn set(&mut self, chain: &str, rules: impl IntoIterator<Item = String>) {
+        self.chains.insert(chain.to_owned(), true);
+        self.commands.extend(rules.into_iter().map(|rule| format!("-A {chain} {rule}")));
+    }
+
+    fn render(&self, table: &str) -> String {
+        if self.chains.is_empty() {
+            return String::new();
+        }
+        let mut text = format!("*{table}\n");
+        text.extend(self.chains.keys().map(|chain| format!(":{chain} - [0:0]\n")));
+        text.extend(self.commands.iter().map(|command| format!("{command}\n")));
+        text.extend(self.chains.iter().filter(|(_, stays)| !**stays).map(|(chain, _)| format!("-X {chain}\n")));
+        text + "COMMIT\n"
+    }
+}

@@ -1,0 +1,133 @@
+//! The mode `nftables`: fixed rules (`base`) that look up frontends and backends in maps (`items`).
+//!
+//! A changed endpoint changes a few elements, whatever the number of Services. Only frontends with session affinity or source
+//! ranges have a chain of their own.
+
+mod base;
+mod items;
+
+use crate::command::{Error, run};
+use crate::route::{Family, Route};
+use crate::table::Change;
+use ipnet::IpNet;
+use items::Items;
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+
+const TABLE: &str = "raftsman-services";
+
+/// The table of one family.
+pub(crate) struct Nftables {
+    family: Family,
+    /// Commands that replace the table; `None` after the first script.
+    base: Option<String>,
+    /// The number of backends with each address in the set `hairpins`.
+    hairpins: HashMap<IpAddr, usize>,
+}
+
+impl Nftables {
+    pub(crate) fn new(family: Family, pod_cidr: Option<IpNet>) -> Self {
+        let base = removal(&format!("{family} {TABLE}")) + &base::table(family, pod_cidr);
+        Self { family, base: Some(base), hairpins: HashMap::new() }
+    }
+
+    /// Applies the changes in one transaction. After an error this value is out of date and must be replaced.
+    pub(crate) async fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
+        execute(&self.script(changes)).await
+    }
+
+    pub(crate) async fn is_intact(&self) -> bool {
+        has_chain(&format!("{} {TABLE} services", self.family)).await
+    }
+
+    fn script(&mut self, changes: &[Change]) -> String {
+        let (mut old, mut new) = (Items::default(), Items::default());
+        let mut had_hairpin = BTreeMap::new();
+        for change in changes {
+            for (items, route, step) in [(&mut old, &change.old, -1), (&mut new, &change.new, 1)] {
+                let Some(route) = route else { continue };
+                items.add_route(change.frontend, route);
+                for ip in local_ips(route) {
+                    let count = self.hairpins.entry(ip).or_default();
+                    had_hairpin.entry(ip).or_insert(*count > 0);
+                    *count = count.saturating_add_signed(step);
+                }
+            }
+        }
+        for (ip, had) in had_hairpin {
+            if had {
+                old.add_hairpin(ip);
+            }
+            if self.hairpins.get(&ip) == Some(&0) {
+                self.hairpins.remove(&ip);
+            } else {
+                new.add_hairpin(ip);
+            }
+        }
+        self.base.take().unwrap_or_default() + &old.commands_to_become(&new, &format!("{} {TABLE}", self.family))
+    }
+}
+
+/// True if `nft` is installed and the kernel supports all rules.
+pub(crate) async fn is_available() -> bool {
+    run("nft --check -f -", &Nftables::new(Family::V4, None).script(&[])).await.is_ok()
+}
+
+pub(crate) async fn remove(family: Family) -> Result<(), Error> {
+    execute(&removal(&format!("{family} {TABLE}"))).await
+}
+
+pub(crate) async fn execute(script: &str) -> Result<(), Error> {
+    run("nft -f -", script).await.map(drop)
+}
+
+/// Commands that remove a table, also if it does not exist.
+pub(crate) fn removal(table: &str) -> String {
+    format!("add table {table}\ndelete table {table}\n")
+}
+
+/// Uses a dry run, because listing a chain reads all elements of its table.
+pub(crate) async fn has_chain(chain: &str) -> bool {
+    run(&format!("nft --check flush chain {chain}"), "").await.is_ok()
+}
+
+/// A set as a literal; `None` if it is empty, which nftables does not allow.
+pub(crate) fn set(elements: impl Iterator<Item = impl ToString>) -> Option<String> {
+    let elements: Vec<_> = elements.map(|element| element.to_string()).collect();
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
+}
+
+fn local_ips(route: &Route) -> impl Iterator<Item = IpAddr> {
+    route.all_backends().filter(|backend| backend.may_be_local).map(|backend| backend.address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::{Backend, Frontend, Protocol};
+    use crate::table::Table;
+    use api_client::Key;
+
+    // proves: NW-09
+    #[test]
+    fn a_changed_endpoint_changes_only_its_elements() {
+        let frontend = Frontend { address: "10.96.0.5:80".parse().unwrap(), protocol: Protocol::Tcp };
+        let (mut table, mut rules) = (Table::default(), Nftables::new(Family::V4, None));
+        let mut script = |hosts: std::ops::Range<u8>| {
+            let backend = |host| Backend { address: ([10, 0, 0, host], 8080).into(), may_be_local: false };
+            let route = Route { backends: hosts.map(backend).collect(), ..Route::default() };
+            table.set(&Key::default(), [(frontend, route)].into());
+            let script = rules.script(&table.take_changes());
+            script.replace("element ip raftsman-services ", "").replace("10.96.0.5 . 6 . 80", "F")
+        };
+        script(0..64);
+        assert_eq!(script(0..64), "");
+        assert_eq!(script(1..65), "delete backends { F . 0 }\nadd backends { F . 0 : 10.0.0.64 . 8080 }\n");
+        assert_eq!(script(2..65), "delete backends { F . 1, F . 63 }\nadd backends { F . 1 : 10.0.0.63 . 8080 }\n");
+        assert_eq!(script(2..66), "add backends { F . 63 : 10.0.0.65 . 8080 }\n");
+        assert_eq!(
+            script(2..67),
+            "delete frontends { F }\nadd backends { F . 64 : 10.0.0.66 . 8080 }\nadd frontends { F : goto backends-128 }\n"
+        );
+    }
+}

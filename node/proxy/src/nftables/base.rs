@@ -1,0 +1,76 @@
+//! The rules that are the same for any set of Services.
+//!
+//! ```text
+//! prerouting, output -> services -> @frontends -> backends-N -> @backends -> DNAT
+//!                                              -> no-endpoints
+//! ```
+//!
+//! The backends of a frontend have the positions 0 to n - 1, but a rule can only draw a number below a constant. The chain
+//! `backends-N` therefore draws below the next power of two, N, and repeats that if the position is empty.
+
+use super::TABLE;
+use crate::route::{BACKENDS_MAX, Family, MASQUERADE_MARK};
+use ipnet::IpNet;
+
+/// Each draw succeeds in more than half of the cases. The remaining connections, fewer than 1 in 256, go to the lower half of
+/// the positions.
+const DRAWS: usize = 8;
+
+/// Names of the maps for one kind of clients.
+pub(super) struct Maps {
+    pub(super) frontends: &'static str,
+    pub(super) backends: &'static str,
+}
+
+pub(super) const ALL_CLIENTS: Maps = Maps { frontends: "frontends", backends: "backends" };
+/// Takes precedence for clients outside the cluster.
+pub(super) const EXTERNAL_CLIENTS: Maps = Maps { frontends: "external-frontends", backends: "local-backends" };
+
+pub(super) fn table(ip: Family, pod_cidr: Option<IpNet>) -> String {
+    let frontend = format!("{ip} daddr . meta l4proto . th dport");
+    let maps = [ALL_CLIENTS, EXTERNAL_CLIENTS].map(|names| maps(ip, &frontend, &names)).concat();
+    let not_pod = pod_cidr.map(|pods| format!("{ip} saddr != {pods}"));
+    let external = format!("{} fib saddr type != local", not_pod.as_deref().unwrap_or_default());
+    let not_pod = not_pod.as_deref().unwrap_or("fib saddr type local");
+    let mark = MASQUERADE_MARK;
+    format!(
+        "table {ip} {TABLE} {{
+    {maps}
+    set masquerade-all {{ typeof {frontend}; }}
+    set masquerade-except-pods {{ typeof {frontend}; }}
+    set hairpins {{ typeof {ip} saddr . {ip} daddr; }}
+    chain no-endpoints {{
+        reject with tcp reset
+        reject
+    }}
+    chain services {{
+        {external} {frontend} vmap @external-frontends
+        {frontend} @masquerade-all meta mark set meta mark | {mark}
+        {not_pod} {frontend} @masquerade-except-pods meta mark set meta mark | {mark}
+        {frontend} vmap @frontends
+    }}
+    chain prerouting {{ type nat hook prerouting priority -100; jump services; }}
+    chain output {{ type nat hook output priority -100; jump services; }}
+    chain postrouting {{
+        type nat hook postrouting priority 100;
+        oif lo return
+        meta mark & {mark} != 0 meta mark set meta mark ^ {mark} masquerade fully-random
+        ct status dnat {ip} saddr . {ip} daddr @hairpins masquerade fully-random
+    }}
+}}
+"
+    )
+}
+
+fn maps(ip: Family, frontend: &str, Maps { frontends, backends }: &Maps) -> String {
+    let mut text = format!(
+        "map {frontends} {{ typeof {frontend} : verdict; }}
+        map {backends} {{ typeof {frontend} . numgen random mod 2 : {ip} daddr . th dport; }}\n"
+    );
+    let draw = |below: usize| format!("dnat {ip} to {frontend} . numgen random mod {below} map @{backends}\n");
+    for size in (0..=BACKENDS_MAX.ilog2()).map(|exponent| 1 << exponent) {
+        let rules = if size <= 2 { draw(size) } else { draw(size).repeat(DRAWS) + &draw(size / 2) };
+        text += &format!("chain {backends}-{size} {{\n{rules}}}\n");
+    }
+    text
+}

@@ -1,0 +1,125 @@
+//! The elements, chains and sets that stand for routes, and the commands for a difference between them. Pure.
+
+use super::base::{ALL_CLIENTS, EXTERNAL_CLIENTS, Maps};
+use super::set;
+use crate::route::{Backend, Family, Frontend, Route};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+#[derive(Default)]
+pub(super) struct Items {
+    /// By the name of a map or set: keys with ` : VALUE` or nothing.
+    elements: BTreeMap<&'static str, BTreeMap<String, String>>,
+    /// Rules by the name of their chain.
+    chains: BTreeMap<String, Vec<String>>,
+    /// Declarations by name, of the sets in which the kernel records the clients of a backend.
+    sets: BTreeMap<String, String>,
+}
+
+impl Items {
+    pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route) {
+        let masquerading = if route.masquerades_pods() { "masquerade-all" } else { "masquerade-except-pods" };
+        self.add_element(masquerading, key(frontend), String::new());
+        self.add_backends(&ALL_CLIENTS, frontend, route, &route.backends);
+        if let Some(backends) = &route.external {
+            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, backends);
+        }
+    }
+
+    /// Masquerades the connections of a pod to itself, which it would otherwise drop.
+    pub(super) fn add_hairpin(&mut self, ip: IpAddr) {
+        self.add_element("hairpins", format!("{ip} . {ip}"), String::new());
+    }
+
+    /// Objects are added before anything refers to them, and deleted when nothing does.
+    pub(super) fn commands_to_become(&self, new: &Self, table: &str) -> String {
+        let mut script = String::new();
+        for (name, declaration) in differing(&new.sets, Some(&self.sets)) {
+            script += &format!("add set {table} {name} {declaration}\n");
+        }
+        for (name, rules) in differing(&new.chains, Some(&self.chains)) {
+            script += &format!("add chain {table} {name}\nflush chain {table} {name}\n");
+            script.extend(rules.iter().map(|rule| format!("add rule {table} {name} {rule}\n")));
+        }
+        for (name, elements) in &self.elements {
+            let keys = differing(elements, new.elements.get(name)).map(|(key, _)| key);
+            script.extend(set(keys).map(|keys| format!("delete element {table} {name} {keys}\n")));
+        }
+        for (name, elements) in &new.elements {
+            let added = differing(elements, self.elements.get(name)).map(|(key, value)| format!("{key}{value}"));
+            script.extend(set(added).map(|added| format!("add element {table} {name} {added}\n")));
+        }
+        for name in self.chains.keys().filter(|name| !new.chains.contains_key(*name)) {
+            script += &format!("flush chain {table} {name}\ndelete chain {table} {name}\n");
+        }
+        for name in self.sets.keys().filter(|name| !new.sets.contains_key(*name)) {
+            script += &format!("delete set {table} {name}\n");
+        }
+        script
+    }
+
+    fn add_backends(&mut self, maps: &Maps, frontend: Frontend, route: &Route, backends: &[Backend]) {
+        let (key, ip) = (key(frontend), Family::of(frontend.address.ip()));
+        for (position, Backend { address, .. }) in backends.iter().enumerate() {
+            let value = format!(" : {} . {}", address.ip(), address.port());
+            self.add_element(maps.backends, format!("{key} . {position}"), value);
+        }
+        let mut verdict = match backends.len() {
+            0 if route.has_endpoints => "drop".to_owned(),
+            0 => "goto no-endpoints".to_owned(),
+            count => format!("goto {}-{}", maps.backends, count.next_power_of_two()),
+        };
+        let mut rules = Vec::new();
+        if let Some(sources) = &route.sources {
+            let others = set(sources.iter()).map(|sources| format!("{ip} saddr != {sources} "));
+            rules.push(others.unwrap_or_default() + "drop");
+        }
+        if let Some(seconds) = route.affinity_seconds {
+            rules.extend(self.affinity(frontend, backends, seconds));
+        }
+        if !rules.is_empty() {
+            let chain = format!("{}/{}/{}", maps.frontends, frontend.protocol, name(frontend.address));
+            rules.push(std::mem::replace(&mut verdict, format!("goto {chain}")));
+            self.chains.insert(chain, rules);
+        }
+        self.add_element(maps.frontends, key, format!(" : {verdict}"));
+    }
+
+    /// Rules for known clients, then for new ones. If the sets are full, none matches, and the client has no affinity.
+    fn affinity(&mut self, frontend: Frontend, backends: &[Backend], seconds: u32) -> Vec<String> {
+        let (ip, protocol) = (Family::of(frontend.address.ip()), frontend.protocol);
+        let (mut known, mut new) = (Vec::new(), Vec::new());
+        for (position, Backend { address, .. }) in backends.iter().enumerate() {
+            // The timeout is part of the name, because that of a set cannot be changed.
+            let clients = format!("clients/{protocol}/{}/{}/{seconds}", name(frontend.address), name(*address));
+            let action =
+                format!("meta l4proto {} update @{clients} {{ {ip} saddr }} dnat to {address}", protocol as u8);
+            known.push(format!("{ip} saddr @{clients} {action}"));
+            new.push(format!("numgen random mod {} == 0 {action}", backends.len() - position));
+            self.sets.insert(clients, format!("{{ typeof {ip} saddr; flags dynamic, timeout; timeout {seconds}s; }}"));
+        }
+        [known, new].concat()
+    }
+
+    fn add_element(&mut self, map: &'static str, key: String, value: String) {
+        self.elements.entry(map).or_default().insert(key, value);
+    }
+}
+
+/// The protocol is a number, because `nft` reads `/etc/protocols` for each name.
+fn key(Frontend { address, protocol }: Frontend) -> String {
+    format!("{} . {} . {}", address.ip(), protocol as u8, address.port())
+}
+
+/// An address as a part of a name.
+fn name(address: SocketAddr) -> String {
+    format!("{}/{}", address.ip(), address.port()).replace(':', "_")
+}
+
+/// The entries of `one` that `other` does not have, or has with another value.
+fn differing<'a, V: PartialEq>(
+    one: &'a BTreeMap<String, V>,
+    other: Option<&'a BTreeMap<String, V>>,
+) -> impl Iterator<Item = (&'a String, &'a V)> {
+    one.iter().filter(move |(key, value)| other.and_then(|other| other.get(*key)) != Some(value))
+}

@@ -1,0 +1,47 @@
+//! Settings of the service proxy.
+
+use ipnet::IpNet;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub mode: Mode,
+    pub node_name: String,
+    /// The addresses of this machine that have the node ports.
+    pub node_addresses: Vec<IpAddr>,
+    /// The networks of this node's pods, as long as its Node object has none.
+    pub pod_cidrs: Vec<IpNet>,
+    /// True if another program assigns the addresses of pods, possibly outside the networks of the Node object.
+    pub has_foreign_cni: bool,
+    /// An API server on this machine that is no endpoint of the Service `kubernetes`, because it listens on a loopback address
+    /// or advertises none.
+    pub local_api: Option<SocketAddr>,
+}
+
+/// The mechanism that forwards packets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// The first of the other modes that works on this machine.
+    #[default]
+    Auto,
+    Nftables,
+    Iptables,
+    /// Sockets of this process. Endpoints see the address of the node instead of the client's, and SCTP is not supported.
+    Userspace,
+}
+
+impl FromStr for Mode {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        match name {
+            "auto" => Ok(Self::Auto),
+            "nftables" => Ok(Self::Nftables),
+            "iptables" => Ok(Self::Iptables),
+            "userspace" => Ok(Self::Userspace),
+            "ipvs" => Err("ipvs is not supported; use nftables, which replaces it in Kubernetes, too".to_owned()),
+            other => Err(format!("{other:?} is not one of auto, nftables, iptables and userspace")),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+use super::*;
+use serde_json::{Value, from_value, json};
+
+/// Plans a Service on the node `here` in the zone `a`. The endpoints get the addresses 10.0.0.0, 10.0.0.1 and so on.
+fn planned(mut service: Value, endpoints: &[&Value]) -> Plan {
+    service["spec"]["clusterIPs"] = json!(["10.96.0.5"]);
+    service["spec"]["ports"] = json!([{"port": 80}]);
+    let mut endpoints: Vec<Value> = endpoints.iter().copied().cloned().collect();
+    for (number, endpoint) in endpoints.iter_mut().enumerate() {
+        endpoint["addresses"] = json!([format!("10.0.0.{number}")]);
+    }
+    let slice = json!({"addressType": "IPv4", "ports": [{"name": "", "port": 8080}], "endpoints": endpoints});
+    let options = Options { node_name: "here".to_owned(), ..Options::default() };
+    plan(&from_value(service).unwrap(), &[Arc::new(from_value(slice).unwrap())], &options, Some("a"))
+}
+
+#[track_caller]
+fn check(policy: &str, endpoints: &[&Value], wanted: &[u8]) {
+    let plan = planned(json!({"spec": {"internalTrafficPolicy": policy}}), endpoints);
+    let found: Vec<_> = plan.routes.values().flat_map(Route::all_backends).map(|one| one.address).collect();
+    assert_eq!(found, wanted.iter().map(|number| ([10, 0, 0, *number], 8080).into()).collect::<Vec<SocketAddr>>());
+}
+
+// proves: NW-06
+#[test]
+fn terminating_endpoints_are_the_last_resort() {
+    let remote = json!({"nodeName": "there"});
+    let starting = json!({"nodeName": "here", "conditions": {"ready": false}});
+    let draining = json!({"nodeName": "here", "conditions": {"ready": false, "serving": true, "terminating": true}});
+    let ended = json!({"nodeName": "here", "conditions": {"ready": false, "serving": false, "terminating": true}});
+    check("Cluster", &[&remote, &starting, &draining], &[0]);
+    check("Cluster", &[&ended, &starting, &draining], &[2]);
+    check("Local", &[&remote, &draining], &[1]);
+    check("Local", &[&remote, &ended], &[]);
+}
+
+// proves: NW-07
+#[test]
+fn hints_count_if_they_are_complete_and_name_this_node_or_zone() {
+    let hint = |node, zone| json!({"hints": {"forNodes": [{"name": node}], "forZones": [{"name": zone}]}});
+    let (same_node, same_zone, far) = (hint("here", "a"), hint("near", "a"), hint("far", "b"));
+    check("Cluster", &[&same_node, &same_zone, &far], &[0]);
+    check("Cluster", &[&far, &same_zone], &[1]);
+    check("Cluster", &[&far, &far], &[0, 1]);
+    check("Cluster", &[&same_node, &json!({})], &[0, 1]);
+}
+
+#[test]
+fn other_proxies_keep_their_services_and_addresses() {
+    assert!(planned(json!({"metadata": {"labels": {OTHER_PROXY: "mesh"}}}), &[]).routes.is_empty());
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "169.254.53.53"}, {"ip": "192.0.2.1", "ipMode": "Proxy"},
+        {"ip": "192.0.2.2", "ports": [{"port": 81, "protocol": "TCP"}]}]}});
+    assert_eq!(planned(json!({"spec": {"type": "LoadBalancer"}, "status": status}), &[]).routes.len(), 1);
+}
+
+#[test]
+fn a_huge_service_is_cut() {
+    let ips: Vec<_> = (0..2000).map(|number| format!("10.1.{}.{}", number / 250, number % 250)).collect();
+    let plan = planned(json!({"spec": {"externalIPs": ips}}), &[&json!({}); 198]);
+    assert_eq!((plan.is_cut(), plan.routes.len()), (true, 1000));
+}

@@ -1,0 +1,82 @@
+//! Serves frontends with sockets of this process: all in the mode `userspace`, otherwise those that the kernel cannot serve.
+
+mod balancer;
+mod tcp;
+mod udp;
+
+use crate::route::{Frontend, Protocol};
+use crate::table::Change;
+use crate::{Options, host};
+use balancer::Balancer;
+use daemon::Supervisor;
+use ipnet::IpNet;
+use node_sockets::{Quota, spawn};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio_util::sync::DropGuard;
+
+/// Limits for TCP connections and UDP flows together. Further ones are closed or dropped.
+const FLOWS_MAX: usize = 16_384;
+const FLOWS_PER_CLIENT_MAX: usize = 2048;
+/// Most frontends with a socket, so that open files are left for the store.
+const LISTENERS_MAX: usize = 16_384;
+
+pub(crate) struct Sockets {
+    listeners: HashMap<Frontend, (Arc<Listener>, DropGuard)>,
+    /// The networks of clients inside the cluster.
+    internal: Arc<[IpNet]>,
+    quota: Quota,
+    supervisor: Supervisor,
+}
+
+struct Listener {
+    address: SocketAddr,
+    balancer: Mutex<Balancer>,
+    quota: Quota,
+    /// Shuts down when the frontend is removed.
+    supervisor: Supervisor,
+}
+
+impl Sockets {
+    pub(crate) fn new(options: &Options, supervisor: &Supervisor) -> Self {
+        let local = [IpAddr::V4(host::LOCAL_V4), IpAddr::V6(host::LOCAL_V6)];
+        let own = options.node_addresses.iter().copied().chain(local).map(IpNet::from);
+        Self {
+            listeners: HashMap::new(),
+            internal: own.chain(options.pod_cidrs.iter().copied()).collect(),
+            quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
+            supervisor: supervisor.clone(),
+        }
+    }
+
+    /// Closes all sockets, and uses these options for new ones.
+    pub(crate) fn reset(&mut self, options: &Options) {
+        *self = Self::new(options, &self.supervisor);
+    }
+
+    pub(crate) fn apply(&mut self, Change { frontend, new, .. }: Change) {
+        let address = frontend.address;
+        match (new, self.listeners.get(&frontend)) {
+            (None, _) => drop(self.listeners.remove(&frontend)),
+            (Some(route), Some((listener, _))) => listener.balancer.lock().route = route,
+            (Some(_), None) if self.listeners.len() >= LISTENERS_MAX => {
+                tracing::warn!(%address, "failed to serve a port of a Service: too many sockets");
+            }
+            (Some(route), None) => {
+                let balancer = Mutex::new(Balancer::new(route, Arc::clone(&self.internal)));
+                let (quota, supervisor) = (self.quota.clone(), self.supervisor.child());
+                let listener = Arc::new(Listener { address, balancer, quota, supervisor: supervisor.clone() });
+                self.listeners.insert(frontend, (Arc::clone(&listener), supervisor.token().clone().drop_guard()));
+                match frontend.protocol {
+                    Protocol::Tcp => spawn(&supervisor, "service port", tcp::serve(listener)),
+                    Protocol::Udp => spawn(&supervisor, "service port", udp::serve(listener)),
+                    Protocol::Sctp => {
+                        tracing::warn!(%address, "failed to serve a port of a Service: no sockets for SCTP")
+                    }
+                }
+            }
+        }
+    }
+}

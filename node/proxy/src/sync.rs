@@ -1,0 +1,162 @@
+//! The loop of the proxy: collects changed Services and applies their routes. Changes that arrive meanwhile form the next batch.
+
+use crate::command::Error;
+use crate::kernel::Kernel;
+use crate::plan::plan;
+use crate::sockets::Sockets;
+use crate::table::Table;
+use crate::{Mode, Options, metrics};
+use api_client::{Informer, Key, slices};
+use daemon::Supervisor;
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Pause after a change of the rules, which limits the rate at which programs are started.
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Time between checks that the rules still exist.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// The objects that the proxy reads.
+#[derive(Clone)]
+pub struct Informers {
+    pub services: Arc<Informer<Service>>,
+    pub slices: Arc<Informer<EndpointSlice>>,
+    pub service_cidrs: Arc<Informer<ServiceCIDR>>,
+    /// Needs to contain only this node.
+    pub nodes: Arc<Informer<Node>>,
+}
+
+/// Starts the proxy. It needs [`crate::host::prepare`], and keeps the rules of an earlier run until it knows all Services.
+pub fn start(informers: Informers, options: Options, supervisor: &Supervisor) {
+    let tasks = supervisor.clone();
+    node_sockets::spawn(supervisor, "service proxy", async move {
+        informers.services.synced().await;
+        informers.slices.synced().await;
+        informers.nodes.synced().await;
+        Proxy::new(informers, options, &tasks).await.run().await;
+    });
+}
+
+pub(crate) struct Proxy {
+    informers: Informers,
+    options: Options,
+    zone: Option<String>,
+    pending: Arc<Pending>,
+    table: Table,
+    sockets: Sockets,
+    pub(crate) kernel: Kernel,
+}
+
+#[derive(Default)]
+struct Pending {
+    services: Mutex<BTreeSet<Key>>,
+    changed: Notify,
+}
+
+impl Pending {
+    fn add(&self, services: impl IntoIterator<Item = Key>) {
+        self.services.lock().extend(services);
+        self.changed.notify_one();
+    }
+}
+
+impl Proxy {
+    pub(crate) async fn new(informers: Informers, options: Options, supervisor: &Supervisor) -> Self {
+        let pending = Arc::<Pending>::default();
+        let [for_services, for_slices, for_networks, for_node] = [(); 4].map(|()| Arc::clone(&pending));
+        informers.services.on_change(move |delta| for_services.add([Key::of(&**delta.object())]));
+        informers.slices.on_change(move |delta| for_slices.add(slices::affected_services(delta)));
+        informers.service_cidrs.on_change(move |_| for_networks.add([]));
+        informers.nodes.on_change(move |_| for_node.add([]));
+        let (sockets, kernel) = (Sockets::new(&options, supervisor), Kernel::open(&options).await);
+        tracing::info!(mode = ?kernel.mode, "the service proxy has started");
+        Self { informers, options, zone: None, pending, table: Table::default(), sockets, kernel }
+    }
+
+    async fn run(mut self) {
+        let mut checked = Instant::now();
+        loop {
+            if checked.elapsed() >= CHECK_INTERVAL {
+                checked = Instant::now();
+                if self.kernel.has_lost_rules().await {
+                    tracing::warn!("another program has removed the rules of the service proxy; restoring them");
+                }
+            }
+            if let Err(error) = self.sync().await {
+                metrics::FAILURES.inc();
+                tracing::error!(%error, "failed to apply the routes of Services; retrying");
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            sleep(PAUSE).await;
+            let _ = timeout(CHECK_INTERVAL, self.pending.changed.notified()).await;
+        }
+    }
+
+    pub(crate) async fn sync(&mut self) -> Result<(), Error> {
+        self.follow_node();
+        let services = std::mem::take(&mut *self.pending.services.lock());
+        let _timer = (!services.is_empty()).then(|| metrics::SYNC_SECONDS.start_timer());
+        for key in services {
+            self.replan(&key);
+            tokio::task::consume_budget().await;
+        }
+        let changes = self.table.take_changes();
+        let is_userspace = self.kernel.mode == Mode::Userspace;
+        for change in &changes {
+            if let Some(change) = change.only(|route| is_userspace || route.needs_socket(change.frontend)) {
+                self.sockets.apply(change);
+            }
+        }
+        self.kernel.apply(changes, &self.table).await?;
+        let networks = self.service_networks();
+        self.kernel.route(networks).await
+    }
+
+    /// Takes over the zone and the pod ranges of the Node object.
+    fn follow_node(&mut self) {
+        let Some(node) = self.informers.nodes.index().get(&Key::new("", &self.options.node_name)) else { return };
+        let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).cloned();
+        let ranges = node.spec.iter().flat_map(|spec| &spec.pod_cidrs).flatten();
+        let ranges: Vec<IpNet> = ranges.filter_map(|range| range.parse().ok()).collect();
+        let has_new_ranges = !self.options.has_foreign_cni && !ranges.is_empty() && ranges != self.options.pod_cidrs;
+        if has_new_ranges {
+            // They are part of all rules and sockets.
+            self.options.pod_cidrs = ranges;
+            self.table = Table::default();
+            self.sockets.reset(&self.options);
+            self.kernel.reset(&self.options);
+        }
+        if has_new_ranges || zone != self.zone {
+            self.zone = zone;
+            self.pending.add(self.informers.services.index().list().iter().map(|service| Key::of(&**service)));
+        }
+    }
+
+    fn replan(&mut self, key: &Key) {
+        let slices = slices::of_service(self.informers.slices.index(), key);
+        let service = self.informers.services.index().get(key);
+        let plan =
+            service.map(|service| plan(&service, &slices, &self.options, self.zone.as_deref())).unwrap_or_default();
+        if plan.is_cut() {
+            tracing::warn!(service = %key, "too many addresses, ports and endpoints: some ports are not served");
+        }
+        self.table.set(key, plan.routes);
+    }
+
+    fn service_networks(&self) -> BTreeSet<IpNet> {
+        let objects = self.informers.service_cidrs.index().list();
+        let networks = objects.iter().filter_map(|object| object.spec.as_ref()?.cidrs.as_ref()).flatten();
+        networks.filter_map(|network| network.parse().ok()).collect()
+    }
+}

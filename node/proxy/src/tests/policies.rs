@@ -1,0 +1,38 @@
+use super::lab::{Lab, until};
+use super::services::Node;
+use crate::{Mode, firewall};
+use serde_json::{Value, json};
+
+// proves: NW-12
+#[test]
+fn isolated_pods_have_only_the_allowed_connections() {
+    let Some(lab) = Lab::new("policies") else { return };
+    Node::new(&lab, Mode::Nftables).set(json!({}), &["a"]);
+    let apply =
+        |policies: Value| lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap())).unwrap();
+    let (a, c) = (json!({"node": ["10.42.0.2", "fd42::2"]}), json!({"node": ["10.42.0.4", "fd42::4"]}));
+    let from_b = json!({"peers": [["10.42.0.3", "10.42.0.3"], ["10.42.0.0", "10.42.0.3"], ["::", "fd42::3"]],
+        "ports": {"protocol": "TCP", "ranges": [[8000, 8080], [8080, 8080]]}});
+    apply(json!([{"pods": a, "ingress": [{"peers": []}]}, {"pods": a, "ingress": [from_b]}]));
+    for address in ["10.42.0.2:8080", "[fd42::2]:8080", "10.96.0.5:80"] {
+        assert!(lab.get("b", address).starts_with('a') && lab.get("node", address).starts_with('a'));
+        lab.assert_blocked("c", address);
+        assert!(lab.flow("b", address)().is_err());
+    }
+    lab.assert_blocked("b", "10.42.0.2:8081");
+    lab.assert_blocked("outside", "192.0.2.1:30080");
+    assert_eq!(lab.get("a", "10.42.0.4:8080"), "c 10.42.0.2");
+
+    let everywhere = json!([["0.0.0.0", "255.255.255.255"], ["::ffff:0.0.0.0", "::ffff:1.2.3.4"]]);
+    apply(json!([{"pods": c, "egress": [{"peers": everywhere, "destinations": ["10.42.0.2"]}]}]));
+    assert_eq!(lab.get("c", "10.96.0.5:80"), "a 10.42.0.4");
+    for address in ["10.42.0.3:8080", "192.0.2.9:8080", "10.42.0.1:8080", "[fd42::2]:8080"] {
+        lab.assert_blocked("c", address);
+    }
+    lab.serve("node", "169.254.53.53:53");
+    assert_eq!(until(lab.flow("c", "169.254.53.53:53")), "node 10.42.0.4");
+    assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
+
+    lab.block_on(firewall::remove());
+    assert_eq!(lab.get("c", "10.42.0.3:8080"), "b 10.42.0.4");
+}

@@ -1,0 +1,219 @@
+//! The same scenarios for every mode.
+
+use super::lab::{Lab, until};
+use crate::sync::Proxy;
+use crate::{Informers, Mode, Options};
+use api_client::{Informer, Key};
+use serde_json::{Value, from_value, json};
+use std::collections::BTreeSet;
+
+const CLUSTER_IPS: [&str; 2] = ["10.96.0.5:80", "[fd96::5]:80"];
+const NODE_PORT: &str = "192.0.2.1:30080";
+
+// proves: NW-02, NW-04, NW-05, NW-06, NW-08, NW-09
+#[test]
+fn nftables_forwards_packets() {
+    run("nftables", Mode::Auto);
+}
+
+// proves: NW-01
+#[test]
+fn iptables_forwards_packets() {
+    run("iptables", Mode::Iptables);
+}
+
+// proves: NW-03
+#[test]
+fn sockets_forward_packets() {
+    run("userspace", Mode::Userspace);
+}
+
+fn run(name: &str, mode: Mode) {
+    let Some(lab) = Lab::new(name) else { return };
+    let mut node = Node::new(&lab, mode);
+    assert_eq!(Ok(node.proxy.kernel.mode), name.parse());
+    udp_flows_follow_the_endpoints(&lab, &mut node);
+    all_clients_reach_all_endpoints(&lab, &mut node);
+    clients_keep_their_endpoint(&lab, &mut node);
+    traffic_policies_select_local_endpoints(&lab, &mut node);
+    load_balancers_check_the_source(&lab, &mut node);
+    only_this_node_and_its_pods_reach_an_api_server_on_loopback(&lab, &mut node);
+    if mode != Mode::Userspace {
+        rules_are_restored_replaced_and_removed(&lab, node);
+    }
+}
+
+fn udp_flows_follow_the_endpoints(lab: &Lab, node: &mut Node) {
+    let flows = CLUSTER_IPS.map(|address| lab.flow("c", address));
+    assert!(flows.iter().all(|flow| flow().is_err()));
+    for pod in ["a", "b"] {
+        node.set(json!({}), &[pod]);
+        for flow in &flows {
+            until(|| flow().ok().filter(|response| response.starts_with(pod)).ok_or(pod));
+        }
+    }
+}
+
+fn all_clients_reach_all_endpoints(lab: &Lab, node: &mut Node) {
+    node.set(json!({}), &["a", "b", "outside"]);
+    for address in [CLUSTER_IPS[0], CLUSTER_IPS[1], NODE_PORT, "[2001:db8::1]:30080"] {
+        for client in ["c", "a", "node", "outside"] {
+            assert_eq!(reached(lab, client, address), "a b outside", "{client} to {address}");
+        }
+    }
+    assert_eq!(reached(lab, "node", "127.0.0.1:30080"), "a b outside");
+    node.set(json!({}), &["b"]);
+    assert_eq!(lab.get("c", CLUSTER_IPS[0]), node.response("b", "10.42.0.4"));
+    assert_eq!(lab.get("outside", NODE_PORT), "b 10.42.0.1");
+    node.set(json!({}), &[]);
+    for client in ["c", "node", "outside"] {
+        CLUSTER_IPS.iter().for_each(|address| lab.assert_rejected(client, address));
+    }
+}
+
+fn clients_keep_their_endpoint(lab: &Lab, node: &mut Node) {
+    let affinity = json!({"sessionAffinity": "ClientIP"});
+    for (endpoints, wanted) in [(&["a"][..], "a"), (&["a", "b", "outside"], "a"), (&["b"], "b"), (&["a", "b"], "b")] {
+        node.set(affinity.clone(), endpoints);
+        assert_eq!(CLUSTER_IPS.map(|address| reached(lab, "c", address)), [wanted; 2]);
+    }
+    node.set(json!({}), &["a", "b"]);
+    assert_eq!(reached(lab, "c", CLUSTER_IPS[0]), "a b");
+}
+
+fn traffic_policies_select_local_endpoints(lab: &Lab, node: &mut Node) {
+    let local =
+        json!({"internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30999});
+    node.set(local.clone(), &["a", "outside"]);
+    assert_eq!([reached(lab, "c", CLUSTER_IPS[0]), reached(lab, "outside", NODE_PORT)], ["a", "a"]);
+    assert_eq!(lab.get("outside", NODE_PORT), node.response("a", "192.0.2.9"));
+    assert_eq!(reached(lab, "c", NODE_PORT), "a outside");
+    let health = lab.get("outside", "192.0.2.1:30999");
+    assert!(health.starts_with("HTTP/1.1 200 ") && health.contains(r#""localEndpoints":1"#), "{health}");
+    node.set(local, &["outside"]);
+    lab.assert_blocked("c", CLUSTER_IPS[0]);
+    lab.assert_blocked("outside", NODE_PORT);
+    assert!(lab.get("outside", "192.0.2.1:30999").starts_with("HTTP/1.1 503 "));
+}
+
+fn load_balancers_check_the_source(lab: &Lab, node: &mut Node) {
+    let ranges = ["192.0.2.9/24", " 192.0.2.8/29"];
+    node.set(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ranges, "externalIPs": ["10.42.0.1"]}), &["a"]);
+    assert_eq!([reached(lab, "outside", "192.0.2.1:80"), reached(lab, "c", "10.42.0.1:80")], ["a", "a"]);
+    lab.assert_blocked("c", "192.0.2.1:80");
+    lab.assert_blocked("outside", "[2001:db8::1]:80");
+    node.set(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["0.0.0.0/0", "::/0"]}), &["a"]);
+    assert_eq!([reached(lab, "c", "192.0.2.1:80"), reached(lab, "outside", "[2001:db8::1]:80")], ["a", "a"]);
+}
+
+fn only_this_node_and_its_pods_reach_an_api_server_on_loopback(lab: &Lab, node: &mut Node) {
+    lab.serve("node", "127.0.0.1:6443");
+    assert_eq!([lab.get("c", "10.96.0.1:443"), lab.get("node", "10.96.0.1:443")], ["node 127.0.0.1"; 2]);
+    lab.assert_blocked("outside", "169.254.53.53:6443");
+    if node.proxy.kernel.mode != Mode::Userspace {
+        lab.assert_blocked("outside", "10.96.0.1:443");
+    }
+}
+
+fn rules_are_restored_replaced_and_removed(lab: &Lab, mut node: Node) {
+    let rules = || lab.shell("nft list ruleset; iptables-save");
+    assert!(!lab.block_on(node.proxy.kernel.has_lost_rules()));
+    lab.shell("nft flush ruleset; iptables -t nat -F");
+    assert!(lab.block_on(node.proxy.kernel.has_lost_rules()));
+    node.sync();
+    assert_eq!(reached(lab, "c", CLUSTER_IPS[0]), "a");
+
+    let mut restarted = Node::new(lab, node.proxy.kernel.mode);
+    assert!(!rules().contains("10.96.0.5"));
+    restarted.set(json!({"sessionAffinity": "ClientIP"}), &["b"]);
+    assert_eq!(CLUSTER_IPS.map(|address| reached(lab, "c", address)), ["b"; 2]);
+    restarted.informers.services.delete(&Key::new("default", "web"));
+    restarted.sync();
+    assert!(!rules().contains("10.96.0.5") && !rules().contains("10.42.0.3"), "{}", rules());
+    lab.block_on(crate::remove_rules());
+    assert!(!rules().to_lowercase().contains("rafts"), "{}", rules());
+}
+
+/// The hosts that respond to many connections. The chance to miss one of three is below 1 in 10^10.
+#[track_caller]
+fn reached(lab: &Lab, from: &str, to: &str) -> String {
+    let mut hosts = BTreeSet::new();
+    for _ in 0..64 {
+        hosts.extend(lab.get(from, to).split(' ').next().map(str::to_owned));
+    }
+    Vec::from_iter(hosts).join(" ")
+}
+
+pub(super) struct Node<'a> {
+    lab: &'a Lab,
+    informers: Informers,
+    proxy: Proxy,
+    version: u32,
+}
+
+impl<'a> Node<'a> {
+    pub(super) fn new(lab: &'a Lab, mode: Mode) -> Self {
+        let informers = Informers {
+            services: Informer::detached(),
+            slices: Informer::detached(),
+            service_cidrs: Informer::detached(),
+            nodes: Informer::detached(),
+        };
+        informers.service_cidrs.apply(from_value(json!({"spec": {"cidrs": ["10.96.0.0/16", "fd96::/112"]}})).unwrap());
+        let api = json!({"metadata": {"namespace": "default", "name": "kubernetes"},
+            "spec": {"clusterIPs": ["10.96.0.1"], "ports": [{"port": 443}]}});
+        informers.services.apply(from_value(api).unwrap());
+        let options = Options {
+            mode,
+            node_name: "node".to_owned(),
+            node_addresses: ["192.0.2.1", "2001:db8::1", "127.0.0.1"].map(|ip| ip.parse().unwrap()).into(),
+            pod_cidrs: Vec::new(),
+            has_foreign_cni: false,
+            local_api: "127.0.0.1:6443".parse().ok(),
+        };
+        let proxy = lab.block_on(Proxy::new(informers.clone(), options, &lab.supervisor));
+        let mut node = Self { lab, informers, proxy, version: 0 };
+        node.sync();
+        let object = json!({"metadata": {"name": "node"}, "spec": {"podCIDRs": ["10.42.0.0/24", "fd42::/64"]}});
+        node.informers.nodes.apply(from_value(object).unwrap());
+        node.sync();
+        node
+    }
+
+    /// Sets the Service `web`. The host `outside` stands for a pod of another node.
+    pub(super) fn set(&mut self, mut spec: Value, hosts: &[&str]) {
+        let ports =
+            |port| ["TCP", "UDP"].map(|name| json!({"name": name, "protocol": name, "port": port, "nodePort": 30080}));
+        self.version += 1;
+        let version = self.version.to_string();
+        spec["clusterIPs"] = json!(["10.96.0.5", "fd96::5"]);
+        spec["ports"] = json!(ports(80));
+        let service = json!({"metadata": {"namespace": "default", "name": "web", "resourceVersion": version}, "spec": spec,
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"ip": "2001:db8::1"}]}}});
+        self.informers.services.apply(from_value(service).unwrap());
+        for (index, family) in ["IPv4", "IPv6"].into_iter().enumerate() {
+            let endpoint = |host: &&str| {
+                let (node, addresses) = match *host {
+                    "a" => ("node", ["10.42.0.2", "fd42::2"]),
+                    "b" => ("node", ["10.42.0.3", "fd42::3"]),
+                    _ => ("other", ["192.0.2.9", "2001:db8::9"]),
+                };
+                json!({"nodeName": node, "addresses": [addresses[index]]})
+            };
+            let slice = json!({"addressType": family, "ports": ports(8080), "endpoints": Vec::from_iter(hosts.iter().map(endpoint)),
+                "metadata": {"namespace": "default", "name": family, "resourceVersion": version,
+                    "labels": {"kubernetes.io/service-name": "web"}}});
+            self.informers.slices.apply(from_value(slice).unwrap());
+        }
+        self.sync();
+    }
+
+    fn sync(&mut self) {
+        self.lab.block_on(self.proxy.sync()).unwrap();
+    }
+
+    /// The response of a pod to a client that keeps its address, if the mode allows that.
+    fn response(&self, pod: &str, client: &str) -> String {
+        format!("{pod} {}", if self.proxy.kernel.mode == Mode::Userspace { "10.42.0.1" } else { client })
+    }
+}

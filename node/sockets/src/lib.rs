@@ -1,0 +1,93 @@
+//! Accepts connections within limits. Shared by the service proxy, the DNS server and the Ingress server, whose clients are
+//! not trusted.
+
+mod quota;
+
+pub use quota::{Quota, Slot};
+
+use daemon::{OnError, Supervisor, TaskKind};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+
+/// Pause after an error of a socket, for example because the process has too many open files.
+pub const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// Connections that wait in the kernel to be accepted.
+const BACKLOG: i32 = 1024;
+/// Time between attempts to bind an address that another program uses.
+const BIND_INTERVAL: Duration = Duration::from_secs(1);
+/// Idle time after which the kernel checks that a client still exists, so that its slot is released if it does not.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+
+/// Runs a task until it ends or the supervisor shuts down. A panic is logged and does not affect other tasks.
+pub fn spawn(supervisor: &Supervisor, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    let token = supervisor.token().clone();
+    supervisor.spawn(TaskKind { name, on_error: OnError::Log }, async move {
+        token.run_until_cancelled(task).await;
+        Ok::<(), Infallible>(())
+    });
+}
+
+/// Binds a socket, also to an address that no link has.
+pub fn bind(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    sockopt::set_ip_freebind(&socket, true)?;
+    sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
+    rustix::net::bind(&socket, &address)?;
+    Ok(socket)
+}
+
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = bind(address, SocketType::STREAM)?;
+    rustix::net::listen(&socket, BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Calls `bind` until it succeeds, and logs the first error.
+pub async fn bind_when_free<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> T {
+    let mut is_logged = false;
+    loop {
+        match bind(address) {
+            Ok(socket) => return socket,
+            Err(error) if !is_logged => tracing::warn!(%address, %error, "failed to listen; retrying"),
+            Err(_) => {}
+        }
+        is_logged = true;
+        tokio::time::sleep(BIND_INTERVAL).await;
+    }
+}
+
+/// Returns the next connection that is within the quota, and closes those that are not.
+pub async fn accept(listener: &TcpListener, quota: &Quota) -> (TcpStream, Slot) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, client)) => {
+                if let Some(slot) = quota.take(client.ip().to_canonical())
+                    && configure(&stream).is_ok()
+                {
+                    return (stream, slot);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a connection");
+                tokio::time::sleep(ERROR_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// The address to bind for sending datagrams to `target` from any port.
+pub fn any_address_for(target: SocketAddr) -> SocketAddr {
+    if target.is_ipv4() { ([0_u8; 4], 0).into() } else { ([0_u8; 16], 0).into() }
+}
+
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    stream.set_nodelay(true)
+}
