@@ -3,7 +3,9 @@
 //! A task that panics is restarted ([`crate::tasks`]). The heartbeat and the watch of pods never wait for the container
 //! runtime.
 
+mod managers;
 mod orphans;
+mod statics;
 
 use crate::container_setup::ContainerSetup;
 use crate::events::Recorder;
@@ -11,12 +13,16 @@ use crate::logs::rotation;
 use crate::node::heartbeat::Heartbeat;
 use crate::node::object::Machine;
 use crate::node::runtime::{self, RuntimeState};
+use crate::node::state::State;
 use crate::options::Options;
 use crate::pods::admission;
 use crate::pods::observed::uid;
+use crate::pods::roster::Roster;
 use crate::pods::unsupported::Rejection;
 use crate::pods::worker::{Shared, Worker};
 use crate::server::{self, Backend};
+use crate::static_pods::{self, is_static, mirror};
+use crate::stats::Samples;
 use crate::tasks::{keep_running, spawn};
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::BoxFuture;
@@ -26,6 +32,7 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client};
 use node_cri::{Change, Runtime};
 use orphans::Orphans;
+use statics::Statics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -38,6 +45,7 @@ const RUNTIME: TaskKind = TaskKind { name: "runtime status", on_error: OnError::
 const LOGS: TaskKind = TaskKind { name: "log rotation", on_error: OnError::Log };
 const NODE: TaskKind = TaskKind { name: "node watch", on_error: OnError::Log };
 const PODS: TaskKind = TaskKind { name: "node pods", on_error: OnError::Log };
+const MIRRORS: TaskKind = TaskKind { name: "mirror pods", on_error: OnError::Log };
 const WORKER: TaskKind = TaskKind { name: "pod worker", on_error: OnError::Log };
 
 /// The agent could not start.
@@ -84,11 +92,17 @@ async fn start_agent(
 ) -> Result<Agent, StartError> {
     let version = runtime.version().await?;
     let mut options = options;
+    if let Some(pods) = options.real.as_ref().and_then(|real| real.kubelet.max_pods) {
+        options.capacity.pods = pods;
+    }
+    let cgroups = managers::cgroups(&options, runtime.as_ref()).await?;
+    let (samples, (state, states)) = (Samples::default(), watch::channel(State::default()));
     if let Some(server) = &options.server {
         let backend = Backend {
             client: client.clone(),
             runtime: Arc::clone(&runtime),
             runtime_name: version.name.clone(),
+            samples: samples.clone(),
             node_name: options.node_name.clone(),
             root: options.real.as_ref().map(|real| real.root.clone()).unwrap_or_default(),
         };
@@ -108,6 +122,7 @@ async fn start_agent(
                 Arc::clone(&options),
                 Arc::clone(&runtime),
                 runtime_state.clone(),
+                states.clone(),
                 machine.clone(),
                 recorder.clone(),
             )
@@ -128,7 +143,11 @@ async fn start_agent(
         runtime,
         options: Arc::clone(&options),
         runtime_name: version.name,
+        roster: Roster::default(),
+        cgroups,
+        state,
     });
+    managers::start(&shared, samples, supervisor);
     // The node's labels and taints are checked on real nodes only: one more watch for each simulated node would cost too
     // much.
     let node = options.real.as_ref().map(|_| watch_node(shared.client.clone(), &options.node_name, supervisor));
@@ -178,6 +197,10 @@ fn watch_node(client: Client, name: &str, supervisor: &Supervisor) -> OwnNode {
     receiver
 }
 
+async fn until_known(node: Option<OwnNode>) -> Option<()> {
+    node?.wait_for(Option::is_some).await.ok().map(drop)
+}
+
 /// Watches the node's pods and runs a worker for each of them.
 struct Pods {
     shared: Arc<Shared>,
@@ -190,6 +213,7 @@ struct Pods {
     listed: Vec<Pod>,
     /// `None` for simulated nodes, whose pods end with the agent.
     orphans: Option<Orphans>,
+    statics: Statics,
 }
 
 struct Handle {
@@ -198,28 +222,26 @@ struct Handle {
     /// Cancelled when the pod is gone from the API server: the worker then removes its containers and folders. If the
     /// handle is only dropped, because the agent stops, they stay.
     removed: CancellationToken,
-    /// True if admission rejected the pod.
-    is_rejected: bool,
-}
-
-impl Handle {
-    /// True if the pod uses resources of the node. The status of a rejected pod may not show yet that it has failed.
-    fn is_active(&self) -> bool {
-        !self.is_rejected && !self.pod.is_closed()
-    }
 }
 
 impl Pods {
     fn new(shared: Arc<Shared>, node: Option<OwnNode>, supervisor: Supervisor) -> Self {
         let orphans = shared.options.real.as_ref().map(|_| Orphans::new(&shared, &supervisor));
-        Self { shared, node, supervisor, workers: BTreeMap::new(), listed: Vec::new(), orphans }
+        let statics = Statics::default();
+        if node.is_some() {
+            let (client, views) = (shared.client.clone(), statics.view.subscribe());
+            spawn(&supervisor, MIRRORS, move || mirror::run(client.clone(), views.clone()));
+        }
+        Self { shared, node, statics, supervisor, workers: BTreeMap::new(), listed: Vec::new(), orphans }
     }
 
     async fn run(&mut self) {
-        if let Some(node) = &mut self.node {
-            // An error cannot occur: the sender lives as long as the agent.
-            let _ = node.wait_for(Option::is_some).await;
-        }
+        // Before the search for orphans, and without waiting for the API server.
+        self.sync_static_pods();
+        let has_manifests =
+            self.shared.options.real.as_ref().is_some_and(|real| real.kubelet.static_pod_path.is_some());
+        let mut scans = tokio::time::interval(static_pods::PERIOD);
+        let mut unknown_node = self.node.clone();
         let fields = format!("spec.nodeName={}", self.shared.options.node_name);
         let config = watcher::Config::default().fields(&fields).streaming_lists();
         let stream = watcher(Api::<Pod>::all(self.shared.client.clone()), config).default_backoff();
@@ -227,7 +249,10 @@ impl Pods {
         let mut changes = self.shared.runtime.changes();
         loop {
             tokio::select! {
-                event = stream.next() => match event {
+                _ = scans.tick(), if has_manifests => self.sync_static_pods(),
+                Some(()) = until_known(unknown_node.clone()) => unknown_node = None,
+                // Admission needs the node's labels and taints.
+                event = stream.next(), if unknown_node.is_none() => match event {
                     Some(Ok(event)) => self.event(event),
                     Some(Err(error)) => tracing::warn!(%error, "watch of the node's pods interrupted; resuming"),
                     None => return,
@@ -247,20 +272,32 @@ impl Pods {
             watcher::Event::InitDone => {
                 let mut listed = std::mem::take(&mut self.listed);
                 let uids: BTreeSet<&str> = listed.iter().map(uid).collect();
-                for (_, handle) in self.workers.extract_if(.., |uid, _| !uids.contains(uid.as_str())) {
-                    handle.removed.cancel();
-                }
+                self.forget(|uid, handle| !uids.contains(uid) && !is_static(&handle.pod.borrow()));
+                let mirrors = listed.extract_if(.., |pod| mirror::original(pod).is_some()).map(Arc::new).collect();
+                self.change_mirrors(|all| *all = mirrors);
                 // A new pod is admitted only beside the older ones, as by the kubelet. The list is in order of names.
                 listed.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0));
                 listed.into_iter().for_each(|pod| self.apply(pod));
                 self.orphans.iter().for_each(Orphans::find);
             }
+            watcher::Event::Apply(pod) if mirror::original(&pod).is_some() => self.change_mirrors(|all| {
+                all.retain(|other| uid(other) != uid(&pod));
+                all.push(Arc::new(pod));
+            }),
             watcher::Event::Apply(pod) => self.apply(pod),
             watcher::Event::Delete(pod) => {
-                if let Some(handle) = self.workers.remove(uid(&pod)) {
-                    handle.removed.cancel();
-                }
+                self.change_mirrors(|all| all.retain(|other| uid(other) != uid(&pod)));
+                self.forget(|other, _| other == uid(&pod));
             }
+        }
+        self.shared.roster.retry_resizes(&self.shared.options.allocatable());
+    }
+
+    /// Removes pods that no longer exist. Their workers remove the containers.
+    fn forget(&mut self, is_gone: impl Fn(&str, &Handle) -> bool) {
+        for (uid, handle) in self.workers.extract_if(.., |uid, handle| is_gone(uid, handle)) {
+            handle.removed.cancel();
+            self.shared.roster.remove(&uid);
         }
     }
 
@@ -268,18 +305,20 @@ impl Pods {
         let key = uid(&pod).to_owned();
         let pod = Arc::new(pod);
         match self.workers.get(&key) {
-            Some(handle) if !handle.pod.is_closed() => drop(handle.pod.send_replace(pod)),
+            Some(handle) if !handle.pod.is_closed() => {
+                self.shared.roster.update(&pod, &self.shared.options.allocatable());
+                handle.pod.send_replace(pod);
+            }
             _ => {
                 let rejection = self.rejection(&key, &pod);
-                let (sender, receiver) = watch::channel(pod);
                 let wake = Arc::new(Notify::new());
+                // The status of a static pod is kept in the roster, even if the pod is rejected.
+                if rejection.is_none() || is_static(&pod) {
+                    self.shared.roster.add(Arc::clone(&pod), Arc::clone(&wake));
+                }
+                let (sender, receiver) = watch::channel(pod);
                 let removed = CancellationToken::new();
-                let handle = Handle {
-                    pod: sender,
-                    wake: Arc::clone(&wake),
-                    removed: removed.clone(),
-                    is_rejected: rejection.is_some(),
-                };
+                let handle = Handle { pod: sender, wake: Arc::clone(&wake), removed: removed.clone() };
                 self.workers.insert(key, handle);
                 let (shared, token) = (Arc::clone(&self.shared), self.supervisor.token().clone());
                 self.supervisor.spawn(WORKER, async move {
@@ -296,15 +335,20 @@ impl Pods {
     }
 
     /// Checks if a new pod can run on this node; see [`admission`]. A pod that already has container statuses was
-    /// admitted by an earlier run of the agent.
+    /// admitted by an earlier run of the agent. Static pods run even on a full node.
     fn rejection(&self, key: &str, pod: &Pod) -> Option<Rejection> {
-        if pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some()) {
-            return None;
+        let allowed = self.shared.options.real.as_ref().map_or(&[][..], |real| &real.kubelet.allowed_unsafe_sysctls);
+        let forbidden = admission::sysctls::rejection(pod, allowed);
+        let is_admitted = pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some());
+        if forbidden.is_some() || is_admitted || is_static(pod) {
+            return forbidden;
         }
-        let others = self.workers.iter().filter(|(other, handle)| *other != key && handle.is_active());
-        let others: Vec<Arc<Pod>> = others.map(|(_, handle)| Arc::clone(&handle.pod.borrow())).collect();
+        let mut others = self.shared.roster.active();
+        others.retain(|other| uid(other) != key);
         let node = self.node.as_ref().and_then(|node| node.borrow().clone());
-        admission::rejection(pod, others.iter().map(Arc::as_ref), &self.shared.options.capacity, node.as_deref())
+        let allocatable = self.shared.options.allocatable();
+        let of_state = self.shared.state.borrow().rejection(pod);
+        of_state.or_else(|| admission::rejection(pod, others.iter().map(Arc::as_ref), &allocatable, node.as_deref()))
     }
 
     fn changed(&self, change: Result<Change, broadcast::error::RecvError>) {

@@ -16,14 +16,16 @@ pub mod usage;
 use crate::files::{self, tree};
 use crate::logs::{LogFile, rotation};
 use crate::options::{Options, Real};
-use crate::pods::config;
+use crate::pods::admission::sysctls::with_dots;
 use crate::pods::observed::uid;
+use crate::pods::{config, ephemeral};
+use crate::static_pods::is_static;
 use crate::volumes;
 use environment::Environment;
 use fields::Addresses;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::Client;
-use node_cri::{ContainerConfig, Image, Mount, SandboxConfig, SandboxStatus};
+use node_cri::{ContainerConfig, Image, Mount, Profile, SandboxConfig, SandboxStatus};
 use sources::{FetchError, Fetcher};
 use std::collections::HashMap;
 use std::fs::{self, Permissions};
@@ -99,14 +101,15 @@ impl ContainerSetup {
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let sysctls = context.into_iter().flat_map(|context| context.sysctls.iter().flatten());
         sandbox.selinux = context.and_then(|context| context.se_linux_options.clone()).map(security::selinux);
-        sandbox.sysctls = sysctls.map(|one| (one.name.replace('/', "."), one.value.clone())).collect();
+        sandbox.sysctls = sysctls.map(|one| (with_dots(&one.name), one.value.clone())).collect();
         let hosts = network::RESOLVER_FILES.map(|path| std::fs::read_to_string(path).unwrap_or_default());
         sandbox.dns = network::dns(pod, &self.settings, network::with_reachable_server(&hosts));
         // The runtime allows a privileged container, also an init container, only in a privileged sandbox.
         let spec = pod.spec.iter();
         let mut containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
         let is_privileged = |container: &Container| security::security(pod, container, &self.settings.root).privileged;
-        sandbox.privileged = containers.any(is_privileged);
+        sandbox.privileged =
+            containers.any(is_privileged) || ephemeral::all(pod).any(|one| is_privileged(&ephemeral::container(one)));
         Ok(sandbox)
     }
 
@@ -126,14 +129,18 @@ impl ContainerSetup {
             let sources = self.fetcher.fetch(namespace, &environment::references(container)).await?;
             Ok::<_, ConfigError>((sources, self.fetcher.services(namespace, links).await?))
         };
-        let (sources, services) = tokio::time::timeout(API_MAX, fetched).await??;
+        let (sources, services) = match tokio::time::timeout(API_MAX, fetched).await {
+            // A static pod only lacks the variables of services then.
+            Ok(Err(_)) | Err(_) if is_static(pod) => Default::default(),
+            fetched => fetched??,
+        };
         let inputs = environment::Inputs {
             pod,
             container,
             sources: &sources,
             services: &services,
             addresses: &self.addresses(pod, &sandbox.ips),
-            capacity: &self.options.capacity,
+            capacity: &self.options.allocatable(),
         };
         environment::environment(&inputs).map_err(ConfigError::Config)
     }
@@ -160,6 +167,14 @@ impl ContainerSetup {
             *text = expanded.map_err(|error| ConfigError::Config(format!("an argument of the command is {error}")))?;
         }
         config.security = security::security(pod, container, &self.settings.root);
+        if self.settings.kubelet.seccomp_default && !security::has_seccomp_profile(pod, container) {
+            config.security.seccomp = Profile::RuntimeDefault;
+        }
+        if config.security.run_as_group.is_some() && config.security.run_as_user.is_none() {
+            // Runtimes reject a group without a user.
+            config.security.run_as_user = image.uid.or(image.username.is_empty().then_some(0));
+            config.security.run_as_username.clone_from(&image.username);
+        }
         config.resources = security::resources(pod, container, self.options.capacity.memory_bytes);
         let mut mounts =
             storage::mounts(&self.settings.root, pod, container, lookup).await.map_err(ConfigError::Config)?;

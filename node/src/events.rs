@@ -1,5 +1,6 @@
 //! Events about pods and the node, with the source and the references that the kubelet uses.
 
+use crate::pods::ephemeral;
 use api_client::events::{self, Level};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
@@ -44,18 +45,32 @@ impl Recorder {
 
     /// Posts an event about the node. The kubelet refers to it by its name in place of the uid.
     pub fn node(&self, reason: &str, message: String) {
+        self.about_node(Level::Normal, reason, message);
+    }
+
+    pub fn node_warning(&self, reason: &str, message: String) {
+        self.about_node(Level::Warning, reason, message);
+    }
+
+    fn about_node(&self, level: Level, reason: &str, message: String) {
         let object = ObjectReference {
             kind: Some("Node".to_owned()),
             name: Some(self.node_name.clone()),
             uid: Some(self.node_name.clone()),
             ..ObjectReference::default()
         };
-        self.events.event_about(object, Level::Normal, reason, message);
+        self.events.event_about(object, level, reason, message);
     }
 }
 
 fn field_path(pod: &Pod, container: &str) -> String {
     let mut init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let list = if init.any(|one| one.name == container) { "initContainers" } else { "containers" };
+    let list = if init.any(|one| one.name == container) {
+        "initContainers"
+    } else if ephemeral::all(pod).any(|one| one.name == container) {
+        "ephemeralContainers"
+    } else {
+        "containers"
+    };
     format!("spec.{list}{{{container}}}")
 }

@@ -5,20 +5,28 @@
 //! its plan.
 
 pub mod agent;
+mod cgroups;
 pub mod container_setup;
 pub mod events;
+mod eviction;
 mod files;
 pub mod hollow;
 pub mod hooks;
+mod image_gc;
+mod kubelet_config;
 pub mod logs;
 pub mod node;
 pub mod options;
 pub mod pod_network;
 pub mod pods;
 pub mod probes;
+mod programs;
 pub mod provisioner;
 pub mod real;
 pub mod server;
+mod shutdown;
+mod static_pods;
+pub mod stats;
 mod tasks;
 #[cfg(test)]
 mod testing;
@@ -26,6 +34,7 @@ pub mod volumes;
 
 pub use agent::{Agent, StartError, start};
 pub use hollow::start_hollow;
+pub use kubelet_config::KubeletConfig;
 pub use node_cri::supervise::{Mirror, Missing, Tools, find_program};
 pub use options::{Capacity, CertificateSource, Certificates, HollowOptions, Options, Real, ServerOptions};
 pub use real::{Engine, start_real, stop_containers};

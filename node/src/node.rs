@@ -3,6 +3,6 @@
 pub mod heartbeat;
 mod lease;
 pub mod object;
-pub mod pressure;
 pub mod runtime;
+pub mod state;
 mod transitions;

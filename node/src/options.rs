@@ -1,5 +1,6 @@
 //! Settings of node agents.
 
+use crate::KubeletConfig;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -16,12 +17,19 @@ pub struct Options {
     pub server_port: u16,
     /// Labels in addition to those that every node has.
     pub labels: BTreeMap<String, String>,
-    /// Resources that pods may use.
+    /// Resources of the machine.
     pub capacity: Capacity,
     /// The agent's server, which returns container logs; `None` to start none.
     pub server: Option<ServerOptions>,
     /// Settings for real containers; `None` for simulated nodes, whose containers have no files, environment or probes.
     pub real: Option<Real>,
+}
+
+impl Options {
+    /// Resources that pods may request together.
+    pub(crate) fn allocatable(&self) -> Capacity {
+        self.real.as_ref().map_or_else(|| self.capacity.clone(), |real| real.kubelet.allocatable(&self.capacity))
+    }
 }
 
 /// Address and certificates of the agent's server.
@@ -68,6 +76,7 @@ impl std::fmt::Debug for CertificateSource {
 pub struct Real {
     /// The agent's folder. The volumes of a pod are in `pods/UID` below it.
     pub root: PathBuf,
+    pub kubelet: Arc<KubeletConfig>,
     /// DNS domain of the services, such as `cluster.local`.
     pub cluster_domain: String,
     /// Name servers of the cluster; if empty, pods use those of the host.

@@ -3,9 +3,13 @@
 pub mod admission;
 pub mod backoff;
 pub mod config;
+pub(crate) mod ephemeral;
 mod image_name;
 pub mod observed;
 pub mod plan;
+mod resize;
+pub(crate) mod resources;
+pub(crate) mod roster;
 pub mod status;
 mod termination_order;
 pub mod unsupported;

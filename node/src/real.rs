@@ -59,6 +59,10 @@ pub fn start_real(client: Client, options: Options, engine: Engine, supervisor: 
 }
 
 async fn start_node(client: Client, options: Options, engine: Engine, supervisor: &Supervisor) {
+    let engine = match (engine, options.real.as_ref().and_then(|real| real.kubelet.runtime_socket.clone())) {
+        (Engine::Own { .. }, Some(socket)) => Engine::Socket(socket),
+        (engine, _) => engine,
+    };
     let tried = Arc::new(Notify::new());
     let parts = (client, options, engine, supervisor.clone(), Arc::clone(&tried));
     spawn(supervisor, START, move || {
@@ -106,6 +110,7 @@ async fn try_to_start(
             containerd.ready(&runtime).await?;
             tracing::info!(socket = %containerd.socket().display(), "containerd is ready");
             containerd.importer().import_folder(&images).await;
+            let runtime = runtime.supervised(containerd.importer());
             if let Some(peers) = network {
                 pod_network::start(peers, &options.node_name, containerd, runtime.clone(), supervisor);
             }

@@ -61,6 +61,7 @@ pub struct Backend {
     pub runtime: Arc<dyn Runtime>,
     /// The scheme of container IDs.
     pub runtime_name: String,
+    pub samples: crate::stats::Samples,
     pub node_name: String,
     /// The agent's folder, which contains the logs; empty for simulated nodes.
     pub root: PathBuf,
@@ -76,6 +77,7 @@ pub async fn start(
     supervisor: &Supervisor,
 ) -> Result<SocketAddr, ServeError> {
     let certificates = Arc::new(Reloading::new(options.certificates.clone())?);
+    let statistics = backend.samples.routes();
     let listener = TcpListener::bind(options.listen).await?;
     let address = listener.local_addr()?;
     let access = Arc::new(Access::new(&backend.client, &backend.node_name));
@@ -84,7 +86,8 @@ pub async fn start(
         .route("/pods", get(pods))
         .route("/pods/", get(pods))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
-        .with_state(Arc::new(backend));
+        .with_state(Arc::new(backend))
+        .merge(statistics);
     let listener = Arc::new(listener);
     let router = router.layer(axum::middleware::from_fn_with_state(access, access::guard));
     tasks::spawn(supervisor, SERVER, move || accept(Arc::clone(&listener), Arc::clone(&certificates), router.clone()));

@@ -55,6 +55,13 @@ pub(crate) async fn keep_running<F: Future<Output = ()>>(
     }
 }
 
+/// Runs work that blocks on a thread for such work.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
+}
+
 fn panics() -> &'static IntCounterVec {
     static PANICS: OnceLock<IntCounterVec> = OnceLock::new();
     PANICS.get_or_init(|| {

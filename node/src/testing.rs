@@ -3,6 +3,7 @@
 pub(crate) mod api;
 pub(crate) mod runtime;
 
+use crate::KubeletConfig;
 use crate::options::{HollowOptions, Options, Real};
 use std::path::Path;
 
@@ -10,6 +11,8 @@ use std::path::Path;
 pub(crate) fn options(root: &Path) -> (Options, Real) {
     let real = Real {
         root: root.to_owned(),
+        // Tests neither change the cgroups of the machine nor depend on its free memory and disk space.
+        kubelet: kubelet_config("cgroupsPerQOS: false\nevictionHard: {}").unwrap().into(),
         cluster_domain: "cluster.local".to_owned(),
         cluster_dns: Vec::new(),
         secrets_in_memory: false,
@@ -24,4 +27,10 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         real: Some(real.clone()),
     };
     (options, real)
+}
+
+/// Parses a KubeletConfiguration with these lines.
+pub(crate) fn kubelet_config(fields: &str) -> Result<KubeletConfig, String> {
+    let text = format!("apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n{fields}");
+    KubeletConfig::parse(text.as_bytes())
 }

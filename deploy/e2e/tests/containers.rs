@@ -17,6 +17,8 @@ mod hooks;
 mod images;
 #[path = "containers/kills.rs"]
 mod kills;
+#[path = "containers/kubelet_config.rs"]
+mod kubelet_config;
 #[path = "containers/logs.rs"]
 mod logs;
 #[path = "containers/machines.rs"]
@@ -25,6 +27,8 @@ mod machines;
 mod materials;
 #[path = "containers/probes.rs"]
 mod probes;
+#[path = "containers/resources.rs"]
+mod resources;
 #[path = "containers/restarts.rs"]
 mod restarts;
 #[path = "containers/services.rs"]
@@ -76,6 +80,9 @@ const SCENARIOS: &[Scenario] = &[
     ("image that cannot be pulled", images::an_image_that_cannot_be_pulled_is_reported_as_by_kubelet),
     ("container that cannot start", failures::a_container_that_cannot_be_created_or_started_has_a_reason),
     ("memory limit", failures::a_container_above_its_memory_limit_is_killed_with_the_reason_oom_killed),
+    ("cgroups, resize and statistics", resources::a_pod_is_limited_measured_and_resized),
+    ("runtime classes", resources::a_runtime_class_selects_the_handler),
+    ("ephemeral container with an image volume", resources::an_ephemeral_container_sees_its_target_and_an_image_volume),
     ("storage limit", failures::a_pod_above_its_storage_limit_is_evicted),
     ("failed init containers", failures::a_failed_init_container_is_restarted_or_fails_the_pod),
     ("security context", confinement::a_container_has_the_privileges_and_namespaces_of_its_pod_spec),
@@ -100,6 +107,7 @@ const EXCLUSIVE: &[ExclusiveScenario] = &[
 
 // proves: AM-38, AM-39, AM-41, KL-12
 // proves: KL-02, KL-04, KL-06, KL-07, KL-08, KL-09, CT-04, CT-27, SV-01, SV-02
+// proves: KL-05, KL-13, KL-16, KL-20, KL-23
 #[test]
 fn real_containers_follow_their_pod_spec_and_survive_the_server() -> Result<()> {
     if containers_are_skipped() {

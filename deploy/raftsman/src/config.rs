@@ -120,6 +120,9 @@ pub(crate) struct Settings {
     /// Run no containers here
     #[arg(long)]
     pub(crate) no_node: bool,
+    /// File with a KubeletConfiguration: reserved resources, eviction, static pods and other settings of this node
+    #[arg(long)]
+    pub(crate) kubelet_config: Option<PathBuf>,
     /// Socket of the container runtime (CRI v1) [default: a containerd that this server starts]
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<String>,
@@ -258,6 +261,7 @@ pub(crate) struct BackupConfig {
 pub(crate) struct NodeConfig {
     pub(crate) name: String,
     /// True to run containers here if the machine can.
+    pub(crate) kubelet_config: Option<PathBuf>,
     pub(crate) is_wanted: bool,
     /// Socket of a container runtime that this server does not manage.
     pub(crate) runtime_socket: Option<PathBuf>,
@@ -311,6 +315,7 @@ impl Settings {
             audit_log_format: self.audit_log_format.or(other.audit_log_format),
             audit_log_mode: self.audit_log_mode.or(other.audit_log_mode),
             node_name: self.node_name.or(other.node_name),
+            kubelet_config: self.kubelet_config.or(other.kubelet_config),
             no_node: self.no_node || other.no_node,
             container_runtime_endpoint: self.container_runtime_endpoint.or(other.container_runtime_endpoint),
             pod_cidr: self.pod_cidr.or(other.pod_cidr),
@@ -343,7 +348,7 @@ impl Settings {
     /// The settings as a configuration file, without those that count once.
     pub(crate) fn to_toml(&self) -> Result<String> {
         let mut kept = Self { join: None, token: None, ..self.clone() };
-        if let Some(path) = &mut kept.encryption_provider_config {
+        for path in [&mut kept.encryption_provider_config, &mut kept.kubelet_config].into_iter().flatten() {
             // Backups read it from another directory.
             *path = std::path::absolute(&path)?;
         }
@@ -423,6 +428,7 @@ impl Settings {
                     Some(name) => name,
                     None => default_node_name()?,
                 },
+                kubelet_config: self.kubelet_config,
                 is_wanted: !self.no_node,
                 runtime_socket: self.container_runtime_endpoint.as_deref().map(parse_socket).transpose()?,
                 pod_cidr: self.pod_cidr,

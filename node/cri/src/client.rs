@@ -7,6 +7,7 @@ mod convert;
 mod exec;
 mod watch;
 
+use crate::image::Importer;
 use crate::runtime::{Error, ErrorKind, Result, Runtime};
 use crate::types::*;
 use async_trait::async_trait;
@@ -52,6 +53,8 @@ pub struct Client {
     images: ImageServiceClient<Channel>,
     changes: broadcast::Sender<Change>,
     listed_at: Arc<Mutex<Instant>>,
+    /// Set for the containerd that the agent runs itself.
+    importer: Option<Importer>,
 }
 
 impl Client {
@@ -71,7 +74,13 @@ impl Client {
             channel,
             changes: broadcast::Sender::new(CHANGES_MAX),
             listed_at: Arc::new(Mutex::new(Instant::now())),
+            importer: None,
         }
+    }
+
+    /// Marks the runtime as the agent's own containerd, which uses cgroupfs and may be too old for image volumes.
+    pub fn supervised(self, importer: Importer) -> Self {
+        Self { importer: Some(importer), ..self }
     }
 
     fn runtime(&self) -> RuntimeServiceClient<Channel> {
@@ -167,7 +176,7 @@ impl Runtime for Client {
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {
         let request = proto::RunPodSandboxRequest {
             config: Some(convert::sandbox_config(config)),
-            runtime_handler: String::new(),
+            runtime_handler: config.runtime_handler.clone(),
         };
         let response = call(request, SANDBOX_TIMEOUT, async |call| self.runtime().run_pod_sandbox(call).await).await?;
         Ok(response.pod_sandbox_id)
@@ -321,6 +330,51 @@ impl Runtime for Client {
         let request = proto::ListImagesRequest {};
         let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().list_images(call).await).await?;
         Ok(response.images.into_iter().map(convert::image).collect())
+    }
+
+    async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>> {
+        if self.importer.is_some() {
+            return Ok(Some(CgroupDriver::Cgroupfs));
+        }
+        let send = async |call| match self.runtime().runtime_config(call).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
+            response => response,
+        };
+        let response = call(proto::RuntimeConfigRequest {}, CALL_TIMEOUT, send).await?;
+        Ok(response.linux.map(|linux| match linux.cgroup_driver() {
+            proto::CgroupDriver::Systemd => CgroupDriver::Systemd,
+            proto::CgroupDriver::Cgroupfs => CgroupDriver::Cgroupfs,
+        }))
+    }
+
+    async fn update_container_resources(&self, id: &str, resources: &Resources) -> Result<()> {
+        let linux = Some(convert::resources(resources));
+        let request = proto::UpdateContainerResourcesRequest { container_id: id.to_owned(), linux };
+        call(request, CALL_TIMEOUT, async |call| self.runtime().update_container_resources(call).await).await.map(drop)
+    }
+
+    async fn remove_image(&self, id: &str) -> Result<()> {
+        let request = proto::RemoveImageRequest { image: Some(proto::ImageSpec { image: id.to_owned() }) };
+        ignore_not_found(call(request, CALL_TIMEOUT, async |call| self.images.clone().remove_image(call).await).await)
+    }
+
+    async fn image_store(&self) -> Result<Option<ImageStore>> {
+        let request = proto::ImageFsInfoRequest {};
+        let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().image_fs_info(call).await).await?;
+        Ok(response.image_filesystems.into_iter().find_map(|usage| {
+            let used_bytes = usage.used_bytes.unwrap_or_default().value;
+            Some(ImageStore { path: usage.fs_id?.mountpoint.into(), used_bytes })
+        }))
+    }
+
+    async fn mount_image(&self, id: &str, target: &Path) -> Result<bool> {
+        let Some(importer) = &self.importer else { return Ok(false) };
+        importer.mount(id, target).await.map(|()| true)
+    }
+
+    async fn unmount_image(&self, target: &Path) -> Result<()> {
+        let Some(importer) = &self.importer else { return Ok(()) };
+        importer.unmount(target).await
     }
 
     fn changes(&self) -> broadcast::Receiver<Change> {

@@ -22,6 +22,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use state::{Container, Sandbox, State};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -306,6 +307,31 @@ impl Runtime for FakeRuntime {
         let state = self.state.lock();
         let image = |name: &String| Image { id: image_ref(name), tags: vec![name.clone()], ..Image::default() };
         Ok(state.images.iter().map(image).collect())
+    }
+
+    async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>> {
+        Ok(None)
+    }
+
+    async fn update_container_resources(&self, id: &str, _resources: &Resources) -> Result<()> {
+        self.container_status(id).await.map(drop)
+    }
+
+    async fn remove_image(&self, id: &str) -> Result<()> {
+        self.state.lock().images.retain(|name| image_ref(name) != id);
+        Ok(())
+    }
+
+    async fn image_store(&self) -> Result<Option<ImageStore>> {
+        Ok(None)
+    }
+
+    async fn mount_image(&self, _id: &str, _target: &Path) -> Result<bool> {
+        Ok(false)
+    }
+
+    async fn unmount_image(&self, _target: &Path) -> Result<()> {
+        Ok(())
     }
 
     fn changes(&self) -> broadcast::Receiver<Change> {

@@ -3,6 +3,7 @@
 //! Every pod has a sandbox process that does nothing. Its image is created here from the static busybox of the node, so
 //! a node without network access can run pods with imported images.
 
+mod mount;
 mod tar;
 
 use crate::runtime::{Error, ErrorKind, Result};

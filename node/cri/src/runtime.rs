@@ -2,6 +2,7 @@
 
 use crate::types::*;
 use async_trait::async_trait;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
@@ -89,6 +90,18 @@ pub trait Runtime: Send + Sync + 'static {
     async fn list_images(&self) -> Result<Vec<Image>>;
     /// Returns the image if it is on this node.
     async fn image_status(&self, image: &str) -> Result<Option<Image>>;
+    /// Returns the runtime's cgroup driver; `None` if the runtime is too old to report it.
+    async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>>;
+    /// Changes the limits of a running container.
+    async fn update_container_resources(&self, id: &str, resources: &Resources) -> Result<()>;
+    /// Removes an image with all of its names.
+    async fn remove_image(&self, id: &str) -> Result<()>;
+    /// Returns the folder of the images, if the runtime has one.
+    async fn image_store(&self) -> Result<Option<ImageStore>>;
+    /// Mounts an image read-only on a folder. Returns false if the runtime expects [`Mount::image`] instead.
+    async fn mount_image(&self, id: &str, target: &Path) -> Result<bool>;
+    /// Reverts [`Self::mount_image`].
+    async fn unmount_image(&self, target: &Path) -> Result<()>;
     /// Uids of pods that changed. A receiver that lags must list everything again.
     fn changes(&self) -> broadcast::Receiver<Change>;
     /// Time of the last complete list of sandboxes and containers; later changes are not known yet.

@@ -34,6 +34,20 @@ pub struct RuntimeStatus {
     pub message: String,
 }
 
+/// The way in which a runtime creates cgroups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CgroupDriver {
+    Cgroupfs,
+    Systemd,
+}
+
+/// The folder in which a runtime keeps images and writable layers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ImageStore {
+    pub path: std::path::PathBuf,
+    pub used_bytes: u64,
+}
+
 /// Namespaces of the host that a pod uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostNamespaces {
@@ -69,6 +83,10 @@ pub struct SandboxConfig {
     pub privileged: bool,
     /// Parent of the pod's cgroups.
     pub cgroup_parent: String,
+    /// Handler of the pod's RuntimeClass; empty for the runtime's default.
+    pub runtime_handler: String,
+    /// Resources of the whole pod, from which some runtimes compute the size of a virtual machine.
+    pub resources: Resources,
     /// Kernel parameters for the namespaces of the pod.
     pub sysctls: Map,
     /// Supplemental groups of all processes.
@@ -156,6 +174,8 @@ pub struct Mount {
     pub host_path: String,
     pub readonly: bool,
     pub propagation: Propagation,
+    /// ID of an image and a path in it, which the runtime mounts instead of `host_path`.
+    pub image: Option<(String, String)>,
 }
 
 /// Visibility of mounts that are created later.
@@ -212,6 +232,8 @@ pub struct Security {
     pub selinux: Option<SeLinux>,
     /// Do not hide the sensitive paths of `/proc`.
     pub unmasked_proc: bool,
+    /// ID of another container of the pod, whose process namespace this one joins.
+    pub pid_target: Option<String>,
 }
 
 /// The parts of an SELinux label; the runtime chooses the empty ones. Without SELinux the runtime ignores all of them.
@@ -343,6 +365,8 @@ pub struct Image {
     pub uid: Option<i64>,
     /// User name of the image.
     pub username: String,
+    /// True if the runtime needs the image, for example for sandboxes.
+    pub pinned: bool,
 }
 
 /// Notification that sandboxes or containers of a pod have changed.

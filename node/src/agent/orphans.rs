@@ -146,8 +146,11 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
         }
         tracing::info!(folder = %folder.display(), "removing a folder without a pod");
         let path = folder.clone();
-        let removed = tokio::task::spawn_blocking(move || mounts::remove(&path)).await;
-        if let Err(error) = removed.map_err(std::io::Error::other).flatten() {
+        let removed = async {
+            shared.release(&uid).await?;
+            tasks::blocking(move || mounts::remove(&path)).await
+        };
+        if let Err(error) = removed.await {
             tracing::warn!(folder = %folder.display(), %error, "failed to remove a folder without a pod; retrying");
             left.folders.push((uid, folder));
         }
@@ -177,6 +180,9 @@ mod tests {
             options: Arc::new(options(folder.path()).0),
             setup: None,
             runtime_name: String::new(),
+            roster: Default::default(),
+            cgroups: None,
+            state: Default::default(),
         });
         let supervisor = Supervisor::new();
         let mut orphans = Some(Orphans::new(&shared, &supervisor));

@@ -46,7 +46,7 @@ pub fn field(pod: &Pod, addresses: &Addresses, path: &str) -> Result<String, Str
 }
 
 /// Returns the value of a `resourceFieldRef` in units of its divisor, rounded up. For a limit that is not set, this is
-/// the node's capacity.
+/// the pod's limit or the node's allocatable amount.
 ///
 /// # Errors
 /// The container or the resource does not exist. The message is the kubelet's.
@@ -76,9 +76,10 @@ pub fn resource(
         _ if resource.starts_with("hugepages-") => 0,
         _ => return Err(unsupported()),
     };
+    let of_pod = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.limits.as_ref()?.get(resource));
     let value = match (set, kind) {
         (Some(set), _) if set != 0 => set,
-        (_, "limits") => whole,
+        (_, "limits") => of_pod.and_then(milli).filter(|limit| *limit > 0).unwrap_or(whole),
         _ => 0,
     };
     let divisor = selector.divisor.as_ref().and_then(milli).filter(|divisor| *divisor > 0).unwrap_or(1000);

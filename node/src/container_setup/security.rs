@@ -1,21 +1,11 @@
 //! Computes the privileges and resource limits of a container from its own settings and those of its pod. Pure.
 
-use crate::pods::observed::is_sidecar;
-use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions};
-use k8s_openapi::apimachinery::pkg::api::resource;
+use crate::pods::observed::{containers, is_sidecar, long_running};
+use crate::pods::resources::{Size, qos_class};
+use k8s_openapi::api::core::v1::{Container, Pod, SELinuxOptions};
 use node_cri::{Image, Profile, Resources, SeLinux, Security};
-use std::collections::BTreeMap;
 use std::path::Path;
 
-type List = BTreeMap<String, resource::Quantity>;
-
-/// Length of the period to which the CPU quota applies.
-const CPU_PERIOD_MICROSECONDS: i128 = 100_000;
-/// The kernel rejects shorter quotas.
-const CPU_QUOTA_MICROSECONDS_MIN: i128 = 1000;
-const CPU_SHARES_MIN: i128 = 2;
-const CPU_SHARES_MAX: i128 = 262_144;
 /// Folder of seccomp profiles, in the agent's folder (kubelet: `seccomp` in its root folder).
 const SECCOMP_FOLDER: &str = "seccomp";
 const GUARANTEED_OOM_SCORE: i64 = -997;
@@ -50,7 +40,14 @@ pub fn security(pod: &Pod, container: &Container, root: &Path) -> Security {
         app_armor,
         selinux: own.se_linux_options.or(of_pod.se_linux_options).map(selinux),
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
+        pid_target: None,
     }
+}
+
+/// True if the container or its pod selects a seccomp profile.
+pub(super) fn has_seccomp_profile(pod: &Pod, container: &Container) -> bool {
+    let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.seccomp_profile.as_ref());
+    of_pod.is_some() || container.security_context.as_ref().is_some_and(|own| own.seccomp_profile.is_some())
 }
 
 /// An SELinux label for the runtime.
@@ -96,64 +93,33 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Resul
 
 /// The resource settings of a container, computed from its requests and limits as by the kubelet.
 pub fn resources(pod: &Pod, container: &Container, node_memory_bytes: u64) -> Resources {
-    let resources = container.resources.clone().unwrap_or_default();
-    let (limits, requests) = (resources.limits.unwrap_or_default(), resources.requests.unwrap_or_default());
-    let cpu = |list: &List| Some(i128::from(list.get("cpu")?.0.parse().map(Quantity::milli_value).ok()?));
-    let memory = |list: &List| Some(i128::from(list.get("memory")?.0.parse().map(Quantity::value).ok()?));
-    let cpu_limit = cpu(&limits).unwrap_or(0);
-    let cpu_request = cpu(&requests).unwrap_or(cpu_limit);
-    let memory_limit = memory(&limits).unwrap_or(0);
-    let memory_request = memory(&requests).unwrap_or(memory_limit);
-    let quota = match cpu_limit {
-        0 => 0,
-        milli => (milli * CPU_PERIOD_MICROSECONDS / 1000).max(CPU_QUOTA_MICROSECONDS_MIN),
-    };
+    let size = Size::of_container(pod, container);
     let oom_score_adj = match qos_class(pod) {
-        _ if is_critical(pod) => GUARANTEED_OOM_SCORE,
+        _ if is_node_critical(pod) => GUARANTEED_OOM_SCORE,
         "Guaranteed" => GUARANTEED_OOM_SCORE,
         "BestEffort" => BEST_EFFORT_OOM_SCORE,
         _ => {
-            let share = narrow(1000 * memory_request / i128::from(node_memory_bytes.max(1)));
+            let share = protected_bytes(pod, container).saturating_mul(1000) / node_memory_bytes.max(1);
             // Always between the scores of guaranteed and best-effort pods.
-            (1000 - share).clamp(1000 + GUARANTEED_OOM_SCORE, BEST_EFFORT_OOM_SCORE - 1)
+            (1000 - share.min(1000).cast_signed()).clamp(1000 + GUARANTEED_OOM_SCORE, BEST_EFFORT_OOM_SCORE - 1)
         }
     };
-    Resources {
-        cpu_period: if quota == 0 { 0 } else { narrow(CPU_PERIOD_MICROSECONDS) },
-        cpu_quota: narrow(quota),
-        cpu_shares: narrow((cpu_request * 1024 / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)),
-        memory_limit_bytes: narrow(memory_limit),
-        oom_score_adj,
-    }
+    Resources { oom_score_adj, ..size.for_kernel() }
 }
 
-/// The memory that the containers of a pod may use together; `None` if one of them has no limit.
-pub fn memory_limit_bytes(spec: &PodSpec) -> Option<i64> {
-    let limit = |container: &Container| -> Option<i64> {
-        let limit = container.resources.as_ref()?.limits.as_ref()?.get("memory")?;
-        limit.0.parse().map(Quantity::value).ok().filter(|bytes| *bytes > 0)
-    };
-    let (mut together, mut alone) = (0_i64, 0_i64);
-    for container in spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|one| is_sidecar(one))) {
-        together = together.saturating_add(limit(container)?);
-    }
-    for container in spec.init_containers.iter().flatten() {
-        alone = alone.max(limit(container)?);
-    }
-    Some(together.max(alone))
-}
-
-fn narrow(value: i128) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-/// The QoS class, which the API server writes to the status.
-fn qos_class(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|status| status.qos_class.as_deref()).unwrap_or("Burstable")
+/// The memory request that counts for the OOM score. Sidecars are not killed before all app containers, and the part of
+/// the pod's own request that no container claims is shared equally.
+fn protected_bytes(pod: &Pod, container: &Container) -> u64 {
+    let request = |container: &Container| Size::of_container(pod, container).memory_request;
+    let Some(spec) = &pod.spec else { return 0 };
+    let smallest = spec.containers.iter().map(request).min().filter(|_| is_sidecar(container));
+    let claimed = long_running(spec).map(request).fold(0, u64::saturating_add);
+    let rest = spec.resources.as_ref().map_or(0, |_| Size::of_pod(pod).memory_request.saturating_sub(claimed));
+    request(container).max(smallest.unwrap_or(0)).saturating_add(rest / containers(pod).count().max(1) as u64)
 }
 
 /// `system-node-critical` pods are killed last.
-fn is_critical(pod: &Pod) -> bool {
+fn is_node_critical(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref()) == Some("system-node-critical")
 }
 

@@ -1,10 +1,10 @@
 //! Creates, updates, mounts and removes the volumes of pods.
 
 use super::environment::expand;
-use super::security::memory_limit_bytes;
 use super::{API_MAX, ContainerSetup};
-use crate::pods::config;
 use crate::pods::observed::uid;
+use crate::pods::resources::Size;
+use crate::pods::{config, ephemeral};
 use crate::volumes::payload::{self, Payload};
 use crate::volumes::tokens::Tokens;
 use crate::volumes::{SUB_PATHS, VOLUMES, atomic, claims, host_path, mounts, pod_folder, sub_path, volume_folder};
@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 /// Time between two updates of the files from ConfigMaps, secrets and tokens (kubelet: `syncFrequency`).
 pub const REFRESH: Duration = Duration::from_secs(60);
 const EMPTY_DIR: &str = "empty-dir";
+/// Folder of the image volumes. Beside each of them is a file `NAME.id` with the ID of its image.
+pub(crate) const IMAGE: &str = "image";
 /// Folder of the mounted PersistentVolumes.
 const CLAIM: &str = "local-volume";
 /// Mode of a volume's folder: every user may write to it.
@@ -41,6 +43,8 @@ pub struct State {
     tokens: Tokens,
     made_at: Option<Instant>,
     made_from: Metadata,
+    /// Number of ephemeral containers at that time. A new one can mount further volumes.
+    debuggers: usize,
 }
 
 /// Labels and annotations of a pod. These are the parts of the object that can change and that volumes can contain.
@@ -79,7 +83,9 @@ impl ContainerSetup {
             Some(left) => !left.is_zero() && state.made_from == metadata(pod),
             None => state.is_made(),
         };
-        if is_current {
+        let debuggers = ephemeral::all(pod).count();
+        let is_complete = state.is_made() && state.debuggers == debuggers;
+        if is_current && is_complete {
             return Ok(());
         }
         let pod = &with_mounted_volumes(pod);
@@ -93,7 +99,7 @@ impl ContainerSetup {
             }
             let mut volumes = BTreeMap::new();
             // The volumes of claims stay mounted.
-            for claim in claims_of_pod(pod).filter(|_| !state.is_made()) {
+            for claim in claims_of_pod(pod).filter(|_| !is_complete) {
                 let source = claims::fetch(self.client(), pod, &claim).await;
                 volumes.insert(claim.volume.to_owned(), source.map_err(|error| of_volume(claim.volume, error))?);
             }
@@ -108,7 +114,7 @@ impl ContainerSetup {
             sources: &sources,
             tokens: &state.tokens.values(),
             addresses: &addresses,
-            capacity: &self.options().capacity,
+            capacity: &self.options().allocatable(),
         };
         let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
         let group = group.and_then(|group| u32::try_from(group).ok());
@@ -125,7 +131,7 @@ impl ContainerSetup {
             for (volume, files, source) in jobs {
                 let made = match source {
                     Some(source) => claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), group),
-                    None if kind(&volume) == CLAIM => Ok(()),
+                    None if matches!(kind(&volume), CLAIM | IMAGE) => Ok(()),
                     None => make(&root, &uid, &volume, files.as_ref(), in_memory, group),
                 };
                 made.map_err(|error| of_volume(&volume.name, error))?;
@@ -133,7 +139,7 @@ impl ContainerSetup {
             Ok::<(), String>(())
         });
         made.await.map_err(|error| error.to_string())??;
-        (state.made_at, state.made_from) = (Some(Instant::now()), metadata(pod));
+        (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         Ok(())
     }
 
@@ -173,13 +179,15 @@ impl ContainerSetup {
 /// missing. Volumes in memory get the memory limit of the pod: the kernel counts their files for the container that wrote them,
 /// but no longer after its end, so a pod that restarts could fill the memory of the node.
 fn with_mounted_volumes(pod: &Pod) -> Pod {
+    let memory_limit = Size::of_pod(pod).memory_limit.map(u64::cast_signed);
+    let of_debuggers = ephemeral::all(pod).flat_map(|container| container.volume_mounts.iter().flatten());
     let mut pod = pod.clone();
     let Some(spec) = &mut pod.spec else { return pod };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
-    let mounted: BTreeSet<String> = mounts.map(|mount| mount.name.clone()).collect();
+    let mounted: BTreeSet<String> = mounts.chain(of_debuggers).map(|mount| mount.name.clone()).collect();
     spec.volumes.iter_mut().for_each(|volumes| volumes.retain(|volume| mounted.contains(&volume.name)));
-    let Some(memory_bytes) = memory_limit_bytes(spec) else { return pod };
+    let Some(memory_bytes) = memory_limit else { return pod };
     let sources = spec.volumes.iter_mut().flatten().filter_map(|volume| volume.empty_dir.as_mut());
     for source in sources.filter(|source| source.medium.as_deref() == Some("Memory")) {
         let own = source.size_limit.as_ref().and_then(|limit| limit.0.parse().ok()).map(Quantity::value);
@@ -218,7 +226,12 @@ pub async fn mounts(
         let volume = volumes.clone().find(|volume| volume.name == mount.name);
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
         let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
-        if let Some(part) = requested_sub_path(mount, lookup)? {
+        let (part, mut image) = (requested_sub_path(mount, lookup)?, None);
+        if volume.image.is_some() && !mounts::is_mounted(&host).map_err(|error| error.to_string())? {
+            // The runtime mounts the image.
+            let id = fs::read_to_string(host.with_added_extension("id")).map_err(|error| error.to_string())?;
+            (host, image) = (PathBuf::new(), Some((id, part.unwrap_or_default())));
+        } else if let Some(part) = part {
             let target = pod_folder(root, uid(pod)).join(SUB_PATHS).join(&mount.name);
             let target = target.join(&container.name).join(index.to_string());
             // Only the log has the cause: the pod's user must not learn which files exist on the host.
@@ -243,6 +256,7 @@ pub async fn mounts(
             container_path: absolute(&mount.mount_path),
             host_path: host.to_string_lossy().into_owned(),
             readonly: mount.read_only == Some(true) || is_read_only,
+            image,
             propagation: match mount.mount_propagation.as_deref() {
                 Some("HostToContainer") => Propagation::HostToContainer,
                 Some("Bidirectional") => Propagation::Bidirectional,
@@ -302,6 +316,8 @@ fn kind(volume: &Volume) -> &'static str {
         "projected"
     } else if volume.downward_api.is_some() {
         "downward-api"
+    } else if volume.image.is_some() {
+        IMAGE
     } else if volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() {
         CLAIM
     } else {

@@ -21,6 +21,19 @@ pub struct Usage {
     pub volumes: BTreeMap<String, u64>,
     /// The writable layers and logs of the containers, by name.
     pub containers: BTreeMap<String, u64>,
+    /// The writable layers alone.
+    pub layers: BTreeMap<String, u64>,
+}
+
+impl Usage {
+    /// The sum without the volumes in memory.
+    pub fn disk_bytes(&self, pod: &Pod) -> u64 {
+        let in_memory =
+            |volume: &Volume| volume.empty_dir.as_ref().is_some_and(|one| one.medium.as_deref() == Some("Memory"));
+        let on_disk = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|one| !in_memory(one));
+        let of_volumes: u64 = on_disk.filter_map(|volume| self.volumes.get(&volume.name)).sum();
+        self.files + of_volumes + self.containers.values().sum::<u64>()
+    }
 }
 
 /// True if any storage of the pod is limited.
@@ -40,13 +53,8 @@ pub fn eviction_message(pod: &Pod, usage: &Usage) -> Option<String> {
             return Some(format!("Usage of EmptyDir volume {:?} exceeds the limit \"{limit}\". ", volume.name));
         }
     }
-    let in_memory =
-        |volume: &Volume| volume.empty_dir.as_ref().is_some_and(|one| one.medium.as_deref() == Some("Memory"));
-    let on_disk = spec.volumes.iter().flatten().filter(|volume| !in_memory(volume));
-    let of_volumes: u64 = on_disk.filter_map(|volume| usage.volumes.get(&volume.name)).sum();
-    let used: u64 = usage.files + of_volumes + usage.containers.values().sum::<u64>();
     if let Some(limit) = pod_limit(pod)
-        && exceeds(used, limit)
+        && exceeds(usage.disk_bytes(pod), limit)
     {
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "));
     }
@@ -101,6 +109,7 @@ mod tests {
             files: 0,
             volumes: [("v".to_owned(), volume << 20)].into(),
             containers: [("a".to_owned(), container << 20)].into(),
+            layers: BTreeMap::new(),
         };
         let none = || json!({});
         let limit = |text: &str| json!({ "ephemeral-storage": text });

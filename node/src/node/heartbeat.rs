@@ -2,8 +2,8 @@
 
 use super::lease::Renewal;
 use super::object::{self, Machine};
-use super::pressure::Pressure;
 use super::runtime::RuntimeState;
+use super::state::State;
 use super::transitions::transitions;
 use crate::events::Recorder;
 use crate::options::Options;
@@ -38,6 +38,7 @@ pub struct Heartbeat {
     runtime: Arc<dyn Runtime>,
     /// `None` for simulated nodes, whose runtime is always ready.
     runtime_state: Option<watch::Receiver<RuntimeState>>,
+    state: watch::Receiver<State>,
     machine: Machine,
     /// `None` for simulated nodes: there are many of them, and their conditions never change.
     recorder: Option<Recorder>,
@@ -51,12 +52,13 @@ impl Heartbeat {
         options: Arc<Options>,
         runtime: Arc<dyn Runtime>,
         runtime_state: Option<watch::Receiver<RuntimeState>>,
+        state: watch::Receiver<State>,
         machine: Machine,
         recorder: Recorder,
     ) -> Self {
         let (nodes, lease) = (Api::all(client.clone()), Renewal::new(client, &options.node_name));
         let recorder = options.real.as_ref().map(|_| recorder);
-        Self { nodes, lease, options, runtime, runtime_state, machine, recorder, reported: None }
+        Self { nodes, lease, options, runtime, runtime_state, state, machine, recorder, reported: None }
     }
 
     /// Registers the node, then reports its status and renews its Lease until the future is dropped. `first_delay`
@@ -90,6 +92,7 @@ impl Heartbeat {
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
                     Some(()) = recovered => {}
+                    Ok(()) = self.state.changed() => {}
                 }
                 pause = STATUS_PERIOD;
             }
@@ -160,13 +163,14 @@ impl Heartbeat {
     /// The node's current state. Simulated nodes report neither images nor pressure, since they share the machine with
     /// other programs.
     fn health(&self) -> object::Health {
-        let (Some(real), Some(state)) = (&self.options.real, &self.runtime_state) else {
+        let Some(state) = &self.runtime_state else {
             return object::Health::default();
         };
-        let state = state.borrow();
+        let (state, own) = (state.borrow(), self.state.borrow());
+        let shutdown = own.is_shutting_down.then(|| "node is shutting down".to_owned());
         object::Health {
-            runtime_error: state.not_ready_reason(self.runtime.listed_at(), Instant::now()),
-            pressure: Pressure::read(&real.root),
+            runtime_error: shutdown.or_else(|| state.not_ready_reason(self.runtime.listed_at(), Instant::now())),
+            pressure: own.pressure,
             images: state.images.clone(),
         }
     }

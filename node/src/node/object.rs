@@ -1,7 +1,7 @@
 //! Builds the metadata and the status of the Node object. Pure.
 
-use super::pressure::{Pressure, condition};
-use crate::options::Options;
+use super::state::{Pressure, condition};
+use crate::options::{Capacity, Options};
 use api_machinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -85,15 +85,16 @@ pub struct Health {
 
 /// The node's status. Conditions that did not change keep their transition time from `current`.
 pub fn status(options: &Options, machine: &Machine, health: &Health, current: Option<&Node>, now: Timestamp) -> Value {
-    let capacity = &options.capacity;
-    let resources = json!({
-        "cpu": format_cpu(capacity.milli_cpu),
-        "memory": kibibytes(capacity.memory_bytes),
-        "ephemeral-storage": quantity(capacity.ephemeral_storage_bytes, Format::DecimalSi),
-        "pods": capacity.pods.to_string(),
-        "hugepages-1Gi": "0",
-        "hugepages-2Mi": "0",
-    });
+    let resources = |capacity: &Capacity| {
+        json!({
+            "cpu": format_cpu(capacity.milli_cpu),
+            "memory": kibibytes(capacity.memory_bytes),
+            "ephemeral-storage": quantity(capacity.ephemeral_storage_bytes, Format::DecimalSi),
+            "pods": capacity.pods.to_string(),
+            "hugepages-1Gi": "0",
+            "hugepages-2Mi": "0",
+        })
+    };
     let mut conditions = health.pressure.conditions().to_vec();
     conditions.push(match &health.runtime_error {
         None => condition("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
@@ -105,8 +106,8 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
         condition["lastTransitionTime"] = json!(before.unwrap_or_else(|| seconds(now)));
     }
     json!({
-        "capacity": resources,
-        "allocatable": resources,
+        "capacity": resources(&options.capacity),
+        "allocatable": resources(&options.allocatable()),
         "conditions": conditions,
         "addresses": [
             { "type": "InternalIP", "address": options.node_ip.to_string() },

@@ -4,14 +4,14 @@
 //! schedulers do not know each other's decisions.
 
 mod placement;
+pub(crate) mod sysctls;
 
-use super::observed::{is_sidecar, long_running};
+use super::observed::long_running;
 use super::unsupported::Rejection;
 use crate::options::Capacity;
 use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, Node, Pod};
-use k8s_openapi::apimachinery::pkg::api::resource;
-use std::collections::{BTreeMap, BTreeSet};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use std::collections::BTreeSet;
 
 /// Resources that every node has, in the kubelet's order; the amounts are thousandths of a CPU, bytes, and bytes.
 const RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
@@ -49,8 +49,11 @@ fn insufficient_resource<'a>(
         RESOURCES.into_iter().zip(["OutOfcpu", "OutOfmemory", "OutOfephemeral-storage"]).zip(all)
     {
         let requested = request(pod, resource);
+        if requested == 0 {
+            continue;
+        }
         let used: i128 = others.clone().map(|other| request(other, resource)).sum();
-        if requested > 0 && requested + used > i128::from(all) {
+        if requested + used > i128::from(all) {
             return Some(out_of(reason, resource, requested, used, i128::from(all)));
         }
     }
@@ -111,26 +114,8 @@ fn has_ended(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// The pod's request: the most that its containers request at the same time, and the pod's overhead. Init containers run one
-/// after another, each beside the sidecars before it.
 fn request(pod: &Pod, name: &str) -> i128 {
-    let Some(spec) = &pod.spec else { return 0 };
-    let amount = |list: Option<&BTreeMap<String, resource::Quantity>>| {
-        let quantity = list.and_then(|list| list.get(name)?.0.parse().ok()).unwrap_or(Quantity::ZERO);
-        i128::from(if name == "cpu" { quantity.milli_value() } else { quantity.value() })
-    };
-    let of_container = |container: &Container| amount(container.resources.as_ref().and_then(|of| of.requests.as_ref()));
-    let (mut sidecars, mut initialisation) = (0, 0);
-    for container in spec.init_containers.iter().flatten() {
-        let own = of_container(container);
-        if is_sidecar(container) {
-            sidecars += own;
-        } else {
-            initialisation = (sidecars + own).max(initialisation);
-        }
-    }
-    let running = spec.containers.iter().map(of_container).sum::<i128>() + sidecars;
-    running.max(initialisation) + amount(spec.overhead.as_ref())
+    super::resources::request(pod, name).into()
 }
 
 const ANY_ADDRESS: &str = "0.0.0.0";

@@ -1,6 +1,6 @@
 //! The state of one pod's sandboxes and containers in the runtime.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{self, Container, Pod, PodSpec};
 use node_cri::{ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
 
 /// Sandboxes and containers of one pod, newest first.
@@ -66,6 +66,19 @@ pub fn is_sidecar(container: &Container) -> bool {
 /// The app containers and the sidecars of a pod.
 pub fn long_running(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|container| is_sidecar(container)))
+}
+
+/// The app containers and the init containers of a pod.
+pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
+}
+
+/// The containers in the status of a pod that exist in the runtime, each with its ID there.
+pub fn reported(pod: &Pod) -> impl Iterator<Item = (&str, &v1::ContainerStatus)> {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses]
+    });
+    lists.flatten().flatten().filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
 }
 
 /// The pod's UID; empty for an object that does not come from an API server.

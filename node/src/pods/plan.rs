@@ -2,6 +2,7 @@
 
 use super::backoff::Backoff;
 use super::config::IMAGE_ANNOTATION;
+use super::ephemeral;
 use super::observed::{Observed, is_sidecar};
 use super::unsupported::{Rejection, unsupported};
 use jiff::Timestamp;
@@ -11,10 +12,10 @@ use std::collections::BTreeSet;
 
 /// Status reason of a pod that exceeded its `activeDeadlineSeconds`.
 pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
-/// Status reason of a pod that exceeded its storage limits.
-const EVICTED: &str = "Evicted";
+/// Status reason of a pod that exceeded its storage limits, or was ended because the node is under pressure.
+pub(crate) const EVICTED: &str = "Evicted";
 /// Grace period of a pod that exceeded its storage limits, as in the kubelet.
-const EVICTION_GRACE_SECONDS: i64 = 1;
+pub(crate) const EVICTION_GRACE_SECONDS: i64 = 1;
 
 /// One action of a pod's worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +86,10 @@ pub struct Health {
     pub rejection: Option<Rejection>,
     /// Message of the eviction, if the pod exceeds its storage limits.
     pub evicted: Option<String>,
+    /// Set if the node ends the pod for reasons outside of the pod, such as a shortage of memory.
+    pub termination: Option<PodFailure>,
+    /// IDs of containers that have to be replaced to get their new resources.
+    pub resized: BTreeSet<String>,
 }
 
 /// A probe that failed.
@@ -131,6 +136,10 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         let left = spec.containers.iter().filter(|container| !is_container_done(spec, container, observed, health));
         left.for_each(|container| planner.container(container, policy(spec, container)));
         planner.stop_sidecars_of_a_finished_pod();
+    }
+    if !is_done(spec, observed, health) {
+        // These also start during initialisation, in order to debug it.
+        ephemeral::all(pod).for_each(|container| planner.ephemeral(&container.name));
     }
     planner.remove_old();
     planner.plan
@@ -186,6 +195,9 @@ impl Planner<'_> {
             ContainerState::Running if has_other_image(container, current) => {
                 self.stop(container, current, "definition changed", true, None);
             }
+            ContainerState::Running if self.health.resized.contains(&current.id) => {
+                self.stop(container, current, "resize requires restart", false, None);
+            }
             ContainerState::Running => {
                 if let Some(failed) = self.health.failed.get(name) {
                     self.stop(container, current, &failed.text, policy != "Never", failed.grace_seconds);
@@ -205,12 +217,21 @@ impl Planner<'_> {
             ContainerState::Exited => {
                 let restarts = policy == "Always"
                     || (policy == "OnFailure" && current.exit_code != 0)
-                    || is_superseded(container, current, &self.health.replaced);
+                    || is_superseded(container, current, self.health);
                 if restarts {
                     let ends = usize::from(self.health.replaced.contains(name));
                     self.start(name, attempt, self.observed.all(name).nth(ends));
                 }
             }
+        }
+    }
+
+    /// Starts an ephemeral container, unless it has run before in any sandbox.
+    fn ephemeral(&mut self, name: &str) {
+        let newest = self.observed.newest(name);
+        if newest.is_none_or(|one| one.state == ContainerState::Created) {
+            self.plan.actions.extend(newest.map(|one| Action::Remove(one.id.clone())));
+            self.start(name, 0, None);
         }
     }
 
@@ -276,10 +297,11 @@ fn has_other_image(container: &Container, made: &ContainerStatus) -> bool {
     made.annotations.get(IMAGE_ANNOTATION).is_some_and(|image| container.image.as_ref() != Some(image))
 }
 
-/// True if the agent stopped a container because its image changed. Such a container is replaced regardless of the
+/// True if the agent stopped a container because its image or resources changed. It is replaced regardless of the
 /// restart policy.
-fn is_superseded(container: &Container, ended: &ContainerStatus, replaced: &BTreeSet<String>) -> bool {
-    replaced.contains(&container.name) && has_other_image(container, ended)
+fn is_superseded(container: &Container, ended: &ContainerStatus, health: &Health) -> bool {
+    health.resized.contains(&ended.id)
+        || (health.replaced.contains(&container.name) && has_other_image(container, ended))
 }
 
 /// True if the pod's containers have ended and none will be restarted.
@@ -303,7 +325,7 @@ fn is_container_done(spec: &PodSpec, container: &Container, observed: &Observed,
 /// The exit code of the newest run of a container, if it has ended and is not being replaced.
 fn exit_code(container: &Container, observed: &Observed, health: &Health) -> Option<i32> {
     let newest = observed.newest(&container.name)?;
-    let has_ended = newest.state == ContainerState::Exited && !is_superseded(container, newest, &health.replaced);
+    let has_ended = newest.state == ContainerState::Exited && !is_superseded(container, newest, health);
     has_ended.then_some(newest.exit_code)
 }
 
@@ -334,6 +356,9 @@ fn failure(pod: &Pod, health: &Health, now: Timestamp) -> Option<PodFailure> {
             event: message,
             grace_seconds: None,
         });
+    }
+    if health.termination.is_some() {
+        return health.termination.clone();
     }
     if let Some(message) = &health.evicted {
         return Some(PodFailure {

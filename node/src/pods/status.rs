@@ -4,10 +4,13 @@ mod conditions;
 mod patch;
 mod resources;
 
+use super::ephemeral;
 use super::observed::{Observed, is_sidecar};
-use super::plan::{Health, Plan, is_done};
+use super::plan::{self, Health, Plan, is_done};
+use super::resize::Obstacle;
+use super::resources::Size;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus, ResourceRequirements, VolumeMount};
 use node_cri::{ContainerState, ContainerStatus};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -33,6 +36,23 @@ pub struct Context {
     pub ips: Vec<String>,
     /// Name of the runtime, which is the scheme of container IDs.
     pub runtime: String,
+    /// The resources of running containers, by ID.
+    pub(crate) applied: BTreeMap<String, Applied>,
+    pub(crate) resize_pending: Option<Obstacle>,
+    pub(crate) resize_in_progress: Option<Obstacle>,
+}
+
+/// The resources that a container has in the runtime.
+#[derive(Clone, Debug)]
+pub(crate) struct Applied {
+    resources: ResourceRequirements,
+    pub(crate) size: Size,
+}
+
+impl Applied {
+    pub(crate) fn of(pod: &Pod, container: &Container) -> Self {
+        Self { resources: container.resources.clone().unwrap_or_default(), size: Size::of_container(pod, container) }
+    }
 }
 
 /// Computes the agent's fields of a pod's status as JSON; null removes a field.
@@ -68,7 +88,11 @@ pub fn status(
     let started = old.start_time.as_ref().map_or(now, |time| time.0);
     status.insert("startTime".into(), json!(seconds(started)));
     status.insert("observedGeneration".into(), json!(pod.metadata.generation));
-    if plan.failure.is_some() && observed.containers.is_empty() && observed.sandboxes.is_empty() {
+    if plan.failure.is_some()
+        && observed.containers.is_empty()
+        && observed.sandboxes.is_empty()
+        && health.termination.is_none()
+    {
         // The pod was rejected before anything was started, so it has no conditions.
         status.insert("conditions".into(), json!([]));
         return Value::Object(status);
@@ -84,6 +108,16 @@ pub fn status(
     status.insert("resources".into(), resources);
     status.insert("allocatedResources".into(), allocated.unwrap_or(Value::Null));
     let listed = |all: Vec<Value>| if all.is_empty() { Value::Null } else { json!(all) };
+    if (plan::is_terminal(pod) || health.termination.is_some()) && observed.containers.is_empty() {
+        // The containers were removed to free disk space. Their last statuses stay.
+        return Value::Object(status);
+    }
+    let debuggers = ephemeral::all(pod).map(|container| {
+        let mut status = builder.container(&ephemeral::container(container), false);
+        status["ready"] = json!(false);
+        status
+    });
+    status.insert("ephemeralContainerStatuses".into(), listed(debuggers.collect()));
     status.insert("initContainerStatuses".into(), listed(init));
     status.insert("containerStatuses".into(), listed(main));
     Value::Object(status)
@@ -130,8 +164,9 @@ impl StatusBuilder<'_> {
             status["containerID"] = json!(format!("{}://{}", self.context.runtime, current.id));
         }
         let resources = container.resources.clone().unwrap_or_default();
-        if current.is_some() {
-            status["resources"] = json!({ "limits": resources.limits, "requests": resources.requests });
+        if let Some(current) = current {
+            let applied = self.context.applied.get(&current.id).map_or(&resources, |applied| &applied.resources);
+            status["resources"] = json!({ "limits": applied.limits, "requests": applied.requests });
             if resources.requests.as_ref().is_some_and(|requests| !requests.is_empty()) {
                 status["allocatedResources"] = json!(resources.requests);
             }
@@ -193,6 +228,7 @@ impl StatusBuilder<'_> {
         });
         if !one.message.is_empty() {
             let containers = self.spec.containers.len() + self.spec.init_containers.iter().flatten().count();
+            let containers = containers + ephemeral::all(self.pod).count();
             state["message"] = json!(cut(&one.message, TERMINATION_BYTES_MAX / containers.max(1)));
         }
         json!({ "terminated": state })
@@ -295,14 +331,14 @@ fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-fn without_nulls(value: &mut Value) {
+pub(crate) fn without_nulls(value: &mut Value) {
     if let Value::Object(fields) = value {
         fields.retain(|_, value| !value.is_null());
         fields.values_mut().for_each(without_nulls);
     }
 }
 
-fn seconds(time: Timestamp) -> String {
+pub(crate) fn seconds(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 

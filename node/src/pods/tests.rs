@@ -293,7 +293,7 @@ fn a_deleted_pod_ends_even_if_not_all_containers_were_started() {
 
 #[test]
 fn a_pod_with_an_unsupported_field_fails_and_never_runs() {
-    let spec = json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]});
+    let spec = json!({"volumes": [{"name": "v", "fc": {}}]});
     let plan = plan::plan(&pod(spec), &observed(false, ""), &Backoff::default(), &Health::default(), now());
     assert!(plan.actions.is_empty());
     let failure = plan.failure.clone().unwrap();

@@ -4,27 +4,10 @@
 //! API's types, without `..`: if a new version of the API adds a field, this does not compile until the field is handled.
 //! The comments name the module that handles each field.
 
-mod container;
+pub(super) mod container;
 mod volume;
 
-use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, PodSpec, Sysctl};
-
-/// Sysctls that affect only the pod itself and that every pod may set (Kubernetes: the safe sysctls).
-const SAFE_SYSCTLS: [&str; 13] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_wmem",
-    "net.ipv4.tcp_notsent_lowat",
-];
+use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, PodSpec};
 
 /// The reason why a pod is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +18,7 @@ pub struct Rejection {
 }
 
 impl Rejection {
-    fn new(reason: &str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(reason: &str, message: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into() }
     }
 
@@ -74,14 +57,15 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         restart_policy: _,
         // `worker`.
         image_pull_secrets: _,
+        runtime_class_name: _,
         termination_grace_period_seconds: _,
         // `config` and `container_setup`.
         dns_config: _,
         dns_policy: _,
         enable_service_links: _,
         host_aliases: _,
-        host_ipc,
-        host_network,
+        host_ipc: _,
+        host_network: _,
         host_pid: _,
         hostname: _,
         hostname_override: _,
@@ -89,9 +73,10 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         set_hostname_as_fqdn: _,
         share_process_namespace: _,
         subdomain: _,
-        // `admission` and `status`; it only adds to the pod's request.
+        // `resources`.
         overhead: _,
-        // These are added to a running pod, which must not fail. The agent does not start them.
+        resources: _,
+        // The worker checks them when it starts them, since the pod must not fail.
         ephemeral_containers: _,
         // Checked below.
         containers,
@@ -99,28 +84,21 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         init_containers,
         os,
         resource_claims,
-        resources,
-        runtime_class_name,
         security_context,
         volumes,
     } = spec;
-    reject_if(runtime_class_name.is_some(), "spec.runtimeClassName")?;
     reject_if(*host_users == Some(false), "spec.hostUsers: false (user namespaces)")?;
     reject_if(!is_empty(resource_claims), "spec.resourceClaims")?;
-    let of_whole = resources.as_ref().filter(|of| of.limits.is_some() || of.requests.is_some() || of.claims.is_some());
-    reject_if(of_whole.is_some(), "spec.resources (of the pod as a whole)")?;
     if os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
         return Err(Rejection::new("PodOSNotSupported", message));
     }
-    security_context
-        .as_ref()
-        .map_or(Ok(()), |context| security(context, *host_network == Some(true), *host_ipc == Some(true)))?;
+    security_context.as_ref().map_or(Ok(()), security)?;
     volumes.iter().flatten().try_for_each(volume::check)?;
     containers.iter().chain(init_containers.iter().flatten()).try_for_each(container::check)
 }
 
-fn security(context: &PodSecurityContext, has_host_network: bool, has_host_ipc: bool) -> Result<(), Rejection> {
+fn security(context: &PodSecurityContext) -> Result<(), Rejection> {
     let PodSecurityContext {
         // `container_setup::security`.
         app_armor_profile: _,
@@ -138,27 +116,12 @@ fn security(context: &PodSecurityContext, has_host_network: bool, has_host_ipc: 
         // For Windows; ignored on Linux.
         windows_options: _,
         supplemental_groups_policy,
-        sysctls,
+        // `admission::sysctls`.
+        sysctls: _,
     } = context;
     if supplemental_groups_policy.as_deref() == Some("Strict") {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
         return Err(Rejection::new("SupplementalGroupsPolicyNotSupported", message));
-    }
-    sysctls.iter().flatten().try_for_each(|one| sysctl(one, has_host_network, has_host_ipc))
-}
-
-fn sysctl(sysctl: &Sysctl, has_host_network: bool, has_host_ipc: bool) -> Result<(), Rejection> {
-    // The kernel accepts both separators.
-    let name = sysctl.name.replace('/', ".");
-    if !SAFE_SYSCTLS.contains(&name.as_str()) {
-        return Err(Rejection::new("SysctlForbidden", format!("forbidden sysctl: {name:?} not allowlisted")));
-    }
-    // In a namespace of the host the setting would change the whole node.
-    for (is_shared, prefix, which) in [(has_host_network, "net.", "Net"), (has_host_ipc, "kernel.", "IPC")] {
-        if is_shared && name.starts_with(prefix) {
-            let message = format!("forbidden sysctl: {name:?} not allowed with host {which} enabled");
-            return Err(Rejection::new("SysctlForbidden", message));
-        }
     }
     Ok(())
 }
@@ -191,12 +154,10 @@ mod tests {
     #[test]
     fn unsupported_fields_are_rejected_by_name() {
         for (spec, what) in [
-            (json!({"runtimeClassName": "kata"}), "spec.runtimeClassName"),
             (json!({"hostUsers": false}), "spec.hostUsers: false (user namespaces)"),
-            (json!({"resources": {"limits": {"cpu": "1"}}}), "spec.resources (of the pod as a whole)"),
             (
                 json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]}),
-                "volume \"v\": only emptyDir, hostPath, configMap, secret, projected, downwardAPI, persistentVolumeClaim and ephemeral",
+                "volume \"v\": only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, persistentVolumeClaim and ephemeral",
             ),
             (
                 json!({"volumes": [{"name": "v", "emptyDir": {"medium": "HugePages"}}]}),
@@ -252,23 +213,6 @@ mod tests {
                 json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
                 "SupplementalGroupsPolicyNotSupported",
                 "SupplementalGroupsPolicy=Strict is not supported in this node",
-            ),
-            (
-                json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"}]}}),
-                "SysctlForbidden",
-                "forbidden sysctl: \"kernel.msgmax\" not allowlisted",
-            ),
-            (
-                json!({"hostNetwork": true, "securityContext": {"sysctls": [
-                {"name": "net.ipv4.tcp_syncookies", "value": "1"}]}}),
-                "SysctlForbidden",
-                "forbidden sysctl: \"net.ipv4.tcp_syncookies\" not allowed with host Net enabled",
-            ),
-            (
-                json!({"hostIPC": true, "securityContext": {"sysctls": [
-                {"name": "kernel.shm_rmid_forced", "value": "1"}]}}),
-                "SysctlForbidden",
-                "forbidden sysctl: \"kernel.shm_rmid_forced\" not allowed with host IPC enabled",
             ),
         ] {
             assert_eq!(check(spec.clone()), Some(Rejection::new(reason, message)), "{spec}");

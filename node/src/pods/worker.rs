@@ -2,7 +2,9 @@
 //! change.
 
 mod environments;
+mod image_volumes;
 mod images;
+mod resizing;
 mod starting;
 mod stopping;
 mod volumes;
@@ -10,15 +12,21 @@ mod volumes;
 use super::backoff::Backoff;
 use super::observed::{Observed, uid};
 use super::plan::{self, Action, Health, Plan};
+use super::resources::Size;
+use super::roster::Roster;
 use super::unsupported::Rejection;
 use super::{config, status};
+use crate::cgroups::Cgroups;
 use crate::container_setup::{API_MAX, ContainerSetup, storage, usage};
 use crate::events::Recorder;
+use crate::node::state::State;
 use crate::options::Options;
 use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
+use crate::static_pods::is_static;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
@@ -46,9 +54,24 @@ pub struct Shared {
     pub(crate) setup: Option<Arc<ContainerSetup>>,
     /// The scheme of container IDs.
     pub(crate) runtime_name: String,
+    pub(crate) roster: Roster,
+    /// `None` if pods get no cgroups of their own.
+    pub(crate) cgroups: Option<Cgroups>,
+    pub(crate) state: watch::Sender<State>,
 }
 
 impl Shared {
+    /// Releases the resources of a stopped pod that are outside of its folder. The folder must stay until this has succeeded.
+    pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
+        let Some(real) = &self.options.real else { return Ok(()) };
+        if let Some(cgroups) = &self.cgroups
+            && let Err(error) = cgroups.remove_pod(uid, &self.roster).await
+        {
+            tracing::warn!(uid, %error, "failed to remove the cgroup of a pod");
+        }
+        self.unmount_images(&real.root, uid).await
+    }
+
     /// The folder of the pod's logs; empty for simulated nodes.
     fn log_directory(&self, pod: &Pod) -> String {
         self.options.real.as_ref().map(|real| config::log_directory(&real.root, pod)).unwrap_or_default()
@@ -78,6 +101,8 @@ pub struct Worker {
     backing_off: BTreeSet<String>,
     usage: usage::Monitor,
     is_failure_recorded: bool,
+    /// The limits that this worker has last given to the pod's cgroup.
+    cgroup_size: Option<Size>,
 }
 
 impl Worker {
@@ -113,6 +138,7 @@ impl Worker {
             backing_off: BTreeSet::new(),
             usage: usage::Monitor::default(),
             is_failure_recorded: false,
+            cgroup_size: None,
         }
     }
 
@@ -121,13 +147,13 @@ impl Worker {
         while !token.is_cancelled() {
             let woken = Arc::clone(&self.wake);
             let woken = woken.notified();
-            let pod = self.pod.borrow_and_update().clone();
+            let pod = self.next_pod();
             let outcome = self.step(&pod).await;
             if self.removed.is_cancelled() {
                 return self.clean_up(&pod, &token).await;
             }
             let wait = match outcome {
-                Ok(Outcome::Gone) => return,
+                Ok(Outcome::Gone) => return self.shared.roster.set_ended(uid(&pod)),
                 Ok(Outcome::Again) => continue,
                 Ok(Outcome::Wait(wait)) => wait,
                 // The change that interrupted the sync is pending, so the wait below ends at once.
@@ -154,6 +180,20 @@ impl Worker {
         }
     }
 
+    /// Returns the newest version of the pod with its allocated resources, and takes over the node's decisions about it.
+    fn next_pod(&mut self) -> Arc<Pod> {
+        let pod = self.pod.borrow_and_update().clone();
+        let Some(entry) = self.shared.roster.get(uid(&pod)) else { return pod };
+        if let Some((reason, message)) = &entry.pending
+            && self.context.resize_pending.as_ref().is_none_or(|before| before.0 != *reason)
+        {
+            let message = format!("Pod resize {reason}: {message}");
+            self.shared.recorder.pod(&pod, None, true, &format!("Resize{reason}"), message);
+        }
+        (self.context.resize_pending, self.health.termination) = (entry.pending, entry.termination);
+        entry.pod
+    }
+
     async fn step(&mut self, pod: &Arc<Pod>) -> Result<Outcome, Failure> {
         let mut observed = Observed::read(self.shared.runtime.as_ref(), uid(pod)).await?;
         self.read_termination_messages(pod, &mut observed).await;
@@ -166,6 +206,7 @@ impl Worker {
             self.context.ips.clone_from(&sandbox.ips);
         }
         self.check_usage(pod, &observed);
+        self.resize(pod, &observed).await;
         let now = Timestamp::now();
         let plan = plan::plan(pod, &observed, &self.backoff, &self.health, now);
         let is_running = |name: &str| observed.newest(name).is_some_and(|one| one.state == ContainerState::Running);
@@ -201,11 +242,15 @@ impl Worker {
         if acted {
             return Ok(Outcome::Again);
         }
-        self.report(pod, &observed, &plan, now).await?;
-        if plan::is_terminal(pod) && observed.is_stopped() {
-            self.remove_volumes(pod).await;
+        let reported = self.report(pod, &observed, &plan, now).await;
+        // An eviction frees memory and disk space also while the API server does not respond.
+        if (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped() {
+            self.remove_volumes(pod, &observed).await?;
+            self.shared.roster.set_ended(uid(pod));
         }
-        let retry = (!self.context.waiting.is_empty()).then_some(RETRY_WAITING);
+        reported?;
+        let is_waiting = !self.context.waiting.is_empty() || self.context.resize_in_progress.is_some();
+        let retry = is_waiting.then_some(RETRY_WAITING);
         let again = plan.recheck_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0) + 1));
         let refresh = self.shared.setup.as_ref().and_then(|_| self.volumes.refresh_in(pod));
         let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
@@ -247,11 +292,7 @@ impl Worker {
                     let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
                     self.shared.recorder.pod(pod, None, false, "SandboxChanged", message);
                 }
-                let made = match self.sandbox_config(pod, *attempt).await {
-                    Ok(sandbox) => runtime.run_pod_sandbox(&sandbox).await.map(drop).map_err(Failure::from),
-                    Err(error) => Err(error),
-                };
-                if let Err(error) = made {
+                if let Err(error) = self.create_sandbox(pod, *attempt).await {
                     let message = format!("Failed to create pod sandbox: {}", error.message());
                     self.shared.recorder.pod(pod, None, true, "FailedCreatePodSandBox", message);
                     return Err(error);
@@ -287,8 +328,25 @@ impl Worker {
         }
     }
 
+    async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {
+        let mut sandbox = self.sandbox_config(pod, attempt).await?;
+        if let Some(name) =
+            pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()).filter(|name| !name.is_empty())
+        {
+            let classes = Api::<RuntimeClass>::all(self.shared.client.clone());
+            let missing = || Failure::Sandbox(format!("runtimeclass.node.k8s.io {name:?} not found"));
+            sandbox.runtime_handler =
+                tokio::time::timeout(API_MAX, classes.get_opt(name)).await??.ok_or_else(missing)?.handler;
+        }
+        self.set_cgroup(pod, Size::of_pod(pod)).await.map_err(Failure::Sandbox)?;
+        self.shared.runtime.run_pod_sandbox(&sandbox).await?;
+        Ok(())
+    }
+
     async fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<SandboxConfig, Failure> {
-        let sandbox = config::sandbox(pod, attempt, self.shared.log_directory(pod));
+        let mut sandbox = config::sandbox(pod, attempt, self.shared.log_directory(pod));
+        sandbox.cgroup_parent = self.shared.cgroups.as_ref().map(|cgroups| cgroups.path_of(pod)).unwrap_or_default();
+        sandbox.resources = Size::of_pod(pod).for_kernel();
         match &self.shared.setup {
             Some(setup) => setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox),
             None => Ok(sandbox),
@@ -314,7 +372,11 @@ impl Worker {
         }
         self.backing_off.clone_from(&plan.backing_off);
         let status = status::status(pod, observed, plan, &self.health, &self.context, now);
-        let Some(patch) = status::patch(pod, &status) else { return Ok(()) };
+        let patch = match is_static(pod) {
+            true => self.shared.roster.set_status(uid(pod), &status).and_then(|mirror| status::patch(&mirror, &status)),
+            false => status::patch(pod, &status),
+        };
+        let Some(patch) = patch else { return Ok(()) };
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let (pods, patch) = (self.pods(pod), Patch::Strategic(patch));
         let parameters = PatchParams::default();
@@ -353,6 +415,8 @@ enum Failure {
     Volumes(String),
     #[error("{0}")]
     Sandbox(String),
+    #[error("{0}")]
+    Files(#[from] std::io::Error),
 }
 
 impl Failure {
@@ -366,7 +430,7 @@ impl Failure {
 }
 
 /// The grace period of the pod's containers. `special` overrides the pod's own settings.
-fn grace(pod: &Pod, special: Option<i64>) -> Duration {
+pub(crate) fn grace(pod: &Pod, special: Option<i64>) -> Duration {
     let of_deletion = pod.metadata.deletion_grace_period_seconds;
     let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     Duration::from_secs(u64::try_from(special.or(of_deletion).or(own).unwrap_or(GRACE_SECONDS)).unwrap_or(0))

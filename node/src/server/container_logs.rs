@@ -3,7 +3,9 @@
 use super::{Backend, Caller};
 use crate::container_setup::fields::find;
 use crate::logs::{self, LogFile, LogOptions};
+use crate::pods::ephemeral;
 use crate::pods::observed::uid;
+use crate::static_pods::mirror;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
@@ -47,7 +49,7 @@ async fn open(
         .ok_or_else(|| (StatusCode::UNPROCESSABLE_ENTITY, "{\"message\": \"Invalid request.\"}".to_owned()))?;
     let pod = pod_on_node(backend, namespace, name).await?;
     let pod = pod.ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
-    if find(&pod, container).is_none() {
+    if find(&pod, container).is_none() && ephemeral::all(&pod).all(|one| one.name != container) {
         return Err((StatusCode::NOT_FOUND, format!("container {container:?} not found in pod {name:?}\n")));
     }
     let all = backend.runtime.list_containers(Some(uid(&pod))).await.map_err(|error| bad(error.to_string()))?;
@@ -83,7 +85,7 @@ async fn open(
     Ok(Body::from_stream(chunks.map_err(|error| error.1)))
 }
 
-/// The pod, if it is bound to this node.
+/// The pod, if it is bound to this node. A mirror pod has the UID of its static pod.
 pub(super) async fn pod_on_node(
     backend: &Backend,
     namespace: &str,
@@ -96,7 +98,8 @@ pub(super) async fn pod_on_node(
     };
     let is_here =
         |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(backend.node_name.as_str());
-    Ok(pod.filter(is_here))
+    let Some(pod) = pod.filter(is_here) else { return Ok(None) };
+    Ok(Some(mirror::resolve(backend.runtime.as_ref(), pod).await))
 }
 
 /// Chooses the container whose log is returned (kubelet: `validateContainerLogStatus`). This is the newest one that was
@@ -112,7 +115,7 @@ fn choose(
 ) -> Result<Result<ContainerStatus, String>, String> {
     let about = format!("container {container:?} in pod {pod_name:?}");
     let status = pod.status.as_ref().and_then(|status| {
-        let lists = [&status.container_statuses, &status.init_container_statuses];
+        let lists = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
         lists.into_iter().flatten().flatten().find(|one| one.name == container)
     });
     if previous {

@@ -5,6 +5,7 @@ use node_cri::fake::{FakeRuntime, Options};
 use node_cri::*;
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -164,6 +165,36 @@ impl Runtime for FaultyRuntime {
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
         self.before("image_status").await?;
         self.inner.image_status(image).await
+    }
+
+    async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>> {
+        self.before("cgroup_driver").await?;
+        self.inner.cgroup_driver().await
+    }
+
+    async fn update_container_resources(&self, id: &str, resources: &Resources) -> Result<()> {
+        self.before("update_container_resources").await?;
+        self.inner.update_container_resources(id, resources).await
+    }
+
+    async fn remove_image(&self, id: &str) -> Result<()> {
+        self.before("remove_image").await?;
+        self.inner.remove_image(id).await
+    }
+
+    async fn image_store(&self) -> Result<Option<ImageStore>> {
+        self.before("image_store").await?;
+        self.inner.image_store().await
+    }
+
+    async fn mount_image(&self, id: &str, target: &Path) -> Result<bool> {
+        self.before("mount_image").await?;
+        self.inner.mount_image(id, target).await
+    }
+
+    async fn unmount_image(&self, target: &Path) -> Result<()> {
+        self.before("unmount_image").await?;
+        self.inner.unmount_image(target).await
     }
 
     fn changes(&self) -> broadcast::Receiver<Change> {

@@ -12,6 +12,8 @@ use tempfile::TempDir;
 /// Maximum time for each step. Debug builds on a busy machine are slow.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// With this setting, the free memory and disk space of the machine do not affect the node.
+const NO_EVICTION: &str = "evictionHard: {}";
 /// The image of all pods: a static busybox.
 pub(crate) const IMAGE: &str = "raftsman.local/hello:1";
 
@@ -45,7 +47,13 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Creates the network namespace, starts the server, waits for the node and imports the image.
     pub(crate) fn start() -> Result<Self> {
-        let mut cluster = Self::machine("real")?;
+        Self::start_with("real", NO_EVICTION)
+    }
+
+    /// As [`Self::start`], on a machine of this name and with these fields of the KubeletConfiguration.
+    pub(crate) fn start_with(machine: &str, fields: &str) -> Result<Self> {
+        let mut cluster = Self::machine(machine)?;
+        cluster.configure_node(fields)?;
         cluster.run_server(&[])?;
         cluster.until_ready()?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../hello-image");
@@ -68,6 +76,7 @@ impl Cluster {
         fs::create_dir(cluster.path("bin"))?;
         fs::create_dir(cluster.path("shared"))?;
         std::os::unix::fs::symlink(binary::kubectl("newest")?, cluster.path("bin/kubectl"))?;
+        cluster.configure_node(NO_EVICTION)?;
         Ok(cluster)
     }
 
@@ -75,7 +84,7 @@ impl Cluster {
     pub(crate) fn run(&mut self, arguments: &str) -> Result<()> {
         let mut command = Command::new("nsenter");
         command.arg(self.enter()).arg(binary::raftsman()?).args(arguments.split_whitespace());
-        command.arg("--data-dir").arg(self.path("data"));
+        command.arg("--data-dir").arg(self.path("data")).arg("--kubelet-config").arg(self.path("kubelet.yaml"));
         self.process = Some(Process::start(command, &self.path("server.log"))?);
         Ok(())
     }
@@ -84,10 +93,24 @@ impl Cluster {
         &self.namespace
     }
 
+    /// Sets the fields of the KubeletConfiguration for the next start of the server.
+    fn configure_node(&self, fields: &str) -> Result<()> {
+        let text = format!("apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n{fields}");
+        Ok(fs::write(self.path("kubelet.yaml"), text)?)
+    }
+
+    /// The beginning of a `find` command for the node's cgroups, in either version of the hierarchy.
+    pub(crate) fn find_cgroups(&self) -> Result<String> {
+        let top = fs::read_to_string(self.path("data/node/cgroup"))?;
+        ensure!(top.starts_with("kubepods-"), "unexpected cgroup {top:?}");
+        Ok(format!("find /sys/fs/cgroup/{top} /sys/fs/cgroup/*/{top} 2>/dev/null"))
+    }
+
     /// Starts the server with the same data and further arguments.
     pub(crate) fn run_server(&mut self, further: &[&str]) -> Result<()> {
         let mut command = Command::new("nsenter");
         command.arg(self.enter()).arg(binary::raftsman()?).arg("server").arg("--data-dir").arg(self.path("data"));
+        command.arg("--kubelet-config").arg(self.path("kubelet.yaml"));
         command.args(["--node-name", "real"]).args(further);
         self.process = Some(Process::start(command, &self.path("server.log"))?);
         Ok(())
@@ -240,6 +263,7 @@ impl Drop for Cluster {
         self.kill_containers();
         self.kill_containers();
         self.unmount();
+        let _ = self.find_cgroups().and_then(|find| self.shell(&format!("{find} -type d -delete")));
         let _ = Command::new("ip").args(["netns", "delete", &self.namespace]).status();
     }
 }

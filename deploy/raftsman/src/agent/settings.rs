@@ -21,6 +21,7 @@ const FLAGS: &[&str] = &[
     "data-dir",
     "disable",
     "kubeconfig",
+    "kubelet-config",
     "kubelet-port",
     "log-format",
     "node-name",

@@ -44,7 +44,7 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: 
     super::network::start_ingress(config, api, supervisor);
     let cluster_dns = crate::network::start(machine(api, &config.node.name), config, supervisor).await;
     let options =
-        options(config, own_server(config, pki), cluster_dns).context("cannot read the resources of this machine")?;
+        options(config, own_server(config, pki), cluster_dns).context("cannot configure the node of this machine")?;
     let client = client(&options.node_name);
     node::start_real(client, options, engine, supervisor).await;
     Ok(())
@@ -115,6 +115,7 @@ fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
 /// The settings of this machine's node, in a server or an agent.
 pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<IpAddr>) -> Result<Options> {
     let mode = config.node.pod_network.to_possible_value().map(|mode| mode.get_name().to_owned());
+    let kubelet = config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose()?;
     Ok(Options {
         node_name: config.node.name.clone(),
         node_ip: config.advertise_address,
@@ -124,6 +125,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
         server: Some(server),
         real: Some(Real {
             root: config.data_dir.join("node"),
+            kubelet: kubelet.unwrap_or_default().into(),
             cluster_domain: "cluster.local".to_owned(),
             cluster_dns,
             secrets_in_memory: true,

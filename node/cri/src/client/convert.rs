@@ -70,6 +70,7 @@ pub(super) fn sandbox_config(config: &SandboxConfig) -> proto::PodSandboxConfig 
                 seccomp: Some(profile(if config.privileged { &Profile::Unconfined } else { &Profile::RuntimeDefault })),
             }),
             sysctls: config.sysctls.clone(),
+            resources: Some(resources(&config.resources)),
         }),
     }
 }
@@ -78,7 +79,6 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
     let mut labels = config.labels.clone();
     labels.insert(LABEL_POD_UID.to_owned(), pod.uid.clone());
     let env = |(key, value): &(String, String)| proto::KeyValue { key: key.clone(), value: value.clone() };
-    let resources = &config.resources;
     proto::ContainerConfig {
         metadata: Some(proto::ContainerMetadata { name: config.name.clone(), attempt: config.attempt }),
         image: Some(proto::ImageSpec { image: config.image.clone() }),
@@ -94,15 +94,19 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
         stdin_once: config.stdin_once,
         tty: config.tty,
         linux: Some(proto::LinuxContainerConfig {
-            resources: Some(proto::LinuxContainerResources {
-                cpu_period: resources.cpu_period,
-                cpu_quota: resources.cpu_quota,
-                cpu_shares: resources.cpu_shares,
-                memory_limit_in_bytes: resources.memory_limit_bytes,
-                oom_score_adj: resources.oom_score_adj,
-            }),
+            resources: Some(resources(&config.resources)),
             security_context: Some(security(&config.security, pod.host)),
         }),
+    }
+}
+
+pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources {
+    proto::LinuxContainerResources {
+        cpu_period: resources.cpu_period,
+        cpu_quota: resources.cpu_quota,
+        cpu_shares: resources.cpu_shares,
+        memory_limit_in_bytes: resources.memory_limit_bytes,
+        oom_score_adj: resources.oom_score_adj,
     }
 }
 
@@ -112,13 +116,17 @@ fn security(security: &Security, host: HostNamespaces) -> proto::LinuxContainerS
         true => Vec::new(),
         false => paths.iter().map(|path| (*path).to_owned()).collect(),
     };
+    let mut namespaces = namespaces(host);
+    if let Some(target) = security.pid_target.clone().filter(|_| !host.pid && !host.shared_pid) {
+        (namespaces.pid, namespaces.target_id) = (proto::NamespaceMode::Target.into(), target);
+    }
     proto::LinuxContainerSecurityContext {
         capabilities: Some(proto::Capability {
             add_capabilities: security.add_capabilities.clone(),
             drop_capabilities: security.drop_capabilities.clone(),
         }),
         privileged: security.privileged,
-        namespace_options: Some(namespaces(host)),
+        namespace_options: Some(namespaces),
         run_as_user: security.run_as_user.map(value),
         run_as_username: security.run_as_username.clone(),
         readonly_rootfs: security.readonly_rootfs,
@@ -189,11 +197,14 @@ fn mount(mount: &Mount) -> proto::Mount {
         Propagation::HostToContainer => proto::MountPropagation::PropagationHostToContainer,
         Propagation::Bidirectional => proto::MountPropagation::PropagationBidirectional,
     };
+    let (image, sub_path) = mount.image.clone().unzip();
     proto::Mount {
         container_path: mount.container_path.clone(),
         host_path: mount.host_path.clone(),
         readonly: mount.readonly,
         propagation: propagation.into(),
+        image: image.map(|image| proto::ImageSpec { image }),
+        image_sub_path: sub_path.unwrap_or_default(),
     }
 }
 
@@ -260,6 +271,7 @@ pub(super) fn image(image: proto::Image) -> Image {
         size_bytes: image.size,
         uid: image.uid.map(|uid| uid.value),
         username: image.username,
+        pinned: image.pinned,
     }
 }
 

@@ -5,7 +5,7 @@ use super::Usage;
 use crate::container_setup::storage::empty_dir_folder;
 use crate::container_setup::{ContainerSetup, HOSTS_FILE, TERMINATION_FOLDER, config};
 use crate::files::tree::disk_usage;
-use crate::pods::observed::{Observed, uid};
+use crate::pods::observed::{Observed, reported, uid};
 use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::Runtime;
@@ -105,6 +105,12 @@ impl Folders {
 }
 
 impl ContainerSetup {
+    /// Measures a pod with the containers in its status.
+    pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> Usage {
+        let containers = reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
+        self.measure(Folders::of(self, pod), containers, Arc::clone(runtime)).await.0
+    }
+
     /// Measures a pod and returns its usage with the duration of the measurement. Parts that cannot be measured, such as
     /// a container that has just ended, count as 0.
     async fn measure(
@@ -126,6 +132,7 @@ impl ContainerSetup {
         let measured = tokio::task::spawn_blocking(move || {
             let _slot = slot;
             let used = |folder: &PathBuf| disk_usage(folder, || abandoned.is_cancelled() || Instant::now() > deadline);
+            usage.layers.clone_from(&usage.containers);
             usage.files = folders.files.iter().map(used).sum();
             usage.volumes.extend(folders.volumes.iter().map(|(name, folder)| (name.clone(), used(folder))));
             usage.containers.iter_mut().for_each(|(name, bytes)| *bytes += used(&folders.logs.join(name)));

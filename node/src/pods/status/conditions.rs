@@ -8,8 +8,15 @@ use serde_json::{Value, json};
 
 const NO_SANDBOX: &str = "PodSandboxNotReady";
 /// The conditions that the agent writes.
-pub(super) const OWN: [&str; 5] =
-    ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
+pub(super) const OWN: [&str; 7] = [
+    "PodResizePending",
+    "PodResizeInProgress",
+    "PodReadyToStartContainers",
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    "PodScheduled",
+];
 
 impl StatusBuilder<'_> {
     pub(super) fn conditions(
@@ -88,8 +95,18 @@ impl StatusBuilder<'_> {
             // The scheduler sets this condition, too, but not for a pod that was created with a node name.
             ("PodScheduled", ("True", None, None)),
         ];
+        let termination = self.health.termination.as_ref().map(|it| ("TerminationByKubelet", it.message.clone()));
+        let temporary = [
+            ("DisruptionTarget", termination),
+            ("PodResizePending", self.context.resize_pending.clone()),
+            ("PodResizeInProgress", self.context.resize_in_progress.clone()),
+        ];
+        let temporary = temporary.into_iter().filter_map(|(type_, cause)| {
+            let (reason, message) = cause?;
+            Some((type_, ("True", Some(reason).filter(|it| !it.is_empty()), Some(message).filter(|it| !it.is_empty()))))
+        });
         let mut conditions: Vec<Value> = Vec::new();
-        for (type_, (status, reason, message)) in own {
+        for (type_, (status, reason, message)) in temporary.chain(own) {
             let before = conditions_of.iter().find(|condition| condition.type_ == type_ && condition.status == status);
             let since = before.and_then(|condition| condition.last_transition_time.as_ref()).map_or(now, |time| time.0);
             let mut condition = json!({ "type": type_, "status": status, "lastTransitionTime": seconds(since) });

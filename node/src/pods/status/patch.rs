@@ -63,6 +63,8 @@ fn conditions(before: &Value, now: &Value) -> Vec<(String, Value)> {
         return Vec::new();
     }
     let others = before.iter().filter(|one| !OWN.iter().any(|own| one["type"] == *own));
+    // Both the agent and other clients set `DisruptionTarget`.
+    let others = others.filter(|one| now.iter().all(|own| own["type"] != one["type"]));
     let order: Value = others.chain(now).map(|one| json!({ "type": one["type"] })).collect();
     vec![("$setElementOrder/conditions".to_owned(), order), ("conditions".to_owned(), Value::Array(items))]
 }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     SecurityContext, VolumeMount,
 };
 
-pub(super) fn check(container: &Container) -> Result<(), Rejection> {
+pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
     let Container {
         // `config`, `environment`, `worker`, `plan`.
         args: _,
@@ -23,7 +23,7 @@ pub(super) fn check(container: &Container) -> Result<(), Rejection> {
         termination_message_policy: _,
         tty: _,
         working_dir: _,
-        // Used only by `pods/resize`, which the agent does not act on.
+        // `resize`.
         resize_policy: _,
         env,
         lifecycle,

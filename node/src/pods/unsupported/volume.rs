@@ -3,13 +3,13 @@
 use super::Rejection;
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeFile, DownwardAPIVolumeSource,
-    EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, KeyToPath, PersistentVolumeClaimVolumeSource,
-    ProjectedVolumeSource, SecretProjection, SecretVolumeSource, ServiceAccountTokenProjection, Volume,
-    VolumeProjection,
+    EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, ImageVolumeSource, KeyToPath,
+    PersistentVolumeClaimVolumeSource, ProjectedVolumeSource, SecretProjection, SecretVolumeSource,
+    ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
 const KINDS: &str =
-    "only emptyDir, hostPath, configMap, secret, projected, downwardAPI, persistentVolumeClaim and ephemeral";
+    "only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, persistentVolumeClaim and ephemeral";
 
 pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
     let Volume {
@@ -19,6 +19,7 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
         empty_dir,
         ephemeral,
         host_path,
+        image,
         persistent_volume_claim,
         projected,
         secret,
@@ -34,7 +35,6 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
         gce_persistent_disk: _,
         git_repo: _,
         glusterfs: _,
-        image: _,
         iscsi: _,
         nfs: _,
         photon_persistent_disk: _,
@@ -60,6 +60,8 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
     } else if let Some(PersistentVolumeClaimVolumeSource { claim_name: _, read_only: _ }) = persistent_volume_claim {
         None
     } else if let Some(EphemeralVolumeSource { volume_claim_template: _ }) = ephemeral {
+        None
+    } else if let Some(ImageVolumeSource { pull_policy: _, reference: _ }) = image {
         None
     } else {
         Some(KINDS.to_owned())

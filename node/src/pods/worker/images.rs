@@ -4,7 +4,7 @@
 use super::{Failure, Worker};
 use crate::pods::image_name;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -44,10 +44,14 @@ impl Pulls {
 
 impl Worker {
     /// Returns false if the container has to wait; the reason is then in `context.waiting`.
-    pub(super) async fn ensure_image(&mut self, pod: &Pod, container: &Container) -> Result<bool, Failure> {
-        let image = container.image.as_deref().unwrap_or_default();
-        let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
-        let name = container.name.as_str();
+    pub(super) async fn ensure_image(
+        &mut self,
+        pod: &Pod,
+        name: &str,
+        image: &str,
+        policy: Option<&str>,
+    ) -> Result<bool, Failure> {
+        let policy = policy.unwrap_or("IfNotPresent");
         let recorder = self.shared.recorder.clone();
         // On simulated nodes, the image defines the behaviour of the container and need not be a valid name.
         if self.shared.setup.is_some()

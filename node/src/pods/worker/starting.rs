@@ -3,9 +3,11 @@
 
 use super::{Failure, Worker};
 use crate::container_setup::environment::Environment;
+use crate::container_setup::fields::find;
 use crate::container_setup::{ConfigError, ContainerSetup};
-use crate::pods::config;
 use crate::pods::observed::Observed;
+use crate::pods::status::Applied;
+use crate::pods::{config, ephemeral, unsupported};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_cri::SandboxStatus;
@@ -23,19 +25,24 @@ impl Worker {
         attempt: u32,
         after: Option<Timestamp>,
     ) -> Result<bool, Failure> {
-        let spec = pod.spec.clone().unwrap_or_default();
-        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-        let Some(container) = containers.into_iter().find(|container| container.name == name) else { return Ok(false) };
+        let debugger = ephemeral::all(pod).find(|one| one.name == name);
+        let converted = debugger.map(ephemeral::container);
+        let Some(container) = find(pod, name).or(converted.as_ref()) else { return Ok(false) };
         let Some(sandbox) = observed.sandbox() else { return Ok(false) };
-        if !self.ensure_image(pod, container).await? {
+        if let Some(Err(rejection)) = converted.as_ref().map(unsupported::container::check) {
+            return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
+        }
+        let image = container.image.as_deref().unwrap_or_default();
+        if !self.ensure_image(pod, name, image, container.image_pull_policy.as_deref()).await?
+            || !self.ensure_image_volumes(pod, container).await?
+        {
             return Ok(false);
         }
         let runtime = Arc::clone(&self.shared.runtime);
         let sandbox_config = self.sandbox_config(pod, sandbox.attempt).await?;
-        let container_config = match self.shared.setup.clone() {
+        let mut container_config = match self.shared.setup.clone() {
             None => config::container(pod, container, attempt),
             Some(setup) => {
-                let image = container.image.as_deref().unwrap_or_default();
                 let image = runtime.image_status(image).await?.unwrap_or_default();
                 let config = match self.environment(&setup, pod, container, sandbox).await {
                     Ok(envs) => setup.container(pod, container, sandbox, &image, attempt, envs).await,
@@ -49,6 +56,14 @@ impl Worker {
                 }
             }
         };
+        if let Some(target) = debugger.and_then(|one| one.target_container_name.as_deref()).filter(|it| !it.is_empty())
+        {
+            let Some(target) = observed.current(target) else {
+                let message = format!("unable to find target container {target}");
+                return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &message));
+            };
+            container_config.security.pid_target = Some(target.id.clone());
+        }
         if let Some(ended) = after {
             self.backoff.restarted(name, ended, Timestamp::now());
         }
@@ -57,6 +72,7 @@ impl Worker {
             Ok(id) => id,
             Err(error) => return Ok(self.cannot_start(pod, name, "CreateContainerError", error.description())),
         };
+        self.context.applied.insert(id.clone(), Applied::of(pod, container));
         self.shared.recorder.pod(pod, Some(name), false, "Created", "Container created".to_owned());
         if let Err(error) = runtime.start_container(&id).await {
             // The runtime keeps the container as ended. Its status has the cause, and it counts as a start.
@@ -90,7 +106,7 @@ impl Worker {
         }
     }
 
-    fn cannot_start(&mut self, pod: &Pod, name: &str, reason: &str, message: &str) -> bool {
+    pub(super) fn cannot_start(&mut self, pod: &Pod, name: &str, reason: &str, message: &str) -> bool {
         self.shared.recorder.pod(pod, Some(name), true, "Failed", format!("Error: {message}"));
         self.context.waiting.insert(name.to_owned(), (reason.to_owned(), message.to_owned()));
         false

@@ -1,13 +1,14 @@
 //! Stops containers and pods with their hooks and grace periods, and removes what they leave behind.
 
-use super::{Failure, Outcome, RETRY, Worker, grace};
+use super::{Failure, Outcome, RETRY, Shared, Worker, grace};
 use crate::container_setup::fields::find;
 use crate::hooks;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::termination_order::TerminationOrder;
+use crate::static_pods::is_static;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::api::{DeleteParams, Preconditions};
-use node_cri::{ContainerStatus, Error, Runtime};
+use node_cri::{ContainerStatus, Error};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -131,7 +132,11 @@ impl Worker {
         for sandbox in &observed.sandboxes {
             self.shared.runtime.remove_pod_sandbox(&sandbox.id).await?;
         }
+        self.shared.release(uid(pod)).await?;
         self.remove_folders(pod).await;
+        if is_static(pod) {
+            return Ok(Outcome::Gone);
+        }
         let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
         let parameters = DeleteParams {
             grace_period_seconds: Some(0),
@@ -150,7 +155,7 @@ impl Worker {
     /// in that case the next start of the agent removes the rest.
     pub(super) async fn clean_up(&self, pod: &Pod, token: &CancellationToken) {
         let mut wait = RETRY;
-        while let Err(error) = remove_from_runtime(self.shared.runtime.as_ref(), uid(pod)).await {
+        while let Err(error) = remove_from_runtime(&self.shared, uid(pod)).await {
             let name = pod.metadata.name.as_deref();
             tracing::warn!(pod = name, %error, "failed to remove the containers of a deleted pod; retrying in {wait:?}");
             tokio::select! {
@@ -178,8 +183,9 @@ impl Worker {
     }
 }
 
-/// Stops and removes all containers and sandboxes of a pod.
-async fn remove_from_runtime(runtime: &dyn Runtime, uid: &str) -> Result<(), Error> {
+/// Stops and removes all containers and sandboxes of a pod, and releases its resources.
+async fn remove_from_runtime(shared: &Shared, uid: &str) -> Result<(), Failure> {
+    let runtime = shared.runtime.as_ref();
     let observed = Observed::read(runtime, uid).await?;
     let stops = observed.running().map(|one| runtime.stop_container(&one.id, GRACE_FORCED));
     futures::future::try_join_all(stops).await?;
@@ -187,7 +193,7 @@ async fn remove_from_runtime(runtime: &dyn Runtime, uid: &str) -> Result<(), Err
         runtime.stop_pod_sandbox(&sandbox.id).await?;
         runtime.remove_pod_sandbox(&sandbox.id).await?;
     }
-    Ok(())
+    Ok(shared.release(uid).await?)
 }
 
 /// Waits until containers have to be stopped in another way: the pod is deleted while others still run, its grace period is

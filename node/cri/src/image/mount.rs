@@ -1,0 +1,34 @@
+//! Mounts images with `ctr`. containerd supports the image volumes of CRI only since version 2.1.
+
+use super::{Importer, NAMESPACE};
+use crate::runtime::{Error, ErrorKind, Result};
+use std::path::Path;
+use std::time::Duration;
+use tokio::process::Command;
+
+const COMMAND_MAX: Duration = Duration::from_secs(2 * 60);
+
+impl Importer {
+    pub(crate) async fn mount(&self, image: &str, target: &Path) -> Result<()> {
+        // The snapshot is named after the folder, and can be left from before a restart of the machine.
+        self.unmount(target).await?;
+        let target = target.to_string_lossy();
+        self.run_ctr(&["images", "mount", image, &target]).await?;
+        // Without the label, containerd removes the snapshot after a day.
+        self.run_ctr(&["snapshots", "label", &target, "containerd.io/gc.root=volume"]).await
+    }
+
+    pub(crate) async fn unmount(&self, target: &Path) -> Result<()> {
+        self.run_ctr(&["images", "unmount", "--rm", &target.to_string_lossy()]).await
+    }
+
+    async fn run_ctr(&self, arguments: &[&str]) -> Result<()> {
+        let failed = |cause: &str| Error::new(ErrorKind::Other, format!("ctr {}: {cause}", arguments.join(" ")));
+        let mut command = Command::new(&self.ctr);
+        command.arg("-a").arg(&self.socket).args(["-n", NAMESPACE]).args(arguments);
+        command.env("CONTAINERD_SNAPSHOTTER", self.snapshotter).kill_on_drop(true);
+        let output = tokio::time::timeout(COMMAND_MAX, command.output()).await.map_err(|_| failed("timed out"))?;
+        let output = output.map_err(|error| failed(&error.to_string()))?;
+        if output.status.success() { Ok(()) } else { Err(failed(String::from_utf8_lossy(&output.stderr).trim())) }
+    }
+}

@@ -1,0 +1,163 @@
+//! The cgroups of a node's pods. The runtime creates those of the containers below them.
+//!
+//! ```text
+//! kubepods            capacity without the reserved resources
+//!   podUID            Guaranteed pods
+//!   burstable         CPU weight of the requests of its pods
+//!     podUID
+//!   besteffort        lowest CPU weight
+//!     podUID
+//! ```
+//!
+//! Unless `cgroupRoot` is set, `kubepods` has a random suffix. Several agents and a kubelet, which kills the unknown pods in
+//! its own tree, can therefore share a machine.
+
+mod hierarchy;
+mod systemd;
+mod usage;
+
+use crate::options::{Capacity, Real};
+use crate::pods::observed::uid;
+use crate::pods::resources::{self, Size, qos_class};
+use crate::pods::roster::Roster;
+use crate::stats::machine;
+use crate::tasks::blocking;
+use hierarchy::Hierarchy;
+use k8s_openapi::api::core::v1::Pod;
+use node_cri::CgroupDriver;
+use std::{fs, io};
+use tokio::sync::Mutex;
+
+pub(crate) use usage::Usage;
+
+/// File in the agent's folder with the name of the top cgroup.
+const NAME_FILE: &str = "cgroup";
+const TOP: &str = "kubepods";
+
+/// The names of a cgroup and its parents, from the root downwards.
+type Name = Vec<String>;
+
+pub(crate) struct Cgroups {
+    hierarchy: Hierarchy,
+    driver: CgroupDriver,
+    top: Name,
+    pod_pids_max: Option<u64>,
+    /// The CPU request that the cgroup of the Burstable class has now.
+    burstable_milli_cpu: Mutex<Option<u64>>,
+}
+
+impl Cgroups {
+    /// Creates the cgroups of the node and of the QoS classes.
+    pub(crate) async fn create(real: &Real, capacity: &Capacity, driver: CgroupDriver) -> io::Result<Self> {
+        let cgroups = Self {
+            hierarchy: Hierarchy::of_machine(),
+            driver,
+            top: top(real)?,
+            pod_pids_max: real.kubelet.pod_pids_limit,
+            burstable_milli_cpu: Mutex::default(),
+        };
+        let reserved = &real.kubelet.reserved;
+        let size = Size { cpu_request: capacity.milli_cpu.saturating_sub(reserved.milli_cpu), ..Size::default() };
+        let pids =
+            machine::pids().filter(|_| reserved.pids > 0).map(|pids| pids.capacity.saturating_sub(reserved.pids));
+        let memory_limit = Some(capacity.memory_bytes.saturating_sub(reserved.memory_bytes));
+        match cgroups.set(&cgroups.top, Size { memory_limit, ..size }, pids).await {
+            // cgroup v1 rejects a limit below the present usage. Eviction enforces it then.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => cgroups.set(&cgroups.top, size, pids).await?,
+            result => result?,
+        }
+        cgroups.set(&cgroups.class("BestEffort"), Size::default(), None).await?;
+        Ok(cgroups)
+    }
+
+    /// The path of a pod's cgroup, from the root of the hierarchy.
+    pub(crate) fn path_of(&self, pod: &Pod) -> String {
+        self.path(&self.pod(qos_class(pod), uid(pod)))
+    }
+
+    /// Creates the cgroup of a pod or changes its limits.
+    pub(crate) async fn set_pod(&self, pod: &Pod, size: Size, roster: &Roster) -> io::Result<()> {
+        self.weigh_burstable(roster).await?;
+        self.set(&self.pod(qos_class(pod), uid(pod)), size, self.pod_pids_max).await
+    }
+
+    /// Removes the cgroup of a pod whose containers have ended.
+    pub(crate) async fn remove_pod(&self, uid: &str, roster: &Roster) -> io::Result<()> {
+        for name in ["Guaranteed", "Burstable", "BestEffort"].map(|class| self.pod(class, uid)) {
+            let (hierarchy, path) = (self.hierarchy.clone(), self.path(&name));
+            if self.driver == CgroupDriver::Systemd && hierarchy.folder("memory", &path).exists() {
+                systemd::stop(&name).await?;
+            }
+            blocking(move || hierarchy.remove(&path)).await?;
+        }
+        self.weigh_burstable(roster).await
+    }
+
+    /// The usage of all pods together.
+    pub(crate) fn usage(&self) -> Option<Usage> {
+        Usage::read(&self.hierarchy, self.path(&self.top))
+    }
+
+    /// The usage of a pod, or of one of its containers.
+    pub(crate) fn usage_of(&self, pod: &Pod, container_id: Option<&str>) -> Option<Usage> {
+        let path = self.path_of(pod);
+        // The ID is from the pod's status, which other clients can write.
+        let Some(id) = container_id.map(|id| id.replace(['/', '.'], "_")) else {
+            return Usage::read(&self.hierarchy, path);
+        };
+        // The names of containerd, CRI-O and Docker, and that of containerd for a sandbox without a parent.
+        let suffix = if self.driver == CgroupDriver::Systemd { ".scope" } else { "" };
+        let paths = ["", "cri-containerd-", "crio-", "docker-"].map(|prefix| format!("{path}/{prefix}{id}{suffix}"));
+        paths.into_iter().chain([format!("/k8s.io/{id}")]).find_map(|path| Usage::read(&self.hierarchy, path))
+    }
+
+    async fn weigh_burstable(&self, roster: &Roster) -> io::Result<()> {
+        let mut present = self.burstable_milli_cpu.lock().await;
+        let pods = roster.active().into_iter().filter(|pod| qos_class(pod) == "Burstable");
+        let cpu_request = pods.map(|pod| resources::request(&pod, "cpu")).fold(0, u64::saturating_add);
+        if *present != Some(cpu_request) {
+            self.set(&self.class("Burstable"), Size { cpu_request, ..Size::default() }, None).await?;
+            *present = Some(cpu_request);
+        }
+        Ok(())
+    }
+
+    async fn set(&self, name: &Name, size: Size, pids_max: Option<u64>) -> io::Result<()> {
+        let (hierarchy, path) = (self.hierarchy.clone(), self.path(name));
+        match self.driver {
+            CgroupDriver::Systemd => systemd::set(name, size, pids_max, hierarchy.is_v2).await,
+            CgroupDriver::Cgroupfs => blocking(move || hierarchy.set(&path, size, pids_max)).await,
+        }
+    }
+
+    fn class(&self, class: &str) -> Name {
+        let below = matches!(class, "Burstable" | "BestEffort").then(|| class.to_lowercase());
+        self.top.iter().cloned().chain(below).collect()
+    }
+
+    fn pod(&self, class: &str, uid: &str) -> Name {
+        [self.class(class), vec![format!("pod{uid}")]].concat()
+    }
+
+    fn path(&self, name: &Name) -> String {
+        match self.driver {
+            CgroupDriver::Cgroupfs => format!("/{}", name.join("/")),
+            CgroupDriver::Systemd => systemd::path(name),
+        }
+    }
+}
+
+fn top(real: &Real) -> io::Result<Name> {
+    if let Some(root) = &real.kubelet.cgroup_root {
+        let parents = root.split('/').filter(|part| !part.is_empty());
+        return Ok(parents.chain([TOP]).map(str::to_owned).collect());
+    }
+    let file = real.root.join(NAME_FILE);
+    if let Some(name) = fs::read_to_string(&file).ok().filter(|name| name.starts_with(TOP)) {
+        return Ok(vec![name]);
+    }
+    let name = format!("{TOP}-{:08x}", rand::random::<u32>());
+    fs::create_dir_all(&real.root)?;
+    fs::write(file, &name)?;
+    Ok(vec![name])
+}

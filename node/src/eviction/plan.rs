@@ -1,0 +1,138 @@
+//! Decides if the node is under pressure, and which pod to evict. Pure.
+
+use super::policy::{Policy, Resource, Signal};
+use crate::node::state::Pressure;
+use crate::pods::plan::{EVICTED, EVICTION_GRACE_SECONDS, PodFailure};
+use crate::pods::resources::{priority, request};
+use crate::pods::worker::grace;
+use crate::stats::machine::Level;
+use api_machinery::quantity::{Format, Quantity};
+use k8s_openapi::api::core::v1::Pod;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// Memory has two levels: that of the machine and that of the cgroup of all pods.
+pub(super) type Levels = Vec<(Signal, Level)>;
+
+#[derive(Default)]
+pub(super) struct Tracker {
+    /// By the index of the threshold.
+    met_since: BTreeMap<usize, Instant>,
+    last_short_at: BTreeMap<Resource, Instant>,
+}
+
+/// A threshold that requires an eviction.
+pub(super) struct Shortage {
+    pub(super) signal: Signal,
+    is_soft: bool,
+    threshold: u64,
+    available: u64,
+}
+
+impl Tracker {
+    /// Returns the node's conditions and its most urgent shortage.
+    pub(super) fn observe(&mut self, policy: &Policy, levels: &Levels, now: Instant) -> (Pressure, Option<Shortage>) {
+        let mut shortages = Vec::new();
+        for (index, one) in policy.thresholds.iter().enumerate() {
+            let since = self.met_since.remove(&index);
+            let needed = |all| one.amount.of(all).saturating_add(since.map_or(0, |_| one.reclaim.of(all)));
+            // File systems that do not count inodes report a capacity of 0.
+            let is_short = |level: &Level| level.capacity > 0 && level.available < needed(level.capacity);
+            let Some(&(signal, level)) = levels.iter().find(|(signal, level)| *signal == one.signal && is_short(level))
+            else {
+                continue;
+            };
+            let since = since.unwrap_or(now);
+            self.met_since.insert(index, since);
+            self.last_short_at.insert(signal.resource(), now);
+            if now - since >= one.grace {
+                let threshold = one.amount.of(level.capacity);
+                shortages.push(Shortage {
+                    signal,
+                    is_soft: !one.grace.is_zero(),
+                    threshold,
+                    available: level.available,
+                });
+            }
+        }
+        let lacks = |resource| self.last_short_at.get(&resource).is_some_and(|at| now - *at < policy.transition_period);
+        let disk = lacks(Resource::Storage) || lacks(Resource::Inodes);
+        let pressure = Pressure { memory: lacks(Resource::Memory), disk, pids: lacks(Resource::Pids) };
+        (pressure, shortages.into_iter().min_by_key(|one| (one.signal, one.is_soft)))
+    }
+}
+
+impl Shortage {
+    /// The status of the evicted pod, with the kubelet's message.
+    pub(super) fn failure(&self, policy: &Policy, pod: &Pod) -> PodFailure {
+        let [threshold, available] =
+            [self.threshold, self.available].map(|units| Quantity::from_units(units.cast_signed(), Format::BinarySi));
+        let resource = self.signal.resource().name();
+        let message = format!(
+            "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
+        );
+        let seconds = match self.is_soft {
+            true => grace(pod, None).as_secs().cast_signed().min(policy.pod_grace_seconds_max),
+            false => EVICTION_GRACE_SECONDS,
+        };
+        PodFailure { reason: EVICTED.to_owned(), event: message.clone(), message, grace_seconds: Some(seconds) }
+    }
+}
+
+/// Selects among pods with their usage: first those that use more than they request, then by lowest priority, then by excess.
+pub(super) fn victim(candidates: &[(u64, Arc<Pod>)], resource: Resource) -> Option<&Pod> {
+    let rank = |(used, pod): &&(u64, Arc<Pod>)| {
+        let excess = i128::from(*used) - i128::from(request(pod, resource.name()));
+        (excess > 0, Reverse(priority(pod)), excess)
+    };
+    candidates.iter().max_by_key(rank).map(|(_, pod)| &**pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::kubelet_config;
+    use serde_json::json;
+    use std::time::Duration;
+
+    /// Each step has the second, the free GiB of 1000, and if pressure and an eviction follow.
+    fn check(config: &str, steps: &[(u64, u64, bool, bool)]) {
+        let (policy, mut tracker, start) =
+            (kubelet_config(config).unwrap().eviction, Tracker::default(), Instant::now());
+        for &(second, free, has_pressure, evicts) in steps {
+            let levels = vec![
+                (Signal::NodeBytes, Level { available: free << 30, capacity: 1000 << 30 }),
+                (Signal::NodeInodes, Level { available: 0, capacity: 0 }),
+            ];
+            let (pressure, shortage) = tracker.observe(&policy, &levels, start + Duration::from_secs(second));
+            assert_eq!((pressure.disk, shortage.is_some()), (has_pressure, evicts), "{config} at {second}");
+        }
+    }
+
+    // proves: KL-17
+    #[test]
+    fn thresholds_have_grace_periods_minimum_reclaims_and_a_transition_period() {
+        check("", &[(0, 2, false, false), (1, 0, true, true), (300, 2, true, false), (301, 2, false, false)]);
+        check(
+            "evictionSoft: {nodefs.available: 10%}\nevictionSoftGracePeriod: {nodefs.available: 1m}",
+            &[(0, 99, true, false), (30, 100, true, false), (60, 99, true, false), (120, 99, true, true)],
+        );
+        check(
+            "evictionHard: {nodefs.available: 5Gi, nodefs.inodesFree: 9}\nevictionMinimumReclaim: {nodefs.available: 2Gi}",
+            &[(0, 6, false, false), (1, 4, true, true), (2, 6, true, true), (3, 7, true, false)],
+        );
+    }
+
+    #[test]
+    fn pods_above_their_request_go_first_and_then_those_with_low_priority() {
+        let in_order = [(0, 10, 50), (0, 90, 100), (5, 0, 900), (-1, 999, 998)].map(|(priority, request, used)| {
+            let spec = json!({"priority": priority, "resources": {"requests": {"memory": format!("{request}")}}});
+            (used, Arc::new(serde_json::from_value::<Pod>(json!({ "spec": spec })).unwrap()))
+        });
+        for (first, (_, pod)) in in_order.iter().enumerate() {
+            assert_eq!(victim(&in_order[first..], Resource::Memory), Some(&**pod));
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Decisions about changed resources of a running pod (`pods/resize`). Pure.
+//!
+//! ```text
+//! desired (spec) --PodResizePending--> allocated (roster) --PodResizeInProgress--> applied (runtime, status)
+//! ```
+//!
+//! The agent writes no checkpoint: after a restart, the pod's status has the applied resources.
+
+use super::observed::containers;
+use super::resources::{self, List, Size};
+use crate::options::Capacity;
+use api_machinery::quantity::Quantity;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+
+/// Reason and message of a condition about a resize.
+pub(crate) type Obstacle = (&'static str, String);
+
+/// Reason of a resize that may fit when other pods end or shrink.
+pub(crate) const DEFERRED: &str = "Deferred";
+
+pub(crate) fn has_same_resources(a: &Pod, b: &Pod) -> bool {
+    let is_same = |(a, b): (&Container, &Container)| a.resources == b.resources;
+    containers(a).zip(containers(b)).all(is_same) && a.spec.iter().zip(&b.spec).all(|(a, b)| a.resources == b.resources)
+}
+
+/// Returns `pod` with the resources of `other`, which is another version of it.
+pub(crate) fn with_resources_of(pod: &Pod, other: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    if let (Some(spec), Some(other_spec)) = (&mut pod.spec, &other.spec) {
+        spec.resources.clone_from(&other_spec.resources);
+        containers_mut(spec).zip(containers(other)).for_each(|(own, other)| own.resources.clone_from(&other.resources));
+    }
+    pod
+}
+
+/// Returns the pod with the resources that its status reports.
+pub(crate) fn as_reported(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    let (Some(spec), Some(status)) = (&mut pod.spec, &pod.status) else { return pod };
+    for container in containers_mut(spec) {
+        let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+        let reported = statuses.find(|one| one.name == container.name).and_then(|one| one.resources.clone());
+        if let Some(reported) = reported.filter(|_| container.resources.is_some()) {
+            container.resources = Some(reported);
+        }
+    }
+    let overhead = resources::read(spec.overhead.as_ref());
+    let restore = |own: &mut Option<List>, reported: &Option<List>| {
+        for (name, total) in resources::read(reported.as_ref()) {
+            if let Some(amount) = own.as_mut().and_then(|own| own.get_mut(&name)) {
+                amount.0 = total.minus(overhead.get(&name).copied().unwrap_or(Quantity::ZERO)).to_string();
+            }
+        }
+    };
+    if let (Some(own), Some(reported)) = (&mut spec.resources, &status.resources) {
+        restore(&mut own.requests, &reported.requests);
+        restore(&mut own.limits, &reported.limits);
+    }
+    pod
+}
+
+/// Returns the reason why the node cannot grant the desired requests, with the kubelet's message. Lower requests always fit.
+pub(crate) fn obstacle(desired: &Pod, allocated: &Pod, others: &[&Pod], allocatable: &Capacity) -> Option<Obstacle> {
+    let mut deferred = None;
+    for (name, all) in [("memory", allocatable.memory_bytes), ("cpu", allocatable.milli_cpu)] {
+        let requested = resources::request(desired, name);
+        if requested <= resources::request(allocated, name) {
+            continue;
+        }
+        if requested > all {
+            let message = format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {all}");
+            return Some(("Infeasible", message));
+        }
+        let used = others.iter().map(|other| resources::request(other, name)).fold(0, u64::saturating_add);
+        if used > all - requested {
+            let amounts = format!("requested: {requested}, used: {used}, capacity: {all}");
+            deferred = Some((DEFERRED, format!("Node didn't have enough resource: {name}, {amounts}")));
+        }
+    }
+    deferred
+}
+
+/// True if the container's `resizePolicy` requires a restart for this change.
+pub(crate) fn needs_restart(container: &Container, from: Size, to: Size) -> bool {
+    let mut policies = container.resize_policy.iter().flatten().filter(|one| one.restart_policy == "RestartContainer");
+    policies.any(|policy| match policy.resource_name.as_str() {
+        "cpu" => (from.cpu_request, from.cpu_limit) != (to.cpu_request, to.cpu_limit),
+        _ => (from.memory_request, from.memory_limit) != (to.memory_request, to.memory_limit),
+    })
+}
+
+fn containers_mut(spec: &mut PodSpec) -> impl Iterator<Item = &mut Container> {
+    spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
+}

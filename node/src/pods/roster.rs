@@ -1,0 +1,182 @@
+//! The pods that the node has admitted, with the resources that it has allocated to them.
+//!
+//! The watch of pods writes the roster. Admission, statistics and eviction read it, and each worker reads its own entry.
+
+use super::observed::uid;
+use super::plan::{PodFailure, is_terminal};
+use super::resize::{self, Obstacle};
+use crate::options::Capacity;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Time between two checks if a terminated pod has stopped.
+const STOP_POLL: Duration = Duration::from_millis(200);
+
+/// Entries by pod UID.
+#[derive(Default)]
+pub(crate) struct Roster(Mutex<BTreeMap<String, Entry>>);
+
+#[derive(Clone)]
+pub(crate) struct Entry {
+    /// The newest version of the pod, but with the allocated resources in its spec.
+    pub(crate) pod: Arc<Pod>,
+    /// Set while the desired resources are not allocated.
+    pub(crate) pending: Option<Obstacle>,
+    /// Set if the node has decided to end the pod.
+    pub(crate) termination: Option<PodFailure>,
+    /// The copy of a static pod in the API server.
+    mirror: Option<Arc<Pod>>,
+    desired: Arc<Pod>,
+    /// True if the pod has ended and its resources are free, even if the API server does not know that yet.
+    has_ended: bool,
+    wake: Arc<Notify>,
+}
+
+impl Entry {
+    fn is_active(&self) -> bool {
+        !self.has_ended && !is_terminal(&self.pod)
+    }
+}
+
+impl Roster {
+    /// Adds an admitted pod. `wake` is notified when its entry changes for other reasons than a change of the pod.
+    pub(crate) fn add(&self, desired: Arc<Pod>, wake: Arc<Notify>) {
+        let reported = resize::as_reported(&desired);
+        // The resize is decided later, when the other pods of the node are known.
+        let (pod, pending) = match resize::has_same_resources(&desired, &reported) {
+            true => (Arc::clone(&desired), None),
+            false => (Arc::new(reported), Some((resize::DEFERRED, String::new()))),
+        };
+        let entry = Entry { pod, pending, termination: None, mirror: None, desired, has_ended: false, wake };
+        self.0.lock().insert(uid(&entry.pod).to_owned(), entry);
+    }
+
+    /// Stores a new version of a pod, and allocates its resources if they fit.
+    pub(crate) fn update(&self, desired: &Arc<Pod>, allocatable: &Capacity) {
+        let mut entries = self.0.lock();
+        let Some(entry) = entries.get_mut(uid(desired)) else { return };
+        entry.desired = Arc::clone(desired);
+        if resize::has_same_resources(desired, &entry.pod) {
+            (entry.pod, entry.pending) = (Arc::clone(desired), None);
+        } else {
+            entry.pod = Arc::new(resize::with_resources_of(desired, &entry.pod));
+            allocate(&mut entries, uid(desired), allocatable);
+        }
+    }
+
+    /// Allocates the deferred resizes that fit now, those of pods with a higher priority first.
+    pub(crate) fn retry_resizes(&self, allocatable: &Capacity) {
+        let mut entries = self.0.lock();
+        let deferred = entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))));
+        let mut deferred: Vec<Arc<Pod>> = deferred.map(|entry| Arc::clone(&entry.pod)).collect();
+        deferred.sort_by_key(|pod| std::cmp::Reverse(super::resources::priority(pod)));
+        deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable));
+    }
+
+    pub(crate) fn remove(&self, uid: &str) {
+        self.0.lock().remove(uid);
+    }
+
+    pub(crate) fn get(&self, uid: &str) -> Option<Entry> {
+        self.0.lock().get(uid).cloned()
+    }
+
+    /// The pods that use resources of the node.
+    pub(crate) fn active(&self) -> Vec<Arc<Pod>> {
+        self.0.lock().values().filter(|entry| entry.is_active()).map(|entry| Arc::clone(&entry.pod)).collect()
+    }
+
+    /// Makes the pod's worker end the pod, and waits until it has released its resources. Callers limit the time.
+    pub(crate) async fn terminate(&self, uid: &str, failure: PodFailure) {
+        if let Some(entry) = self.0.lock().get_mut(uid) {
+            entry.termination = Some(failure);
+            entry.wake.notify_one();
+        }
+        while self.get(uid).is_some_and(|entry| !entry.has_ended) {
+            tokio::time::sleep(STOP_POLL).await;
+        }
+    }
+
+    pub(crate) fn set_mirror(&self, uid: &str, mirror: Option<&Arc<Pod>>) {
+        if let Some(entry) = self.0.lock().get_mut(uid).filter(|entry| entry.mirror.as_ref() != mirror) {
+            entry.mirror = mirror.cloned();
+            entry.wake.notify_one();
+        }
+    }
+
+    /// Stores fields in the status of a static pod, and returns its mirror pod.
+    pub(crate) fn set_status(&self, uid: &str, fields: &Value) -> Option<Arc<Pod>> {
+        let mut entries = self.0.lock();
+        let entry = entries.get_mut(uid)?;
+        let mut status = json!(entry.pod.status);
+        status.as_object_mut()?.extend(fields.as_object()?.clone());
+        let status = serde_json::from_value(status).ok()?;
+        if entry.pod.status != status {
+            Arc::make_mut(&mut entry.pod).status = status;
+            entry.wake.notify_one();
+        }
+        entry.mirror.clone().filter(|_| entry.pod.metadata.deletion_timestamp.is_none())
+    }
+
+    pub(crate) fn set_ended(&self, uid: &str) {
+        if let Some(entry) = self.0.lock().get_mut(uid) {
+            entry.has_ended = true;
+        }
+    }
+}
+
+fn allocate(entries: &mut BTreeMap<String, Entry>, key: &str, allocatable: &Capacity) {
+    let Some((key, mut entry)) = entries.remove_entry(key) else { return };
+    let others: Vec<&Pod> = entries.values().filter(|other| other.is_active()).map(|other| &*other.pod).collect();
+    let pending = resize::obstacle(&entry.desired, &entry.pod, &others, allocatable);
+    if pending.is_none() {
+        entry.pod = Arc::clone(&entry.desired);
+    }
+    if pending != entry.pending {
+        entry.pending = pending;
+        entry.wake.notify_one();
+    }
+    entries.insert(key, entry);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pods::resources::request;
+
+    const NODE: Capacity = Capacity { milli_cpu: 4000, memory_bytes: 0, ephemeral_storage_bytes: 0, pods: 9 };
+
+    /// A pod that runs with 2 CPUs and desires `cpu`.
+    fn pod(uid: &str, cpu: &str) -> Arc<Pod> {
+        let containers = |cpu: &str| json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
+        let (spec, status) = (json!({"containers": containers(cpu)}), json!({"containerStatuses": containers("2")}));
+        Arc::new(serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec, "status": status})).unwrap())
+    }
+
+    // proves: KL-20
+    #[test]
+    fn a_resize_waits_until_it_fits_also_after_a_restart_of_the_agent() {
+        let roster = Roster::default();
+        let state = || {
+            roster.retry_resizes(&NODE);
+            let entry = roster.get("a").unwrap();
+            (request(&entry.pod, "cpu"), entry.pending.map(|pending| pending.0))
+        };
+        roster.add(pod("a", "3"), Arc::default());
+        roster.add(pod("b", "2"), Arc::default());
+        assert_eq!(state(), (2000, Some("Deferred")));
+        roster.update(&pod("b", "1"), &NODE);
+        assert_eq!(state(), (3000, None));
+        roster.update(&pod("a", "5"), &NODE);
+        assert_eq!(state(), (3000, Some("Infeasible")));
+        roster.update(&pod("a", "4"), &NODE);
+        assert_eq!(state(), (3000, Some("Deferred")));
+        roster.set_ended("b");
+        assert_eq!(state(), (4000, None));
+    }
+}

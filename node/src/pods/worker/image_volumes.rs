@@ -1,0 +1,46 @@
+//! Provides the volumes that contain the files of an image.
+
+use super::{Failure, Shared, Worker};
+use crate::container_setup::storage::IMAGE;
+use crate::pods::observed::uid;
+use crate::volumes::{mounts, volume_folder};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use std::path::Path;
+use std::{fs, io};
+
+impl Worker {
+    /// Pulls and mounts the image volumes of a container. Returns false if the container has to wait for an image.
+    pub(super) async fn ensure_image_volumes(&mut self, pod: &Pod, container: &Container) -> Result<bool, Failure> {
+        let Some(root) = self.shared.options.real.as_ref().map(|real| real.root.clone()) else { return Ok(true) };
+        for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+            let is_used = container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
+            let Some(source) = volume.image.as_ref().filter(|_| is_used) else { continue };
+            let folder = volume_folder(&root, uid(pod), IMAGE, &volume.name);
+            if mounts::is_mounted(&folder)? {
+                continue;
+            }
+            let image = source.reference.as_deref().unwrap_or_default();
+            if !self.ensure_image(pod, &container.name, image, source.pull_policy.as_deref()).await? {
+                return Ok(false);
+            }
+            let id = self.shared.runtime.image_status(image).await?.unwrap_or_default().id;
+            fs::create_dir_all(&folder)?;
+            if let Err(error) = self.shared.runtime.mount_image(&id, &folder).await {
+                return Ok(self.cannot_start(pod, &container.name, "ImageVolumeMountFailed", &error.message));
+            }
+            fs::write(folder.with_added_extension("id"), id)?;
+        }
+        Ok(true)
+    }
+}
+
+impl Shared {
+    pub(super) async fn unmount_images(&self, root: &Path, uid: &str) -> io::Result<()> {
+        let entries = fs::read_dir(volume_folder(root, uid, IMAGE, "")).into_iter().flatten().flatten();
+        let folders: Vec<_> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
+        for folder in folders {
+            self.runtime.unmount_image(&folder).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! Applies the allocated resources to the cgroups of a pod and its running containers.
+
+use super::Worker;
+use crate::container_setup::fields::find;
+use crate::container_setup::security;
+use crate::pods::observed::{Observed, reported};
+use crate::pods::resize;
+use crate::pods::resources::Size;
+use crate::pods::status::Applied;
+use k8s_openapi::api::core::v1::Pod;
+use node_cri::ContainerState;
+
+impl Worker {
+    /// Resizes the pod, and marks the containers that need a restart for it. An error only becomes a condition of the pod,
+    /// because crashed containers must still be restarted.
+    pub(super) async fn resize(&mut self, pod: &Pod, observed: &Observed) {
+        let is_running = |id: &str| observed.running().any(|one| one.id == id);
+        self.context.applied.retain(|id, _| is_running(id));
+        self.health.resized.retain(|id| !is_running(id) && observed.containers.iter().any(|one| one.id == *id));
+        let before = self.context.resize_in_progress.take();
+        if observed.sandbox().is_none() || pod.metadata.deletion_timestamp.is_some() {
+            return;
+        }
+        self.context.resize_in_progress = match self.try_to_resize(pod, observed).await {
+            Ok(true) => None,
+            Ok(false) => Some(("", String::new())),
+            Err(message) => {
+                if before.is_none_or(|(reason, _)| reason.is_empty()) {
+                    self.shared.recorder.pod(pod, None, true, "ResizeError", format!("Pod resize error: {message}"));
+                }
+                Some(("Error", message))
+            }
+        };
+    }
+
+    /// Returns true if all resources are applied. The pod's cgroup grows before its containers and shrinks after them.
+    async fn try_to_resize(&mut self, pod: &Pod, observed: &Observed) -> Result<bool, String> {
+        let wanted = Size::of_pod(pod);
+        let present = self.cgroup_size.unwrap_or_else(|| Size::of_pod(&resize::as_reported(pod)));
+        self.adopt_containers(pod, observed);
+        self.set_cgroup(pod, wanted.widened(present)).await?;
+        let (mut is_complete, mut has_changed) = (true, wanted != present);
+        for one in observed.running().filter(|one| one.state == ContainerState::Running) {
+            let (Some(container), Some(applied)) = (find(pod, &one.name), self.context.applied.get(&one.id)) else {
+                continue;
+            };
+            let (from, to) = (applied.size, Applied::of(pod, container));
+            if resize::needs_restart(container, from, to.size) {
+                self.health.resized.insert(one.id.clone());
+                is_complete = false;
+                continue;
+            }
+            if from.for_kernel() != to.size.for_kernel() {
+                self.check_memory(pod, Some(&one.id), from, to.size)
+                    .map_err(|error| format!("container {:?}: {error}", one.name))?;
+                let resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
+                let updated = self.shared.runtime.update_container_resources(&one.id, &resources).await;
+                updated.map_err(|error| error.to_string())?;
+                has_changed = true;
+            }
+            self.context.applied.insert(one.id.clone(), to);
+        }
+        if !is_complete {
+            return Ok(false);
+        }
+        self.check_memory(pod, None, present, wanted)?;
+        self.set_cgroup(pod, wanted).await?;
+        if has_changed {
+            self.shared.recorder.pod(pod, None, false, "ResizeCompleted", "Pod resize completed".to_owned());
+        }
+        Ok(true)
+    }
+
+    /// Takes the resources of containers that an earlier run of the agent has started from the pod's status.
+    fn adopt_containers(&mut self, pod: &Pod, observed: &Observed) {
+        let mut as_reported = None;
+        for one in observed.running() {
+            if self.context.applied.contains_key(&one.id) {
+                continue;
+            }
+            let source = match reported(pod).any(|(id, _)| id == one.id) {
+                true => as_reported.get_or_insert_with(|| resize::as_reported(pod)),
+                false => pod,
+            };
+            let applied = find(source, &one.name).map(|container| (one.id.clone(), Applied::of(source, container)));
+            self.context.applied.extend(applied);
+        }
+    }
+
+    /// Creates the pod's cgroup or changes its limits.
+    pub(super) async fn set_cgroup(&mut self, pod: &Pod, size: Size) -> Result<(), String> {
+        if let Some(cgroups) = self.shared.cgroups.as_ref().filter(|_| self.cgroup_size != Some(size)) {
+            let set = cgroups.set_pod(pod, size, &self.shared.roster).await;
+            set.map_err(|error| format!("failed to configure the cgroup of the pod: {error}"))?;
+        }
+        self.cgroup_size = Some(size);
+        Ok(())
+    }
+
+    /// Fails if the kernel would have to kill processes to reach a lower memory limit.
+    fn check_memory(&self, pod: &Pod, container_id: Option<&str>, from: Size, to: Size) -> Result<(), String> {
+        let lower = to.memory_limit.filter(|limit| from.memory_limit.is_none_or(|before| *limit < before));
+        let (Some(limit), Some(cgroups)) = (lower, &self.shared.cgroups) else { return Ok(()) };
+        if cgroups.usage_of(pod, container_id).is_some_and(|used| used.working_set_bytes >= limit) {
+            // The message omits the usage: each change of it would cause a status update and another sync.
+            return Err(format!("cannot decrease memory limits: the new limit ({limit}) is below current usage"));
+        }
+        Ok(())
+    }
+}
