@@ -13,6 +13,7 @@ pub mod sources;
 pub mod storage;
 pub mod usage;
 
+use crate::csi::Csi;
 use crate::files::{self, tree};
 use crate::logs::{LogFile, rotation};
 use crate::options::{Options, Real};
@@ -58,6 +59,7 @@ pub struct ContainerSetup {
     fetcher: Fetcher,
     options: Arc<Options>,
     settings: Real,
+    pub(crate) csi: Csi,
     /// Limits concurrent measurements of pods' storage.
     measuring: Arc<Semaphore>,
 }
@@ -89,7 +91,8 @@ impl From<FetchError> for ConfigError {
 impl ContainerSetup {
     pub fn new(client: Client, options: Arc<Options>, settings: Real) -> Self {
         let fetcher = Fetcher::new(client.clone());
-        Self { client, fetcher, options, settings, measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)) }
+        let csi = Csi::new(client.clone(), settings.root.clone(), options.node_name.clone());
+        Self { client, fetcher, csi, options, settings, measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)) }
     }
 
     /// Adds the host name, DNS settings, SELinux label, sysctls and privileges to the configuration of a sandbox.
@@ -180,6 +183,7 @@ impl ContainerSetup {
             storage::mounts(&self.settings.root, pod, container, lookup).await.map_err(ConfigError::Config)?;
         self.add_files(pod, container, &self.addresses(pod, &sandbox.ips), attempt, &mut mounts)?;
         config.mounts = mounts;
+        config.devices = storage::devices(&self.settings.root, pod, container).map_err(ConfigError::Config)?;
         config.envs = envs;
         Ok(config)
     }

@@ -7,6 +7,7 @@
 pub mod agent;
 mod cgroups;
 pub mod container_setup;
+mod csi;
 pub mod events;
 mod eviction;
 mod files;

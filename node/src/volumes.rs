@@ -5,14 +5,28 @@
 //! everything below it is unmounted: removing through a mount would delete files of the host ([`mounts`]).
 
 pub mod atomic;
-pub mod claims;
+pub(crate) mod claims;
 pub mod host_path;
 pub mod mounts;
+pub(crate) mod nfs;
+pub(crate) mod ownership;
 pub mod payload;
 pub mod sub_path;
 pub mod tokens;
 
 use std::path::{Path, PathBuf};
+
+/// The kubelet's folder, which the manifests of CSI drivers name.
+pub(crate) const KUBELET_ROOT: &str = "/var/lib/kubelet";
+/// The folders in it that drivers mount.
+pub(crate) const PLUGIN_FOLDERS: [&str; 3] = ["pods", "plugins", "plugins_registry"];
+
+/// Maps the kubelet's folder and its [`PLUGIN_FOLDERS`] to the agent's folder, so that the manifests of CSI drivers work
+/// unchanged. Other paths stay as they are.
+pub(crate) fn on_node(root: &Path, path: &Path) -> PathBuf {
+    let is_mapped = |rest: &&Path| rest.as_os_str().is_empty() || PLUGIN_FOLDERS.iter().any(|it| rest.starts_with(it));
+    path.strip_prefix(KUBELET_ROOT).ok().filter(is_mapped).map_or_else(|| path.to_owned(), |rest| root.join(rest))
+}
 
 pub fn pod_folder(root: &Path, uid: &str) -> PathBuf {
     root.join("pods").join(uid)

@@ -151,6 +151,7 @@ pub struct ContainerConfig {
     /// Environment variables, in order.
     pub envs: Vec<(String, String)>,
     pub mounts: Vec<Mount>,
+    pub devices: Vec<Device>,
     pub labels: Map,
     pub annotations: Map,
     /// Log file, relative to the log directory of the sandbox.
@@ -176,6 +177,14 @@ pub struct Mount {
     pub propagation: Propagation,
     /// ID of an image and a path in it, which the runtime mounts instead of `host_path`.
     pub image: Option<(String, String)>,
+}
+
+/// A device of the host that a container may open.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Device {
+    pub container_path: String,
+    pub host_path: String,
+    pub readonly: bool,
 }
 
 /// Visibility of mounts that are created later.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 const STATISTICS: TaskKind = TaskKind { name: "node statistics", on_error: OnError::Log };
 const IMAGES: TaskKind = TaskKind { name: "image garbage collection", on_error: OnError::Log };
 const EVICTION: TaskKind = TaskKind { name: "eviction", on_error: OnError::Log };
+const CSI: TaskKind = TaskKind { name: "CSI drivers", on_error: OnError::Log };
 const SHUTDOWN: TaskKind = TaskKind { name: "node shutdown", on_error: OnError::Log };
 
 /// Creates the cgroups of the node. If the machine does not allow that, pods run without them.
@@ -38,4 +39,20 @@ pub(super) fn start(shared: &Arc<Shared>, samples: Samples, supervisor: &Supervi
     spawn(supervisor, EVICTION, move || eviction::run(Arc::clone(&node), Arc::clone(&images)));
     let node = Arc::clone(shared);
     spawn(supervisor, SHUTDOWN, move || shutdown::run(Arc::clone(&node)));
+    let node = Arc::clone(shared);
+    spawn(supervisor, CSI, move || csi(Arc::clone(&node)));
+}
+
+/// Registers CSI drivers, and passes the volumes in use to the heartbeat.
+async fn csi(shared: Arc<Shared>) {
+    let Some(setup) = &shared.setup else { return };
+    let mut in_use = setup.csi.in_use();
+    in_use.mark_changed();
+    let report = async {
+        while in_use.changed().await.is_ok() {
+            let names = in_use.borrow_and_update().clone();
+            shared.state.send_modify(|state| state.volumes_in_use = Some(names));
+        }
+    };
+    tokio::join!(report, setup.csi.register_plugins());
 }

@@ -1,13 +1,21 @@
 //! Creates, updates, mounts and removes the volumes of pods.
 
+mod devices;
+mod remote;
+
 use super::environment::expand;
 use super::{API_MAX, ContainerSetup};
-use crate::pods::observed::uid;
+use crate::csi;
+use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
 use crate::pods::{config, ephemeral};
+use crate::volumes::claims::Bound;
+use crate::volumes::ownership::Ownership;
 use crate::volumes::payload::{self, Payload};
 use crate::volumes::tokens::Tokens;
-use crate::volumes::{SUB_PATHS, VOLUMES, atomic, claims, host_path, mounts, pod_folder, sub_path, volume_folder};
+use crate::volumes::{
+    SUB_PATHS, VOLUMES, atomic, claims, host_path, mounts, on_node, pod_folder, sub_path, volume_folder,
+};
 use api_client::volumes::claims_of_pod;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, Pod, Volume, VolumeMount};
@@ -21,9 +29,12 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+pub(super) use devices::devices;
+
 /// Time between two updates of the files from ConfigMaps, secrets and tokens (kubelet: `syncFrequency`).
 pub const REFRESH: Duration = Duration::from_secs(60);
 const EMPTY_DIR: &str = "empty-dir";
+const NFS: &str = "nfs";
 /// Folder of the image volumes. Beside each of them is a file `NAME.id` with the ID of its image.
 pub(crate) const IMAGE: &str = "image";
 /// Folder of the mounted PersistentVolumes.
@@ -45,6 +56,8 @@ pub struct State {
     made_from: Metadata,
     /// Number of ephemeral containers at that time. A new one can mount further volumes.
     debuggers: usize,
+    /// Names of the volumes that a CSI driver has published.
+    published: BTreeSet<String>,
 }
 
 /// Labels and annotations of a pod. These are the parts of the object that can change and that volumes can contain.
@@ -63,6 +76,7 @@ impl State {
                 || volume.projected.is_some()
                 || volume.downward_api.is_some()
         });
+        let changes = changes || !self.published.is_empty();
         changes.then(|| self.made_at.map_or(Duration::ZERO, |at| REFRESH.saturating_sub(at.elapsed())))
     }
 
@@ -90,24 +104,26 @@ impl ContainerSetup {
         }
         let pod = &with_mounted_volumes(pod);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let of_volume = |name: &str, error: String| format!("MountVolume.SetUp failed for volume {name:?} : {error}");
+        let (mut bound, mut remote) = (BTreeMap::new(), BTreeMap::new());
         let fetched = async {
             for (volume, projection) in payload::token_projections(pod) {
                 let one = [(volume, projection)];
                 let got = state.tokens.ensure(self.client(), pod, &one).await;
                 got.map_err(|error| of_volume(&one[0].0, error))?;
             }
-            let mut volumes = BTreeMap::new();
-            // The volumes of claims stay mounted.
-            for claim in claims_of_pod(pod).filter(|_| !is_complete) {
-                let source = claims::fetch(self.client(), pod, &claim).await;
-                volumes.insert(claim.volume.to_owned(), source.map_err(|error| of_volume(claim.volume, error))?);
+            // The volumes of claims stay mounted. Those of CSI drivers can grow.
+            for claim in claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)) {
+                let name = claim.volume.to_owned();
+                match claims::fetch(self.client(), pod, &claim).await.map_err(|error| of_volume(&name, error))? {
+                    Bound::OnNode(source) => drop(bound.insert(name, source)),
+                    Bound::Remote(source) => drop(remote.insert(name, source)),
+                }
             }
             let sources = self.fetcher().fetch(namespace, &payload::references(pod)).await;
-            sources.map(|sources| (sources, volumes)).map_err(|error| format!("MountVolume.SetUp failed: {error}"))
+            sources.map_err(|error| format!("MountVolume.SetUp failed: {error}"))
         };
         let no_response = |_| "MountVolume.SetUp failed: the API server does not respond".to_owned();
-        let (sources, mut bound) = tokio::time::timeout(API_MAX, fetched).await.map_err(no_response)??;
+        let sources = tokio::time::timeout(API_MAX, fetched).await.map_err(no_response)??;
         let addresses = self.addresses(pod, pod_ips);
         let inputs = payload::Inputs {
             pod,
@@ -116,8 +132,8 @@ impl ContainerSetup {
             addresses: &addresses,
             capacity: &self.options().allocatable(),
         };
-        let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
-        let group = group.and_then(|group| u32::try_from(group).ok());
+        let ownership = Ownership::of(pod);
+        let group = ownership.map(|ownership| ownership.group);
         let mut jobs = Vec::new();
         let mut left_bytes = payload::FILES_BYTES_MAX;
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
@@ -130,8 +146,11 @@ impl ContainerSetup {
         let made = tokio::task::spawn_blocking(move || {
             for (volume, files, source) in jobs {
                 let made = match source {
-                    Some(source) => claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), group),
-                    None if matches!(kind(&volume), CLAIM | IMAGE) => Ok(()),
+                    Some(source) => {
+                        let ownership = ownership.filter(|_| !is_read_only(&volume));
+                        claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership)
+                    }
+                    None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
                     None => make(&root, &uid, &volume, files.as_ref(), in_memory, group),
                 };
                 made.map_err(|error| of_volume(&volume.name, error))?;
@@ -139,6 +158,9 @@ impl ContainerSetup {
             Ok::<(), String>(())
         });
         made.await.map_err(|error| error.to_string())??;
+        // A driver can take minutes, during which other pods need the slot for long ConfigMaps.
+        drop(sources);
+        self.ensure_remote(pod, remote, state).await?;
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         Ok(())
     }
@@ -180,12 +202,14 @@ impl ContainerSetup {
 /// but no longer after its end, so a pod that restarts could fill the memory of the node.
 fn with_mounted_volumes(pod: &Pod) -> Pod {
     let memory_limit = Size::of_pod(pod).memory_limit.map(u64::cast_signed);
-    let of_debuggers = ephemeral::all(pod).flat_map(|container| container.volume_mounts.iter().flatten());
+    let lists = containers(pod).map(|one| (&one.volume_mounts, &one.volume_devices));
+    let mut mounted = BTreeSet::new();
+    for (mounts, devices) in lists.chain(ephemeral::all(pod).map(|one| (&one.volume_mounts, &one.volume_devices))) {
+        mounted.extend(mounts.iter().flatten().map(|mount| &mount.name));
+        mounted.extend(devices.iter().flatten().map(|device| &device.name));
+    }
     let mut pod = pod.clone();
     let Some(spec) = &mut pod.spec else { return pod };
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
-    let mounted: BTreeSet<String> = mounts.chain(of_debuggers).map(|mount| mount.name.clone()).collect();
     spec.volumes.iter_mut().for_each(|volumes| volumes.retain(|volume| mounted.contains(&volume.name)));
     let Some(memory_bytes) = memory_limit else { return pod };
     let sources = spec.volumes.iter_mut().flatten().filter_map(|volume| volume.empty_dir.as_mut());
@@ -293,14 +317,21 @@ fn requested_sub_path(mount: &VolumeMount, lookup: impl Fn(&str) -> Option<Strin
 /// Returns the path of a volume on the host, and true if it is read-only. Volumes that are generated from API objects are.
 fn volume_path(root: &Path, uid: &str, volume: &Volume) -> (PathBuf, bool) {
     if let Some(source) = &volume.host_path {
-        return (PathBuf::from(&source.path), false);
+        return (on_node(root, Path::new(&source.path)), false);
     }
-    let kind = kind(volume);
-    let is_read_only = match &volume.persistent_volume_claim {
-        Some(claim) => claim.read_only == Some(true),
-        None => !matches!(kind, EMPTY_DIR | CLAIM),
-    };
-    (volume_folder(root, uid, kind, &volume.name), is_read_only)
+    let path = csi::published_path(root, uid, &volume.name);
+    (path.unwrap_or_else(|| volume_folder(root, uid, kind(volume), &volume.name)), is_read_only(volume))
+}
+
+fn is_read_only(volume: &Volume) -> bool {
+    let of_claim = volume.persistent_volume_claim.as_ref().map(|claim| claim.read_only);
+    let own =
+        of_claim.or(volume.nfs.as_ref().map(|nfs| nfs.read_only)).or(volume.csi.as_ref().map(|csi| csi.read_only));
+    own.map_or(!matches!(kind(volume), EMPTY_DIR | CLAIM), |own| own == Some(true))
+}
+
+fn of_volume(name: &str, error: String) -> String {
+    format!("MountVolume.SetUp failed for volume {name:?} : {error}")
 }
 
 pub(super) fn empty_dir_folder(root: &Path, uid: &str, name: &str) -> PathBuf {
@@ -316,6 +347,8 @@ fn kind(volume: &Volume) -> &'static str {
         "projected"
     } else if volume.downward_api.is_some() {
         "downward-api"
+    } else if volume.nfs.is_some() {
+        NFS
     } else if volume.image.is_some() {
         IMAGE
     } else if volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() {
@@ -334,7 +367,7 @@ fn make(
     group: Option<u32>,
 ) -> Result<(), String> {
     if let Some(source) = &volume.host_path {
-        return host_path::check(Path::new(&source.path), source.type_.as_deref().unwrap_or_default());
+        return host_path::check(&on_node(root, Path::new(&source.path)), source.type_.as_deref().unwrap_or_default());
     }
     let folder = volume_folder(root, uid, kind(volume), &volume.name);
     let written = || -> io::Result<()> {

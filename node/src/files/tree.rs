@@ -8,7 +8,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, fstat, openat,
 use rustix::io::Errno;
 use std::ffi::{CStr, CString};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 /// Folders that a measurement keeps open. It closes those further up and reopens them when it returns to them.
@@ -22,6 +22,11 @@ const ATTEMPTS_MAX: u32 = 16;
 ///
 /// Stops early if `is_over` returns true or the folder is moved; the result is then too low.
 pub(crate) fn disk_usage(path: &Path, is_over: impl Fn() -> bool) -> u64 {
+    walk(path, is_over, |_, _| {})
+}
+
+/// As [`disk_usage`]. Also calls `visit` with the folder and the name of each entry below `path`.
+pub(crate) fn walk(path: &Path, is_over: impl Fn() -> bool, mut visit: impl FnMut(BorrowedFd, &CStr)) -> u64 {
     let Ok(top) = open(CWD, path).and_then(Level::new) else {
         return statat(CWD, path, AtFlags::SYMLINK_NOFOLLOW).map_or(0, |found| blocks_bytes(found.st_blocks));
     };
@@ -46,6 +51,7 @@ pub(crate) fn disk_usage(path: &Path, is_over: impl Fn() -> bool) -> u64 {
         if is_dot(name) || found.st_dev != device {
             continue;
         }
+        visit(at, name);
         if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
             // Each hard link counts its share of the file. All links are in the same volume, so together they count it
             // once.

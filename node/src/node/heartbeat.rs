@@ -171,6 +171,7 @@ impl Heartbeat {
         object::Health {
             runtime_error: shutdown.or_else(|| state.not_ready_reason(self.runtime.listed_at(), Instant::now())),
             pressure: own.pressure,
+            volumes_in_use: own.volumes_in_use.clone(),
             images: state.images.clone(),
         }
     }

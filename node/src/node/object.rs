@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use node_cri::Image;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The kubelet version with which this agent is compatible. Clients read it from the node's status.
 pub const KUBELET_VERSION: &str = "v1.37.0";
@@ -81,6 +82,7 @@ pub struct Health {
     pub runtime_error: Option<String>,
     pub pressure: Pressure,
     pub images: Vec<Image>,
+    pub volumes_in_use: Option<BTreeSet<String>>,
 }
 
 /// The node's status. Conditions that did not change keep their transition time from `current`.
@@ -95,6 +97,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
             "hugepages-2Mi": "0",
         })
     };
+    let in_use = current.and_then(|node| node.status.as_ref()?.volumes_in_use.as_ref());
     let mut conditions = health.pressure.conditions().to_vec();
     conditions.push(match &health.runtime_error {
         None => condition("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
@@ -114,6 +117,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
             { "type": "Hostname", "address": options.node_name },
         ],
         "images": images(&health.images),
+        "volumesInUse": health.volumes_in_use.as_ref().map_or_else(|| json!(in_use), |names| json!(names)),
         "daemonEndpoints": { "kubeletEndpoint": { "Port": options.server_port } },
         "nodeInfo": {
             "machineID": machine.machine_id, "bootID": machine.boot_id,
@@ -139,14 +143,16 @@ fn quantity(units: u64, format: Format) -> String {
 /// True if the new status differs from the current one in more than the times of the heartbeat.
 pub fn differs(current: Option<&Node>, new: &Value) -> bool {
     let Some(status) = current.and_then(|node| serde_json::to_value(node.status.as_ref()).ok()) else { return true };
-    ["capacity", "allocatable", "addresses", "daemonEndpoints", "nodeInfo", "images"].iter().any(|key| {
-        let new = &new[key];
-        // The API server adds fields: compare only those that the agent sets.
-        match (new.as_object(), status[key].as_object()) {
-            (Some(new), Some(old)) => new.iter().any(|(name, value)| old.get(name) != Some(value)),
-            _ => status[key] != *new && !(status[key].is_null() && new.as_array().is_some_and(Vec::is_empty)),
-        }
-    }) || new["conditions"].as_array().into_iter().flatten().any(|wanted| {
+    ["capacity", "allocatable", "addresses", "daemonEndpoints", "nodeInfo", "images", "volumesInUse"].iter().any(
+        |key| {
+            let new = &new[key];
+            // The API server adds fields: compare only those that the agent sets.
+            match (new.as_object(), status[key].as_object()) {
+                (Some(new), Some(old)) => new.iter().any(|(name, value)| old.get(name) != Some(value)),
+                _ => status[key] != *new && !(status[key].is_null() && new.as_array().is_some_and(Vec::is_empty)),
+            }
+        },
+    ) || new["conditions"].as_array().into_iter().flatten().any(|wanted| {
         let same = |old: &Value| ["type", "status", "reason", "message"].iter().all(|key| old[key] == wanted[key]);
         !status["conditions"].as_array().into_iter().flatten().any(same)
     })

@@ -6,6 +6,7 @@ use crate::pods::unsupported::Rejection;
 use api_client::taints::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
@@ -13,6 +14,8 @@ const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
 pub struct State {
     pub pressure: Pressure,
     pub is_shutting_down: bool,
+    /// The CSI volumes that must stay attached; `None` until they are known.
+    pub volumes_in_use: Option<BTreeSet<String>>,
 }
 
 /// Resources that are running out.

@@ -156,8 +156,8 @@ mod tests {
         for (spec, what) in [
             (json!({"hostUsers": false}), "spec.hostUsers: false (user namespaces)"),
             (
-                json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]}),
-                "volume \"v\": only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, persistentVolumeClaim and ephemeral",
+                json!({"volumes": [{"name": "v", "fc": {}}]}),
+                "volume \"v\": only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, nfs, csi, persistentVolumeClaim and ephemeral",
             ),
             (
                 json!({"volumes": [{"name": "v", "emptyDir": {"medium": "HugePages"}}]}),
@@ -171,10 +171,6 @@ mod tests {
             (
                 json!({"volumes": [{"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"path": "x"}}]}}]}),
                 "volume \"v\": projected clusterTrustBundle",
-            ),
-            (
-                container(json!({"volumeDevices": [{"name": "d", "devicePath": "/x"}]})),
-                "container \"c\": volumeDevices",
             ),
             (container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}})), "container \"c\": lifecycle.stopSignal"),
             (container(json!({"resources": {"claims": [{"name": "gpu"}]}})), "container \"c\": resources.claims"),

@@ -24,6 +24,8 @@ use crate::options::Options;
 use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
 use crate::static_pods::is_static;
+use crate::tasks::blocking;
+use crate::volumes::{SUB_PATHS, mounts, pod_folder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -68,6 +70,13 @@ impl Shared {
             && let Err(error) = cgroups.remove_pod(uid, &self.roster).await
         {
             tracing::warn!(uid, %error, "failed to remove the cgroup of a pod");
+        }
+        // These mounts would keep the devices of the volumes busy.
+        let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
+        blocking(move || mounts::remove(&parts)).await?;
+        if let Some(setup) = &self.setup {
+            let released = setup.csi.tear_down(uid).await;
+            released.inspect_err(|error| tracing::warn!(uid, "{error}; retrying")).map_err(std::io::Error::other)?;
         }
         self.unmount_images(&real.root, uid).await
     }

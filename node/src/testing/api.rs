@@ -1,4 +1,4 @@
-//! A fake API server: watches return the objects of the test, and writes are recorded but change nothing.
+//! A fake API server: reads return the objects of the test, and writes are recorded but change nothing.
 
 use axum::body::Body;
 use axum::http::{Method, Request, Response, StatusCode, header};
@@ -80,7 +80,9 @@ impl FakeApi {
         let (code, response) = if parts.method == Method::GET {
             let status =
                 json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "message": "", "code": 404});
-            (StatusCode::NOT_FOUND, status)
+            let is_wanted = |resource: &str| parts.uri.path().ends_with(&format!("/{resource}/{name}"));
+            let found = self.objects.iter().find(|(of, object)| is_wanted(of) && object["metadata"]["name"] == name);
+            found.map_or((StatusCode::NOT_FOUND, status), |(_, object)| (StatusCode::OK, object.clone()))
         } else {
             let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
             let write = Write {

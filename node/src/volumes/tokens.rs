@@ -68,7 +68,7 @@ pub fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
     at.min(now.checked_add(AGE_HOURS_MAX.hours()).unwrap_or(at))
 }
 
-async fn request(
+pub(crate) async fn request(
     client: &Client,
     pod: &Pod,
     projection: &ServiceAccountTokenProjection,

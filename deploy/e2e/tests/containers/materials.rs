@@ -96,7 +96,7 @@ kind: Pod
 metadata: {{name: refused}}
 spec:
   containers: [{{name: c, image: {IMAGE}}}]
-  volumes: [{{name: share, nfs: {{server: 127.0.0.1, path: /}}}}]
+  volumes: [{{name: share, fc: {{wwids: [a]}}}}]
 "#
     ))?;
     let state = "kubectl get pod refused -o jsonpath='{.status.phase} {.status.reason} {.status.message}'";

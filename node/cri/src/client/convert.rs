@@ -87,6 +87,7 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
         working_dir: config.working_dir.clone(),
         envs: config.envs.iter().map(env).collect(),
         mounts: config.mounts.iter().map(mount).collect(),
+        devices: config.devices.iter().map(device).collect(),
         labels,
         annotations: config.annotations.clone(),
         log_path: config.log_path.clone(),
@@ -189,6 +190,11 @@ fn port_mapping(mapping: &PortMapping) -> proto::PortMapping {
         host_port: mapping.host_port,
         host_ip: mapping.host_ip.clone(),
     }
+}
+
+fn device(device: &Device) -> proto::Device {
+    let Device { container_path, host_path, readonly } = device.clone();
+    proto::Device { container_path, host_path, permissions: if readonly { "r" } else { "mrw" }.to_owned() }
 }
 
 fn mount(mount: &Mount) -> proto::Mount {

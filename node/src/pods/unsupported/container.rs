@@ -22,6 +22,7 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
         termination_message_path: _,
         termination_message_policy: _,
         tty: _,
+        volume_devices: _,
         working_dir: _,
         // `resize`.
         resize_policy: _,
@@ -33,12 +34,10 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
         restart_policy_rules,
         security_context,
         startup_probe,
-        volume_devices,
         volume_mounts,
     } = container;
     let named = |what: &str| format!("container {name:?}: {what}");
     security_context.iter().for_each(of_security);
-    reject_if(!is_empty(volume_devices), named("volumeDevices"))?;
     reject_if(!is_empty(restart_policy_rules), named("restartPolicyRules"))?;
     let found = env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()).find_map(of_variable);
     let found = found.or_else(|| resources.as_ref().and_then(of_resources).map(str::to_owned));

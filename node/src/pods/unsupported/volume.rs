@@ -8,8 +8,7 @@ use k8s_openapi::api::core::v1::{
     ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
-const KINDS: &str =
-    "only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, persistentVolumeClaim and ephemeral";
+const KINDS: &str = "only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, nfs, csi, persistentVolumeClaim and ephemeral";
 
 pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
     let Volume {
@@ -20,6 +19,8 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
         ephemeral,
         host_path,
         image,
+        nfs,
+        csi,
         persistent_volume_claim,
         projected,
         secret,
@@ -28,7 +29,6 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
         azure_file: _,
         cephfs: _,
         cinder: _,
-        csi: _,
         fc: _,
         flex_volume: _,
         flocker: _,
@@ -36,7 +36,6 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
         git_repo: _,
         glusterfs: _,
         iscsi: _,
-        nfs: _,
         photon_persistent_disk: _,
         portworx_volume: _,
         quobyte: _,
@@ -62,6 +61,9 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
     } else if let Some(EphemeralVolumeSource { volume_claim_template: _ }) = ephemeral {
         None
     } else if let Some(ImageVolumeSource { pull_policy: _, reference: _ }) = image {
+        None
+    } else if nfs.is_some() || csi.is_some() {
+        // `volumes::nfs` and `csi::volume` list their fields.
         None
     } else {
         Some(KINDS.to_owned())

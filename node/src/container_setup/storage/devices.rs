@@ -1,0 +1,35 @@
+//! Passes volumes with `volumeMode: Block` to containers.
+
+use super::volume_path;
+use crate::pods::observed::uid;
+use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice};
+use node_cri::Device;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+
+pub(crate) fn devices(root: &Path, pod: &Pod, container: &Container) -> Result<Vec<Device>, String> {
+    let device = |VolumeDevice { name, device_path }: &VolumeDevice| {
+        let volume = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).find(|volume| volume.name == *name);
+        let (path, readonly) =
+            volume_path(root, uid(pod), volume.ok_or_else(|| format!("volume {name:?} is not in the pod"))?);
+        // For a folder, runtimes grant all devices in it, and a container can create one there for any disk of the host.
+        if !path.metadata().is_ok_and(|found| found.file_type().is_block_device()) {
+            return Err(format!("volume {name} is not a block device, but is specified in volumeDevices"));
+        }
+        Ok(Device { container_path: device_path.clone(), host_path: path.to_string_lossy().into_owned(), readonly })
+    };
+    container.volume_devices.iter().flatten().map(device).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn a_folder_is_not_passed_as_a_device() {
+        let pod = from_value(json!({"spec": {"volumes": [{"name": "v", "hostPath": {"path": "/dev"}}]}})).unwrap();
+        let container = from_value(json!({"volumeDevices": [{"name": "v", "devicePath": "/d"}]})).unwrap();
+        assert!(devices(Path::new("/r"), &pod, &container).unwrap_err().contains("not a block device"));
+    }
+}

@@ -1,0 +1,128 @@
+//! Mounts the volumes of CSI drivers: the node's side of the Container Storage Interface v1.
+//!
+//! ```text
+//! set up:     write the record, report volumesInUse, wait for the attachment, stage, publish, expand
+//! tear down:  unpublish, unstage unless another pod has a record of the volume, remove the record
+//! ```
+//!
+//! The records in the folders of pods are the only state. Each exists before the first call and until after the last, and all
+//! calls are idempotent, so the agent may crash at any step.
+
+mod driver;
+mod expansion;
+mod messages;
+mod record;
+mod registration;
+mod set_up;
+#[cfg(test)]
+mod tests;
+mod volume;
+
+use crate::container_setup::API_MAX;
+use driver::{Ability, Driver};
+use kube::Client;
+use messages::Release;
+use parking_lot::Mutex;
+use record::Record;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, watch};
+
+pub(crate) use record::published_path;
+pub(crate) use volume::Volume;
+
+/// The CSI drivers and volumes of one node.
+pub(crate) struct Csi {
+    client: Client,
+    root: PathBuf,
+    node_name: String,
+    /// By name.
+    drivers: Mutex<BTreeMap<String, Arc<Driver>>>,
+    /// By unique name. CSI allows only one operation at a time for a volume.
+    locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+    /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes.
+    in_use: watch::Sender<BTreeSet<String>>,
+}
+
+impl Csi {
+    pub(crate) fn new(client: Client, root: PathBuf, node_name: String) -> Self {
+        let csi = Self {
+            client,
+            root,
+            node_name,
+            drivers: Mutex::default(),
+            locks: Mutex::default(),
+            in_use: watch::Sender::default(),
+        };
+        csi.update_in_use();
+        csi
+    }
+
+    pub(crate) fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.in_use.subscribe()
+    }
+
+    /// Releases all volumes of a pod.
+    pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
+        for record in Record::of_pod(&self.root, uid).map_err(shown)? {
+            let released = self.release(&record).await;
+            released
+                .map_err(|error| format!("UnmountVolume.TearDown failed for volume {:?} : {error}", record.name))?;
+        }
+        Ok(())
+    }
+
+    async fn release(&self, record: &Record) -> Result<(), String> {
+        let (_lock, driver) = (self.lock(record).await, self.driver(&record.driver)?);
+        let request = |path: PathBuf| Release { volume_id: record.handle.clone(), path: driver.path(&path) };
+        driver.run("NodeUnpublishVolume", request(record.target())).await?;
+        let all = Record::of_node(&self.root).map_err(shown)?;
+        let is_shared = all.iter().any(|other| other != record && other.unique_name() == record.unique_name());
+        let staging = self.root.join(record.staging());
+        if !is_shared && driver.can(Ability::Stage) && staging.parent().is_some_and(|folder| folder.exists()) {
+            driver.run("NodeUnstageVolume", request(record.staging())).await?;
+            // Only empty folders are removed: files in them could be those of the volume.
+            staging.ancestors().take(2).for_each(|folder| drop(fs::remove_dir(folder)));
+        }
+        record.remove(&self.root).map_err(shown)?;
+        self.update_in_use();
+        Ok(())
+    }
+
+    fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {
+        let driver = self.drivers.lock().get(name).cloned();
+        driver.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
+    }
+
+    fn lock(&self, record: &Record) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
+        let mut locks = self.locks.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let known = locks.entry(record.unique_name()).or_default();
+        let lock = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&lock);
+        lock.lock_owned()
+    }
+
+    fn update_in_use(&self) {
+        self.in_use.send_modify(|names| match Record::of_node(&self.root) {
+            Ok(all) => *names = all.iter().filter(|one| one.is_attached).map(Record::unique_name).collect(),
+            Err(error) => tracing::warn!(%error, "failed to list the CSI volumes in use"),
+        });
+    }
+}
+
+/// Makes a request to the API server with a time limit.
+async fn request<T>(what: &str, request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+    match tokio::time::timeout(API_MAX, request).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(kube::Error::Api(status))) => Err(format!("failed to {what}: {}", status.message)),
+        Ok(Err(error)) => Err(format!("failed to {what}: {error}")),
+        Err(_) => Err(format!("failed to {what}: the API server does not respond")),
+    }
+}
+
+fn shown(error: std::io::Error) -> String {
+    error.to_string()
+}

@@ -1,0 +1,157 @@
+//! Registers the CSI drivers that create a socket in `plugins_registry`, and lists them in the CSINode and the Node.
+
+use super::driver::{Driver, call};
+use super::messages::{Map, PluginInfo, RegistrationStatus};
+use super::{Csi, request};
+use crate::volumes::PLUGIN_FOLDERS;
+use api_machinery::names::is_dns1123_subdomain;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Resource};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time between two scans of the folder.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Longest time before a failed registration is retried. A socket without a process can stay for ever.
+const RETRY_MAX: Duration = Duration::from_secs(2 * 60);
+/// Time limit of one registration, during which other plugins wait.
+const REGISTRATION_MAX: Duration = Duration::from_secs(30);
+const SOCKETS_MAX: usize = 256;
+const SERVICE: &str = "/pluginregistration.Registration";
+const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
+
+/// The time at which a socket was created, in seconds and nanoseconds, and its path. A restarted plugin has a new one.
+type Socket = (i64, i64, PathBuf);
+
+enum Plugin {
+    Registered(String, Arc<Driver>),
+    Failed { at: Instant, pause: Duration },
+}
+
+impl Csi {
+    /// Follows the plugins of the node until the future is dropped.
+    pub(crate) async fn register_plugins(&self) {
+        if let Err(error) = PLUGIN_FOLDERS.iter().try_for_each(|name| fs::create_dir_all(self.root.join(name))) {
+            tracing::warn!(%error, "failed to create the folders for CSI drivers");
+        }
+        let (mut plugins, mut is_announced, mut last_error) = (BTreeMap::new(), false, None);
+        loop {
+            if self.scan(&mut plugins).await || !is_announced {
+                let announced = self.announce().await;
+                is_announced = announced == Ok(true);
+                if announced.as_ref().err() != last_error.as_ref() {
+                    last_error = announced.err().inspect(|error| tracing::warn!("{error}; retrying"));
+                }
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// Returns true if drivers came or went.
+    async fn scan(&self, plugins: &mut BTreeMap<Socket, Plugin>) -> bool {
+        let sockets = sockets(&self.root.join("plugins_registry"));
+        let mut has_changed = plugins.extract_if(.., |socket, _| !sockets.contains(socket)).count() > 0;
+        for socket in sockets {
+            let pause = match plugins.get(&socket) {
+                None => PERIOD,
+                Some(Plugin::Failed { at, pause }) if at.elapsed() >= *pause => (*pause * 2).min(RETRY_MAX),
+                Some(_) => continue,
+            };
+            let registered = tokio::time::timeout(REGISTRATION_MAX, self.register(&socket.2)).await;
+            let registered = registered.unwrap_or_else(|_| Err("the plugin does not respond".to_owned()));
+            has_changed |= registered.is_ok();
+            let plugin = registered.unwrap_or_else(|error| {
+                tracing::warn!(socket = %socket.2.display(), error, "failed to register a plugin; retrying in {pause:?}");
+                Plugin::Failed { at: Instant::now(), pause }
+            });
+            plugins.insert(socket, plugin);
+        }
+        // Of two plugins with one name, as during an upgrade, the newer one counts.
+        let drivers = plugins.values().filter_map(|plugin| match plugin {
+            Plugin::Registered(name, driver) => Some((name.clone(), Arc::clone(driver))),
+            Plugin::Failed { .. } => None,
+        });
+        *self.drivers.lock() = drivers.collect();
+        has_changed
+    }
+
+    async fn register(&self, socket: &Path) -> Result<Plugin, String> {
+        let info: PluginInfo = call(socket, &format!("{SERVICE}/GetInfo"), ()).await?;
+        let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
+        let driver = match check(&info) {
+            Ok(()) => Driver::connect(&self.root, endpoint).await,
+            Err(error) => Err(error),
+        };
+        let status = RegistrationStatus {
+            plugin_registered: driver.is_ok(),
+            error: driver.as_ref().err().cloned().unwrap_or_default(),
+        };
+        let notified = call::<()>(socket, &format!("{SERVICE}/NotifyRegistrationStatus"), status).await;
+        let driver = Arc::new(driver?);
+        notified.map(|()| Plugin::Registered(info.name, driver))
+    }
+
+    /// Writes the registered drivers to the API server. Returns false if another call is needed.
+    async fn announce(&self) -> Result<bool, String> {
+        let (nodes, lists) = (Api::<Node>::all(self.client.clone()), Api::<CSINode>::all(self.client.clone()));
+        let (name, drivers) = (self.node_name.as_str(), self.drivers.lock().clone());
+        let Some(node) = request("get the node", nodes.get_opt(name)).await? else { return Ok(false) };
+        let ids: Map = drivers.iter().map(|(name, driver)| (name.clone(), driver.node.node_id.clone())).collect();
+        let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
+        let labels: Map = drivers.values().flat_map(|driver| topology(driver)).collect();
+        let patch = Patch::Merge(json!({"metadata": {"labels": labels, "annotations": {NODE_ID_ANNOTATION: ids}}}));
+        request("label the node for its CSI drivers", nodes.patch(name, &PatchParams::default(), &patch)).await?;
+
+        let mut list = request("get the CSINode", lists.get_opt(name)).await?.unwrap_or_default();
+        // An entry cannot change. It is removed now, and added by the next call.
+        let is_allowed = |new: &CSINodeDriver| list.spec.drivers.iter().all(|old| old.name != new.name || old == new);
+        list.spec.drivers = drivers.iter().map(|(name, driver)| entry(name, driver)).filter(is_allowed).collect();
+        list.metadata.owner_references = Some(Vec::from_iter(node.owner_ref(&())));
+        match list.metadata.name.replace(name.to_owned()) {
+            None => request("create the CSINode", lists.create(&PostParams::default(), &list)).await?,
+            Some(_) => request("update the CSINode", lists.replace(name, &PostParams::default(), &list)).await?,
+        };
+        Ok(list.spec.drivers.len() == drivers.len())
+    }
+}
+
+fn check(info: &PluginInfo) -> Result<(), String> {
+    if info.kind != "CSIPlugin" {
+        return Err(format!("plugins of the type {:?} are not supported", info.kind));
+    }
+    if !is_dns1123_subdomain(&info.name.to_ascii_lowercase()).is_empty() {
+        return Err(format!("{:?} is not a valid name of a driver", info.name));
+    }
+    let is_supported = info.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."));
+    if is_supported { Ok(()) } else { Err("the driver does not support CSI 1.x".to_owned()) }
+}
+
+fn topology(driver: &Driver) -> Map {
+    driver.node.accessible_topology.clone().unwrap_or_default().segments
+}
+
+fn entry(name: &str, driver: &Driver) -> CSINodeDriver {
+    let limit = driver.node.max_volumes_per_node;
+    CSINodeDriver {
+        name: name.to_owned(),
+        node_id: driver.node.node_id.clone(),
+        topology_keys: Some(Vec::from_iter(topology(driver).into_keys())).filter(|keys| !keys.is_empty()),
+        allocatable: (limit > 0).then(|| VolumeNodeResources { count: Some(limit.try_into().unwrap_or(i32::MAX)) }),
+    }
+}
+
+fn sockets(folder: &Path) -> Vec<Socket> {
+    let sockets = fs::read_dir(folder).into_iter().flatten().flatten().take(SOCKETS_MAX).filter_map(|entry| {
+        let found = entry.metadata().ok().filter(|found| found.file_type().is_socket())?;
+        Some((found.mtime(), found.mtime_nsec(), entry.path()))
+    });
+    sockets.collect()
+}

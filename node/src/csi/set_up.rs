@@ -1,0 +1,152 @@
+//! Stages and publishes a volume for a pod.
+
+use super::driver::{Ability, Driver};
+use super::messages::{Map, Publish, Stage};
+use super::record::Record;
+use super::volume::{CONTEXT, Volume};
+use super::{Csi, request, shown};
+use crate::container_setup::API_MAX;
+use crate::pods::observed::uid;
+use crate::tasks::blocking;
+use crate::volumes::ownership::Ownership;
+use crate::volumes::tokens;
+use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
+use kube::Api;
+use serde_json::json;
+use std::time::Duration;
+
+/// Checks of an attachment before the pod gets an event and its worker tries again.
+const ATTACHMENT_CHECKS: u32 = 10;
+const ATTACHMENT_PAUSE: Duration = Duration::from_millis(500);
+
+impl Csi {
+    /// Provides the volume `name` of a pod. Later calls, with `is_published`, expand it and republish it if the driver
+    /// requires that.
+    pub(crate) async fn set_up(
+        &self,
+        pod: &Pod,
+        name: &str,
+        volume: &Volume,
+        is_published: bool,
+    ) -> Result<(), String> {
+        let driver = self.driver(&volume.source.driver)?;
+        let objects = Api::<CSIDriver>::all(self.client.clone());
+        let rules =
+            request("get the CSIDriver", objects.get_opt(&volume.source.driver)).await?.unwrap_or_default().spec;
+        volume.check_mode(&rules)?;
+        let record = Record {
+            pod_uid: uid(pod).to_owned(),
+            name: name.to_owned(),
+            driver: volume.source.driver.clone(),
+            handle: volume.source.volume_handle.clone(),
+            is_attached: volume.claim.is_some() && rules.attach_required != Some(false),
+        };
+        let _lock = self.lock(&record).await;
+        let ownership = Ownership::of(pod);
+        let is_staged = volume.claim.is_some() && driver.can(Ability::Stage);
+        let mut publish = Publish {
+            volume_id: record.handle.clone(),
+            staging_target_path: if is_staged { driver.path(&record.staging()) } else { String::new() },
+            target_path: driver.path(&record.target()),
+            volume_capability: Some(volume.capability(&driver, ownership.map(|it| it.group))),
+            readonly: volume.source.read_only == Some(true),
+            volume_context: volume.context(pod, &rules),
+            ..Publish::default()
+        };
+        if !is_published || rules.requires_republish == Some(true) {
+            publish.secrets = self.secrets(volume.source.node_publish_secret_ref.as_ref()).await?;
+            self.add_tokens(pod, &rules, &mut publish).await?;
+            record.write(&self.root).map_err(shown)?;
+            publish.publish_context = self.until_attached(&record).await?;
+            if is_staged && !is_published {
+                self.stage(&driver, &record, volume, publish.clone()).await?;
+            }
+            driver.run("NodePublishVolume", publish.clone()).await?;
+        }
+        if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
+            let target = self.root.join(record.target());
+            blocking(move || ownership.apply(&target))
+                .await
+                .map_err(|error| format!("failed to apply fsGroup: {error}"))?;
+        }
+        self.expand(&driver, volume, publish).await
+    }
+
+    async fn stage(&self, driver: &Driver, record: &Record, volume: &Volume, publish: Publish) -> Result<(), String> {
+        let folder = self.root.join(record.staging());
+        blocking(move || std::fs::create_dir_all(folder)).await.map_err(shown)?;
+        let Publish { volume_id, publish_context, staging_target_path, volume_capability, .. } = publish;
+        let secrets = self.secrets(volume.source.node_stage_secret_ref.as_ref()).await?;
+        let volume_context = volume.source.volume_attributes.clone().unwrap_or_default();
+        let stage =
+            Stage { volume_id, publish_context, staging_target_path, volume_capability, secrets, volume_context };
+        driver.run("NodeStageVolume", stage).await
+    }
+
+    /// Returns the metadata of the volume's attachment.
+    async fn until_attached(&self, record: &Record) -> Result<Map, String> {
+        if !record.is_attached {
+            return Ok(Map::new());
+        }
+        self.update_in_use();
+        for _ in 0..ATTACHMENT_CHECKS {
+            if let Some(metadata) = self.attachment(record).await? {
+                return Ok(metadata);
+            }
+            tokio::time::sleep(ATTACHMENT_PAUSE).await;
+        }
+        Err("the volume is not attached to the node yet".to_owned())
+    }
+
+    async fn attachment(&self, record: &Record) -> Result<Option<Map>, String> {
+        let node = request("get the node", Api::<Node>::all(self.client.clone()).get(&self.node_name)).await?;
+        let (status, name) = (node.status.unwrap_or_default(), record.unique_name());
+        // The controller removes a volume from `volumesAttached` before it detaches it, and only if it is not in use.
+        if !status.volumes_in_use.unwrap_or_default().contains(&name)
+            || !status.volumes_attached.iter().flatten().any(|one| one.name == name)
+        {
+            return Ok(None);
+        }
+        let (attachments, name) =
+            (Api::<VolumeAttachment>::all(self.client.clone()), record.attachment_name(&self.node_name));
+        let VolumeAttachment { metadata, status, .. } =
+            request("get the VolumeAttachment", attachments.get(&name)).await?;
+        let status = status.filter(|status| status.attached && metadata.deletion_timestamp.is_none());
+        Ok(status.map(|status| status.attachment_metadata.unwrap_or_default()))
+    }
+
+    pub(super) async fn secrets(&self, reference: Option<&SecretReference>) -> Result<Map, String> {
+        let Some(SecretReference { name: Some(name), namespace: Some(namespace) }) = reference else {
+            return Ok(Map::new());
+        };
+        let secret =
+            request("get the secret", Api::<Secret>::namespaced(self.client.clone(), namespace).get(name)).await?;
+        Ok(secret
+            .data
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into()))
+            .collect())
+    }
+
+    /// Adds the service account tokens that the driver requests, as JSON by audience.
+    async fn add_tokens(&self, pod: &Pod, rules: &CSIDriverSpec, publish: &mut Publish) -> Result<(), String> {
+        let Some(requests) = rules.token_requests.as_ref().filter(|all| !all.is_empty()) else { return Ok(()) };
+        let mut all = json!({});
+        for wanted in requests {
+            let projection = ServiceAccountTokenProjection {
+                audience: Some(wanted.audience.clone()).filter(|audience| !audience.is_empty()),
+                expiration_seconds: wanted.expiration_seconds,
+                ..ServiceAccountTokenProjection::default()
+            };
+            let response = tokio::time::timeout(API_MAX, tokens::request(&self.client, pod, &projection)).await;
+            let (token, expires) = response.map_err(|_| "failed to fetch token: the API server does not respond")??;
+            all[&wanted.audience] = json!({ "token": token, "expirationTimestamp": expires.to_string() });
+        }
+        let is_secret = rules.service_account_token_in_secrets == Some(true);
+        let field = if is_secret { &mut publish.secrets } else { &mut publish.volume_context };
+        field.insert(format!("{CONTEXT}serviceAccount.tokens"), all.to_string());
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! Tests with a driver that records its calls, on a real socket.
+
+use super::messages::*;
+use super::*;
+use crate::testing::api::FakeApi;
+use axum::extract::{Request, State};
+use k8s_openapi::api::core::v1::Pod;
+use prost::Message;
+use serde_json::{Value, from_value, json};
+use std::path::Path;
+use tokio::task::JoinSet;
+
+/// Method and message of each call.
+type Calls = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
+
+const IN_USE: &str = "kubernetes.io/csi/disks^h";
+
+async fn serve(State(calls): State<Calls>, request: Request) -> axum::response::Response {
+    let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
+    let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
+    let message = match method.as_str() {
+        "GetInfo" => {
+            let endpoint = "/var/lib/kubelet/plugins_registry/disks.sock".into();
+            PluginInfo {
+                kind: "CSIPlugin".into(),
+                name: "disks".into(),
+                endpoint,
+                supported_versions: vec!["1.0.0".into()],
+            }
+            .encode_to_vec()
+        }
+        "NodeGetInfo" => {
+            let accessible_topology = Some(Topology { segments: [("zone".into(), "z".into())].into() });
+            NodeInfo { node_id: "id".into(), max_volumes_per_node: 3, accessible_topology }.encode_to_vec()
+        }
+        "NodeGetCapabilities" => {
+            let capabilities =
+                [Ability::Stage, Ability::Expand].map(|it| Capability { rpc: Some(Choice { value: it as i32 }) });
+            Capabilities { capabilities: capabilities.into() }.encode_to_vec()
+        }
+        _ => Vec::new(),
+    };
+    calls.lock().push((method, body[5..].to_vec()));
+    let framed = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
+    let trailers = [("grpc-status".parse().unwrap(), 0.into())].into_iter().collect();
+    let body = http_body_util::BodyExt::with_trailers(axum::body::Body::from(framed), async { Some(Ok(trailers)) });
+    axum::response::Response::new(axum::body::Body::new(body))
+}
+
+struct Node {
+    csi: Arc<Csi>,
+    api: FakeApi,
+    calls: Calls,
+    _tasks: JoinSet<()>,
+}
+
+impl Node {
+    /// Starts the driver and the registration, and waits for the CSINode.
+    async fn start(root: &Path, rules: Value) -> Self {
+        let status = json!({"volumesInUse": [IN_USE], "volumesAttached": [{"name": IN_USE}]});
+        let attachment = format!("csi-{}", record::hash(&["hdisksn1"]));
+        let attached = json!({"attached": true, "attachmentMetadata": {"lun": "4"}});
+        let api = FakeApi::new([
+            ("nodes", json!({"metadata": {"name": "n1"}, "status": status})),
+            ("csidrivers", json!({"metadata": {"name": "disks"}, "spec": rules})),
+            ("volumeattachments", json!({"metadata": {"name": attachment}, "status": attached})),
+            ("secrets", json!({"metadata": {"name": "s"}, "data": {"key": "eA=="}})),
+        ]);
+        let socket = root.join("plugins_registry/disks.sock");
+        crate::files::tree::remove(&socket).unwrap();
+        fs::create_dir_all(socket.parent().unwrap()).unwrap();
+        let (listener, calls) = (tokio::net::UnixListener::bind(socket).unwrap(), Calls::default());
+        let router = axum::Router::new().fallback(serve).with_state(Arc::clone(&calls));
+        let csi = Arc::new(Csi::new(api.client(), root.to_owned(), "n1".into()));
+        let (mut tasks, registry) = (JoinSet::new(), Arc::clone(&csi));
+        tasks.spawn(async { axum::serve(listener, router).await.unwrap() });
+        tasks.spawn(async move { registry.register_plugins().await });
+        let drivers = api.until(|write| write.body["spec"].get("drivers").cloned()).await;
+        assert_eq!(
+            drivers,
+            json!([{"name": "disks", "nodeID": "id", "topologyKeys": ["zone"], "allocatable": {"count": 3}}])
+        );
+        let node = Self { csi, api, calls, _tasks: tasks };
+        assert!(node.last::<RegistrationStatus>().plugin_registered);
+        node.take_calls();
+        node
+    }
+
+    fn last<M: Message + Default>(&self) -> M {
+        M::decode(&*self.calls.lock().last().unwrap().1).unwrap()
+    }
+
+    fn take_calls(&self) -> Vec<String> {
+        self.calls.lock().drain(..).map(|call| call.0).collect()
+    }
+}
+
+fn pod(uid: &str) -> Pod {
+    from_value(json!({"metadata": {"name": "p", "namespace": "a", "uid": uid}})).unwrap()
+}
+
+fn persistent(claim_status: Value) -> Volume {
+    Volume {
+        source: from_value(json!({"driver": "disks", "volumeHandle": "h"})).unwrap(),
+        spec: from_value(json!({"capacity": {"storage": "2Ki"}})).unwrap(),
+        claim: from_value(json!({"metadata": {"name": "c", "namespace": "a"}, "status": claim_status})).unwrap(),
+    }
+}
+
+// proves: SV-03
+#[tokio::test]
+async fn a_volume_is_unstaged_with_its_last_pod_also_after_a_restart_of_the_agent() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    for uid in ["a", "b"] {
+        node.csi.set_up(&pod(uid), "v", &persistent(Value::Null), false).await.unwrap();
+        let publish: Publish = node.last();
+        assert_eq!(publish.target_path, format!("/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~csi/v/mount"));
+        assert_eq!(publish.publish_context["lun"], "4");
+        assert_eq!(node.take_calls(), ["NodeStageVolume", "NodePublishVolume"]);
+    }
+    let without_driver = Csi::new(node.api.client(), root.path().to_owned(), "n1".into());
+    assert!(without_driver.tear_down("a").await.unwrap_err().contains("not found in the list of registered"));
+    drop(node);
+
+    let node = Node::start(root.path(), json!({})).await;
+    node.csi.tear_down("a").await.unwrap();
+    assert_eq!(node.take_calls(), ["NodeUnpublishVolume"]);
+    assert!(node.csi.in_use().borrow().contains(IN_USE));
+    node.csi.tear_down("b").await.unwrap();
+    assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
+    assert!(node.csi.in_use().borrow().is_empty());
+}
+
+#[tokio::test]
+async fn an_inline_volume_needs_the_consent_of_the_driver_and_cannot_forge_its_pod() {
+    let root = tempfile::tempdir().unwrap();
+    let key = "csi.storage.k8s.io/pod.namespace";
+    let source = json!({"driver": "disks", "volumeAttributes": {key: "forged"}, "nodePublishSecretRef": {"name": "s"}});
+    let (pod, source) = (pod("a"), from_value(source).unwrap());
+    let volume = Volume::inline(&pod, "v", &source);
+    let error = Node::start(root.path(), json!({})).await.csi.set_up(&pod, "v", &volume, false).await.unwrap_err();
+    assert!(error.starts_with("volume mode \"Ephemeral\" not supported"), "{error}");
+
+    let node = Node::start(root.path(), json!({"volumeLifecycleModes": ["Ephemeral"], "podInfoOnMount": true})).await;
+    node.csi.set_up(&pod, "v", &volume, false).await.unwrap();
+    let publish: Publish = node.last();
+    assert_eq!((&*publish.volume_context[key], &*publish.secrets["key"]), ("a", "x"));
+    node.csi.tear_down("a").await.unwrap();
+    assert_eq!(node.take_calls(), ["NodePublishVolume", "NodeUnpublishVolume"]);
+}
+
+// proves: KL-09
+#[tokio::test]
+async fn a_published_volume_is_expanded_when_its_claim_waits_for_the_node() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    for status in [Value::Null, json!({"conditions": [{"type": "FileSystemResizePending"}]})] {
+        node.csi.set_up(&pod("a"), "v", &persistent(status), true).await.unwrap();
+    }
+    assert_eq!(node.last::<Expand>().capacity_range.unwrap().required_bytes, 2048);
+    assert_eq!(node.take_calls(), ["NodeExpandVolume"]);
+    let status = node.api.writes().pop().unwrap().body["status"].take();
+    assert_eq!((&status["capacity"]["storage"], &status["conditions"]), (&json!("2Ki"), &json!([])));
+}

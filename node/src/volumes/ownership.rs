@@ -1,0 +1,96 @@
+//! Gives the files of a persistent volume to the `fsGroup` of a pod.
+
+use crate::files::{by_descriptor, tree};
+use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::{FileType, Mode, OFlags, Stat, fstat, open, openat};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Added to the modes: the group may write, and new files belong to it.
+const FILE_MODE: u32 = 0o660;
+const FOLDER_MODE: u32 = 0o2770;
+const PERMISSIONS: u32 = 0o7777;
+/// Longest change of one volume. Another pod can keep adding files to it.
+const CHANGE_MAX: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ownership {
+    pub(crate) group: u32,
+    /// `fsGroupChangePolicy: OnRootMismatch`.
+    trusts_root: bool,
+}
+
+impl Ownership {
+    pub(crate) fn of(pod: &Pod) -> Option<Self> {
+        let context = pod.spec.as_ref()?.security_context.as_ref()?;
+        let trusts_root = context.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
+        Some(Self { group: context.fs_group?.try_into().ok()?, trusts_root })
+    }
+
+    /// Changes all files, and the top folder last, so that an interrupted change is repeated. As in the kubelet, a file that
+    /// cannot be changed does not keep the pod from starting.
+    pub(crate) fn apply(self, volume: &Path) -> io::Result<()> {
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let top = open(volume, flags, Mode::empty())?;
+        if self.trusts_root && self.new_mode(&fstat(&top)?).is_none() {
+            return Ok(());
+        }
+        let (began, mut failure) = (Instant::now(), None);
+        let is_over = || began.elapsed() > CHANGE_MAX;
+        tree::walk(&Path::new(&by_descriptor(&top)).join("."), is_over, |folder, name| {
+            let file = openat(folder, name, flags | OFlags::NOFOLLOW, Mode::empty()).map_err(io::Error::from);
+            failure = file.and_then(|file| self.change(&file)).err().or(failure.take());
+        });
+        if is_over() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        if let Some(error) = self.change(&top).err().or(failure) {
+            tracing::warn!(volume = %volume.display(), %error, "failed to change the group of some files");
+        }
+        Ok(())
+    }
+
+    fn change(self, file: &OwnedFd) -> io::Result<()> {
+        let Some(mode) = self.new_mode(&fstat(file)?) else { return Ok(()) };
+        chown(by_descriptor(file), None, Some(self.group))?;
+        fs::set_permissions(by_descriptor(file), Permissions::from_mode(mode))
+    }
+
+    /// `None` if the file needs no change. Links and devices are never changed.
+    fn new_mode(self, found: &Stat) -> Option<u32> {
+        let added = match FileType::from_raw_mode(found.st_mode) {
+            FileType::Directory => FOLDER_MODE,
+            FileType::RegularFile => FILE_MODE,
+            _ => return None,
+        };
+        (found.st_gid != self.group || found.st_mode & added != added).then_some(found.st_mode & PERMISSIONS | added)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::{MetadataExt, symlink};
+
+    #[test]
+    fn the_group_may_write_all_files_of_the_volume_and_none_outside() {
+        let folder = tempfile::tempdir().unwrap();
+        let [volume, inner, outside] = ["v", "v/a/file", "outside"].map(|name| folder.path().join(name));
+        fs::create_dir_all(inner.parent().unwrap()).unwrap();
+        symlink(&outside, volume.join("link")).unwrap();
+        let modes_after = |trusts_root| {
+            for file in [&inner, &outside] {
+                fs::File::create(file).unwrap().set_permissions(Permissions::from_mode(0o600)).unwrap();
+            }
+            Ownership { group: inner.metadata().unwrap().gid(), trusts_root }.apply(&volume).unwrap();
+            [&volume, &inner, &outside].map(|path| path.metadata().unwrap().mode() & FOLDER_MODE)
+        };
+        assert_eq!(modes_after(true), [0o2770, 0o660, 0o600]);
+        assert_eq!(modes_after(true), [0o2770, 0o600, 0o600]);
+        assert_eq!(modes_after(false), [0o2770, 0o660, 0o600]);
+    }
+}
