@@ -194,6 +194,9 @@ mod tests {
         assert_eq!(check(json!({}), Some(0), ""), Err(root));
         let user = format!("container's runAsUser breaks non-root policy {subject}");
         assert_eq!(check(json!({"runAsUser": 0}), None, ""), Err(user));
+        for uid in [1 << 32, -1] {
+            assert!(check(json!({}), Some(uid), "").is_err(), "{uid}");
+        }
         assert!(check(json!({}), None, "nobody").unwrap_err().contains("image has non-numeric user (nobody)"));
     }
 }

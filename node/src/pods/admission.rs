@@ -7,6 +7,7 @@ mod placement;
 pub(crate) mod sysctls;
 
 use super::observed::long_running;
+use super::resources;
 use super::unsupported::Rejection;
 use crate::options::Capacity;
 use api_machinery::quantity::Quantity;
@@ -68,19 +69,15 @@ fn insufficient_extended_resource<'a>(
     node: Option<&Node>,
 ) -> Option<Rejection> {
     let offered = node.and_then(|node| node.status.as_ref()?.allocatable.as_ref());
-    let containers =
-        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-    let requests =
-        containers.flat_map(|container| container.resources.iter().flat_map(|of| of.requests.iter().flatten()));
-    let names: BTreeSet<&str> =
-        requests.map(|(name, _)| name.as_str()).filter(|name| !RESOURCES.contains(name)).collect();
-    names.into_iter().find_map(|name| {
+    let requests = resources::requests(pod.spec.as_ref()?);
+    let mut names = requests.keys().map(String::as_str).filter(|name| !RESOURCES.contains(name));
+    names.find_map(|name| {
         let all =
             offered.and_then(|offered| offered.get(name)?.0.parse().ok()).map(|all: Quantity| i128::from(all.value()));
         let all = all.or(name.starts_with(HUGE_PAGES).then_some(0))?;
-        let requested = request(pod, name);
+        let requested = i128::from(resources::amount(&requests, name).filter(|amount| *amount > 0)?);
         let used = others.clone().map(|other| request(other, name)).sum();
-        (requested > 0 && requested + used > all).then(|| out_of(&format!("OutOf{name}"), name, requested, used, all))
+        (requested + used > all).then(|| out_of(&format!("OutOf{name}"), name, requested, used, all))
     })
 }
 
@@ -115,7 +112,7 @@ fn has_ended(pod: &Pod) -> bool {
 }
 
 fn request(pod: &Pod, name: &str) -> i128 {
-    super::resources::request(pod, name).into()
+    resources::request(pod, name).into()
 }
 
 const ANY_ADDRESS: &str = "0.0.0.0";

@@ -3,6 +3,7 @@
 use super::observed::{containers, is_sidecar};
 use crate::static_pods::is_static;
 use api_machinery::amounts::{Amounts, add, raise};
+use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use node_cri::Resources;
@@ -132,13 +133,16 @@ pub(crate) fn limits(spec: &PodSpec) -> Amounts {
 }
 
 /// Thousandths for `cpu`, otherwise whole units.
-fn amount(amounts: &Amounts, name: &str) -> Option<u64> {
-    let quantity = amounts.get(name)?;
+pub(crate) fn amount(amounts: &Amounts, name: &str) -> Option<u64> {
+    units(*amounts.get(name)?, name)
+}
+
+fn units(quantity: Quantity, name: &str) -> Option<u64> {
     u64::try_from(if name == "cpu" { quantity.milli_value() } else { quantity.value() }).ok()
 }
 
 fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<u64> {
-    amount(&read(resources?.limits.as_ref()), name).filter(|limit| *limit > 0)
+    units(resources?.limits.as_ref()?.get(name)?.0.parse().ok()?, name).filter(|limit| *limit > 0)
 }
 
 /// Adds up the requests or limits. An init container counts together with the sidecars that started before it, and
@@ -153,9 +157,11 @@ fn total(spec: &PodSpec, list: impl Fn(&ResourceRequirements) -> Option<&List>) 
         if is_sidecar(container) {
             add(&mut sum, &own);
             add(&mut sidecars, &own);
-            own = sidecars.clone();
-        } else {
-            add(&mut own, &sidecars);
+            continue;
+        }
+        // Only its own resources: for the others, the sum already covers the sidecars.
+        for (name, amount) in &mut own {
+            *amount = sidecars.get(name).map_or(*amount, |more| amount.plus(*more));
         }
         raise(&mut peak, &own);
     }
