@@ -8,6 +8,8 @@ use std::path::Path;
 
 /// Folder of seccomp profiles, in the agent's folder (kubelet: `seccomp` in its root folder).
 const SECCOMP_FOLDER: &str = "seccomp";
+/// Runtimes truncate higher user IDs, which can make them 0.
+const UID_MAX: i64 = i32::MAX as i64;
 const GUARANTEED_OOM_SCORE: i64 = -997;
 const BEST_EFFORT_OOM_SCORE: i64 = 1000;
 
@@ -82,7 +84,10 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Resul
     match (own.run_as_user.or(of_pod.run_as_user), image.uid) {
         (Some(0), _) => Err(format!("container's runAsUser breaks non-root policy {subject}")),
         (Some(_), _) => Ok(()),
-        (None, Some(uid)) if uid != 0 => Ok(()),
+        (None, Some(1..=UID_MAX)) => Ok(()),
+        (None, Some(uid)) if uid != 0 => {
+            Err(format!("container has runAsNonRoot and image has an invalid user ID ({uid}) {subject}"))
+        }
         (None, None) if !image.username.is_empty() => Err(format!(
             "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root {subject}",
             image.username
