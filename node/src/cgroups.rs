@@ -25,6 +25,7 @@ use crate::tasks::blocking;
 use hierarchy::Hierarchy;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::CgroupDriver;
+use std::path::Path;
 use std::{fs, io};
 use tokio::sync::Mutex;
 
@@ -147,17 +148,28 @@ impl Cgroups {
     }
 }
 
+/// Removes the cgroups of the agent with this folder, after all of its containers were stopped.
+pub(crate) fn remove_all(root: &Path) -> io::Result<()> {
+    let Some(top) = stored_name(root) else { return Ok(()) };
+    ["burstable", "besteffort", ""]
+        .iter()
+        .try_for_each(|class| Hierarchy::of_machine().remove(&format!("{top}/{class}")))
+}
+
+fn stored_name(root: &Path) -> Option<String> {
+    fs::read_to_string(root.join(NAME_FILE)).ok().filter(|name| name.starts_with(TOP))
+}
+
 fn top(real: &Real) -> io::Result<Name> {
     if let Some(root) = &real.kubelet.cgroup_root {
         let parents = root.split('/').filter(|part| !part.is_empty());
         return Ok(parents.chain([TOP]).map(str::to_owned).collect());
     }
-    let file = real.root.join(NAME_FILE);
-    if let Some(name) = fs::read_to_string(&file).ok().filter(|name| name.starts_with(TOP)) {
+    if let Some(name) = stored_name(&real.root) {
         return Ok(vec![name]);
     }
     let name = format!("{TOP}-{:08x}", rand::random::<u32>());
     fs::create_dir_all(&real.root)?;
-    fs::write(file, &name)?;
+    fs::write(real.root.join(NAME_FILE), &name)?;
     Ok(vec![name])
 }

@@ -2,6 +2,7 @@
 
 use super::run_containerd;
 use crate::agent::StartError;
+use crate::cgroups;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
 use node_cri::supervise::{Containerd, Settings, Tools};
@@ -30,7 +31,11 @@ pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: 
     if !late.is_empty() {
         tracing::warn!(?late, "containerd did not stop in time");
     }
-    Ok(stopped?)
+    let stopped = stopped?;
+    if let Some(Err(error)) = directory.parent().map(cgroups::remove_all) {
+        tracing::warn!(%error, "failed to remove the cgroups of the node");
+    }
+    Ok(stopped)
 }
 
 async fn stop_all(containerd: &Containerd, runtime: &Client) -> Result<usize, Error> {
