@@ -113,7 +113,11 @@ async fn start_agent(
     let recorder = Recorder::start(client.clone(), &options.node_name, supervisor);
     // Simulated nodes have a runtime that is always ready.
     let runtime_state = options.real.as_ref().map(|_| watch_runtime(&runtime, supervisor));
+    // The node's labels and taints are checked on real nodes only: one more watch for each simulated node would cost too
+    // much.
+    let node = options.real.as_ref().map(|_| watch_node(client.clone(), &options.node_name, supervisor));
     let heartbeat = {
+        let node = node.clone();
         let (client, options, runtime, recorder) =
             (client.clone(), Arc::clone(&options), Arc::clone(&runtime), recorder.clone());
         move || {
@@ -126,6 +130,7 @@ async fn start_agent(
                 machine.clone(),
                 recorder.clone(),
             )
+            .watching(node.clone())
             .run(first_delay)
         }
     };
@@ -148,9 +153,6 @@ async fn start_agent(
         state,
     });
     managers::start(&shared, samples, supervisor);
-    // The node's labels and taints are checked on real nodes only: one more watch for each simulated node would cost too
-    // much.
-    let node = options.real.as_ref().map(|_| watch_node(shared.client.clone(), &options.node_name, supervisor));
     let pods = Arc::new(Mutex::new(Pods::new(shared, node, supervisor.clone())));
     spawn(supervisor, PODS, move || Arc::clone(&pods).lock_owned().then(|mut pods| async move { pods.run().await }));
     Ok(Agent { node_name: options.node_name.clone() })
@@ -174,7 +176,7 @@ fn watch_runtime(runtime: &Arc<dyn Runtime>, supervisor: &Supervisor) -> watch::
 }
 
 /// The node's own object; `None` until the watch has returned it.
-type OwnNode = watch::Receiver<Option<Arc<Node>>>;
+pub(crate) type OwnNode = watch::Receiver<Option<Arc<Node>>>;
 
 /// Watches the node's own object. Admission checks new pods against its labels and taints.
 fn watch_node(client: Client, name: &str, supervisor: &Supervisor) -> OwnNode {

@@ -88,6 +88,21 @@ async fn a_runtime_that_hangs_makes_the_node_not_ready_and_does_not_stop_its_lea
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_extended_resource_in_the_capacity_becomes_allocatable() {
+    let (folder, api, supervisor) =
+        (tempfile::tempdir().unwrap(), FakeApi::new([("nodes", node())]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(FaultyRuntime::new()), Duration::ZERO, &supervisor)
+        .await
+        .unwrap();
+    until(|| api.writes().iter().any(|write| write.path.ends_with("/nodes/n1/status"))).await;
+    api.change(
+        "nodes",
+        json!({"metadata": {"name": "n1", "resourceVersion": "10"}, "status": {"capacity": {"example.com/gpu": "2"}}}),
+    );
+    until(|| api.writes().iter().any(|write| write.body["status"]["allocatable"]["example.com/gpu"] == "2")).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_worker_that_panics_is_restarted_and_the_process_keeps_running() {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
     let api = FakeApi::new([("pods", pod("p"))]);

@@ -5,6 +5,7 @@ use super::object::{self, Machine};
 use super::runtime::RuntimeState;
 use super::state::State;
 use super::transitions::transitions;
+use crate::agent::OwnNode;
 use crate::events::Recorder;
 use crate::options::Options;
 use jiff::Timestamp;
@@ -43,6 +44,7 @@ pub struct Heartbeat {
     /// `None` for simulated nodes: there are many of them, and their conditions never change.
     recorder: Option<Recorder>,
     reported: Option<(Node, Instant)>,
+    watched: Option<OwnNode>,
 }
 
 impl Heartbeat {
@@ -58,7 +60,12 @@ impl Heartbeat {
     ) -> Self {
         let (nodes, lease) = (Api::all(client.clone()), Renewal::new(client, &options.node_name));
         let recorder = options.real.as_ref().map(|_| recorder);
-        Self { nodes, lease, options, runtime, runtime_state, state, machine, recorder, reported: None }
+        Self { nodes, lease, options, runtime, runtime_state, state, machine, recorder, reported: None, watched: None }
+    }
+
+    /// Makes the heartbeat notice changes by other clients, such as conditions that the node controller has set to `Unknown`.
+    pub(crate) fn watching(self, watched: Option<OwnNode>) -> Self {
+        Self { watched, ..self }
     }
 
     /// Registers the node, then reports its status and renews its Lease until the future is dropped. `first_delay`
@@ -132,6 +139,12 @@ impl Heartbeat {
 
     async fn report(&mut self) -> Result<(), kube::Error> {
         let name = self.options.node_name.as_str();
+        if let (Some(watched), Some((known, _))) = (&mut self.watched, &mut self.reported)
+            && watched.has_changed().unwrap_or(false)
+            && let Some(node) = watched.borrow_and_update().as_deref()
+        {
+            known.clone_from(node);
+        }
         let (current, at) = match &self.reported {
             Some((node, at)) => (Some(node), Some(*at)),
             None => (None, None),

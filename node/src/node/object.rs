@@ -97,6 +97,14 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
             "hugepages-2Mi": "0",
         })
     };
+    let mut allocatable = resources(&options.allocatable());
+    if let Some(status) = current.and_then(|node| node.status.as_ref()) {
+        // Administrators add and remove extended resources in the capacity only. Null removes one.
+        let names = status.capacity.iter().chain(&status.allocatable).flat_map(|list| list.keys());
+        for name in names.filter(|name| name.contains('/')) {
+            allocatable[name] = json!(status.capacity.as_ref().and_then(|capacity| capacity.get(name)));
+        }
+    }
     let in_use = current.and_then(|node| node.status.as_ref()?.volumes_in_use.as_ref());
     let mut conditions = health.pressure.conditions().to_vec();
     conditions.push(match &health.runtime_error {
@@ -110,7 +118,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
     }
     json!({
         "capacity": resources(&options.capacity),
-        "allocatable": resources(&options.allocatable()),
+        "allocatable": allocatable,
         "conditions": conditions,
         "addresses": [
             { "type": "InternalIP", "address": options.node_ip.to_string() },
