@@ -144,6 +144,25 @@ async fn a_sandbox_that_keeps_failing_is_removed_and_releases_its_address() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_resize_that_fails_leaves_the_old_resources_in_the_status() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+    pod["spec"]["containers"][0]["resources"] = cpu("2");
+    let (api, supervisor) = (FakeApi::new([("pods", pod.clone())]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    let reports = |amount| api.writes().iter().any(|write| write.body["status"]["resources"] == cpu(amount));
+    until(|| reports("2")).await;
+    runtime.inject("update_container_resources", Fault::Fails);
+    pod["spec"]["containers"][0]["resources"] = cpu("1");
+    api.change("pods", pod);
+    until(|| reports("1")).await;
+    let failed = api.writes().into_iter().find(|write| condition(write, "PodResizeInProgress").is_some()).unwrap();
+    let status = &failed.body["status"];
+    assert_eq!((&status["containerStatuses"][0]["resources"], &status["resources"]), (&cpu("2"), &Value::Null));
+}
+
 /// Starts an agent with the pod `new`, which requests 20 of 32 CPUs, and an older pod. Returns the phase of `new`.
 async fn phase_beside(name: &str, cpu: &str, status: Value) -> Value {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());

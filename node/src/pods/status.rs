@@ -105,7 +105,10 @@ pub fn status(
     status.insert("podIPs".into(), if listed.is_empty() { Value::Null } else { json!(listed) });
     status.insert("conditions".into(), builder.conditions(&old, phase, &init, &main, now));
     let (resources, allocated) = resources::of_pod(spec);
-    status.insert("resources".into(), resources);
+    // Quota and scheduler count the old resources until the new ones are applied.
+    if context.resize_in_progress.is_none() {
+        status.insert("resources".into(), resources);
+    }
     status.insert("allocatedResources".into(), allocated.unwrap_or(Value::Null));
     let listed = |all: Vec<Value>| if all.is_empty() { Value::Null } else { json!(all) };
     if (plan::is_terminal(pod) || health.termination.is_some()) && observed.containers.is_empty() {
