@@ -163,6 +163,18 @@ async fn a_resize_that_fails_leaves_the_old_resources_in_the_status() {
     assert_eq!((&status["containerStatuses"][0]["resources"], &status["resources"]), (&cpu("2"), &Value::Null));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_volumes_of_a_running_pod_are_updated_after_a_restart_of_the_agent() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let items = json!([{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]);
+    pod["spec"]["volumes"] = json!([{"name": "v", "downwardAPI": {"items": items}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| folder.path().join("pods/p/volumes/kubernetes.io~downward-api/v/name").exists()).await;
+}
+
 /// Starts an agent with the pod `new`, which requests 20 of 32 CPUs, and an older pod. Returns the phase of `new`.
 async fn phase_beside(name: &str, cpu: &str, status: Value) -> Value {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());

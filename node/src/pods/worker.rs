@@ -236,7 +236,9 @@ impl Worker {
                 tracing::debug!(pod = pod.metadata.name, %error, "failed to report the pod's status before a start");
             }
         }
-        if plan.actions.iter().any(creates) || self.volumes.is_made() {
+        // A pod that an earlier run of the agent has started needs new tokens and ConfigMaps, too.
+        let keeps_running = plan.actions.is_empty() && observed.sandbox().is_some();
+        if plan.actions.iter().any(creates) || self.volumes.is_made() || keeps_running {
             self.ensure_volumes(pod, &observed, &plan, now).await?;
         }
         for action in &plan.actions {
