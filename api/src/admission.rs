@@ -3,11 +3,12 @@
 //!
 //! This is a part of step 4 of the path of a write (see the README). Mutating plugins run after the defaults are set and
 //! before the kind prepares the object, so validation always sees the final object. Plugins that only accept or reject the
-//! final object run after its validation ([`check`]). Admission by webhooks and policies is not done here.
+//! final object run after its validation ([`check`]). Webhooks and policies ([`dynamic`]) follow the plugins in both phases.
 
 pub(crate) mod certificates;
 mod default_class;
 mod default_tolerations;
+pub mod dynamic;
 mod limit_ranger;
 mod machine_volumes;
 mod namespace_lifecycle;

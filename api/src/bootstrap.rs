@@ -98,6 +98,19 @@ pub(crate) fn server() -> UserInfo {
     UserInfo::new(SERVER, [MASTERS])
 }
 
+/// The context of a write of the server itself.
+pub(crate) fn own_write<'a>(user: &'a UserInfo, namespace: &'a str) -> Cx<'a> {
+    Cx {
+        now: jiff::Timestamp::now(),
+        user,
+        namespace,
+        subresource: None,
+        dry_run: false,
+        manager: MANAGER,
+        request: None,
+    }
+}
+
 struct Bootstrap<'a> {
     registry: &'a Registry,
     user: UserInfo,
@@ -110,14 +123,7 @@ impl Bootstrap<'_> {
     }
 
     fn cx<'a>(&'a self, namespace: &'a str) -> Cx<'a> {
-        Cx {
-            now: jiff::Timestamp::now(),
-            user: &self.user,
-            namespace,
-            subresource: None,
-            dry_run: false,
-            manager: MANAGER,
-        }
+        own_write(&self.user, namespace)
     }
 
     async fn find(&self, kind: &Kind, namespace: &str, name: &str) -> Result<Option<Value>, Status> {

@@ -306,6 +306,7 @@ impl Call<'_> {
             namespace: self.namespace(),
             subresource: Some(self.cx.info.subresource()).filter(|name| !name.is_empty()),
             dry_run,
+            request: Some(self.cx),
             manager: FieldManager {
                 name: self.manager.get_or_init(|| self.read_manager()),
                 api_version: self.form.map(|_| self.shown.api_version.as_str()),

@@ -2,6 +2,8 @@
 //!
 //! Labels never contain text that a client can choose: they are empty for paths and resources that are not served.
 
+pub(crate) mod admission;
+
 use crate::filters::request_info::{RequestInfo, Verb};
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,

@@ -23,6 +23,7 @@ pub mod subresource;
 mod update;
 
 use crate::admission::Quotas;
+use crate::admission::dynamic::Dynamic;
 use crate::auth::authz::Authorizer;
 use crate::custom::Definitions;
 use crate::runtime_config::RuntimeConfig;
@@ -59,6 +60,7 @@ pub struct Registry {
     addresses: Addresses,
     node_ports: NodePorts,
     quotas: Quotas,
+    dynamic_admission: Dynamic,
     /// Generates a name from a base. Random, except in tests of name collisions.
     name_generator: fn(&str) -> String,
     /// Memory of the decoded objects of all requests.
@@ -82,6 +84,7 @@ impl Registry {
             addresses: Addresses::new(storage, settings.service_cidr),
             node_ports: NodePorts::new(storage, settings.node_ports.clone()),
             quotas: Quotas::default(),
+            dynamic_admission: Dynamic::default(),
             name_generator: metadata::generate_name,
             memory: Memory::default(),
         }
@@ -136,6 +139,11 @@ impl Registry {
     /// Cluster addresses of services.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
+    }
+
+    /// Admission webhooks and policies.
+    pub(crate) fn dynamic_admission(&self) -> &Dynamic {
+        &self.dynamic_admission
     }
 
     /// Order of the requests that are charged to ResourceQuotas.

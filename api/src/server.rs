@@ -7,6 +7,7 @@ pub mod checks;
 pub mod dispatch;
 pub mod local;
 
+use crate::admission::dynamic::Dynamic;
 use crate::audit::{self, Audit};
 use crate::auth::authz::{Authorizer, NodeAuthorizer, feed};
 use crate::auth::keys::{KeyError, SigningKey};
@@ -51,6 +52,7 @@ const ACCEPT: TaskKind = TaskKind { name: "api-accept", on_error: OnError::ShutD
 const SYSTEM_OBJECTS: TaskKind = TaskKind { name: "api-system-objects", on_error: OnError::Log };
 const POLICY: TaskKind = TaskKind { name: "api-policy", on_error: OnError::ShutDown };
 const FAIRNESS: TaskKind = TaskKind { name: "api-fairness", on_error: OnError::ShutDown };
+const ADMISSION: TaskKind = TaskKind { name: "api-admission", on_error: OnError::ShutDown };
 const BLOCKED: TaskKind = TaskKind { name: "api-blocked-requests", on_error: OnError::ShutDown };
 const DEFINITIONS: TaskKind = TaskKind { name: "api-custom-resources", on_error: OnError::ShutDown };
 const DRAIN: TaskKind = TaskKind { name: "api-drain", on_error: OnError::Log };
@@ -75,6 +77,8 @@ pub enum StartError {
     FlowControl(Status),
     #[error("failed to read the CustomResourceDefinitions: {0}")]
     Definitions(Status),
+    #[error("failed to read admission webhooks and policies: {0}")]
+    Admission(Status),
     #[error("failed to open the audit log: {0}")]
     Audit(std::io::Error),
     #[error("failed to create the client for kubelets: {0}")]
@@ -151,6 +155,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let mut policy = feed::Feed::new(storage, Arc::clone(&authorizer));
     policy.load().await?;
     registry.load_definitions().await.map_err(StartError::Definitions)?;
+    Dynamic::load(&registry).await.map_err(StartError::Admission)?;
     let blocked = Arc::new(Blocked::default());
     blocked.load(&registry).await.map_err(StartError::FlowControl)?;
     let fairness = config.priority_and_fairness.then(|| Arc::new(Fairness::new(Arc::clone(&registry))));
@@ -188,6 +193,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     supervisor.spawn(BLOCKED, blocked.run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
     supervisor
         .spawn(DEFINITIONS, crate::custom::controller::run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
+    supervisor.spawn(ADMISSION, Dynamic::run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
     let flow_control_changed = Arc::new(Notify::new());
     if let Some(fairness) = fairness {
         supervisor.spawn(FAIRNESS, fairness.run(Arc::clone(&flow_control_changed), handle.app.stop.clone()));

@@ -63,7 +63,7 @@ pub(super) struct Event {
     pub(super) request_object: Option<Held>,
     pub(super) response_object: Option<Held>,
     received: Timestamp,
-    pub(super) annotations: BTreeMap<&'static str, String>,
+    pub(super) annotations: BTreeMap<std::borrow::Cow<'static, str>, String>,
 }
 
 /// `objectRef`. Empty fields are left out.

@@ -65,8 +65,13 @@ impl Record {
     }
 
     /// Adds an annotation, unless it has a value already.
-    pub(crate) fn annotate(&self, key: &'static str, value: impl Into<String>) {
-        self.event.lock().annotations.entry(key).or_insert_with(|| value.into());
+    pub(crate) fn annotate(&self, key: impl Into<std::borrow::Cow<'static, str>>, value: impl Into<String>) {
+        self.event.lock().annotations.entry(key.into()).or_insert_with(|| value.into());
+    }
+
+    /// True if the event may reveal the content of the request.
+    pub(crate) fn has_objects(&self) -> bool {
+        self.settings.level >= Level::Request
     }
 
     /// Records the object in the request. `complete` returns it with its defaults; it is called only if the event has the object.

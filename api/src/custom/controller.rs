@@ -144,6 +144,7 @@ async fn update(registry: &Registry, definition: &Definition, change: &(dyn Fn(&
         subresource: Some("status"),
         dry_run: false,
         manager: FieldManager::default(),
+        request: None,
     };
     let changed = |old: &Value| {
         let mut new = old.clone();

@@ -1,10 +1,11 @@
 //! Step 3 of the path of a write: POST. Reads the object, calls the registry and returns the stored object.
 
 use super::Call;
+use crate::admission::dynamic;
 use crate::http::{Body, RequestBody};
-use crate::registry::Kind;
 use crate::registry::create::set_scope;
 use crate::registry::options::WriteOptions;
+use crate::registry::{Cx, Kind};
 use ::http::{Response, StatusCode};
 use api_machinery::meta;
 use api_machinery::status::{Details, Status};
@@ -36,7 +37,7 @@ impl Call<'_> {
         if meta::name(&binding) != self.name() {
             return Err(Status::bad_request("name in URL does not match name in Binding object"));
         }
-        self.bound(self.kind, self.name(), &binding, options.dry_run).await
+        self.bound(self.kind, self.name(), binding, options.dry_run).await
     }
 
     /// Binds the pod that the body names.
@@ -45,11 +46,27 @@ impl Call<'_> {
         let mut binding = self.object_body(body, options.field_validation).await?;
         set_scope(self.kind, self.namespace(), &mut binding)?;
         let pods = self.registry().kinds().stored("", "pods").ok_or_else(Status::unknown_resource)?;
-        self.bound(pods, meta::name(&binding), &binding, options.dry_run).await
+        let name = meta::name(&binding).to_owned();
+        self.bound(pods, &name, binding, options.dry_run).await
     }
 
-    async fn bound(&self, pods: &Kind, name: &str, binding: &Value, dry_run: bool) -> Result<Response<Body>, Status> {
-        self.registry().bind(pods, &self.registry_cx(dry_run), name, binding).await?;
+    /// Passes a body that is not stored, such as a Binding, through webhooks and policies. Returns the context for the writes
+    /// that it causes, which they do not see.
+    pub(super) async fn admit_body(&self, body: &mut Value, dry_run: bool) -> Result<Cx<'_>, Status> {
+        let cx = self.registry_cx(dry_run);
+        dynamic::admit_body(self.registry(), self.kind, &cx, body).await?;
+        Ok(Cx { request: None, ..cx })
+    }
+
+    async fn bound(
+        &self,
+        pods: &Kind,
+        name: &str,
+        mut binding: Value,
+        dry_run: bool,
+    ) -> Result<Response<Body>, Status> {
+        let cx = self.admit_body(&mut binding, dry_run).await?;
+        self.registry().bind(pods, &cx, name, &binding).await?;
         let mut status = Status::success(Details::default());
         status.details = None;
         status.code = 201;

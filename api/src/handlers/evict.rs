@@ -17,9 +17,10 @@ impl Call<'_> {
         if meta::name(&eviction) != self.name() {
             return Err(Status::bad_request("name in URL does not match name in Eviction object"));
         }
+        let mut cx = self.admit_body(&mut eviction, options.dry_run).await?;
         let wanted = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
         let wanted = DeleteOptions::from_body(&wanted)?;
-        let cx = self.registry_cx(options.dry_run || wanted.dry_run);
+        cx.dry_run |= wanted.dry_run;
         let status = self.registry().evict(self.kind, &cx, self.name(), &wanted).await?;
         self.success(StatusCode::CREATED, &status)
     }

@@ -21,6 +21,7 @@ impl Call<'_> {
         let strategy = &*self.kind.strategy;
         set_scope(self.kind, self.namespace(), &mut object)?;
         strategy.default(&mut object);
+        self.admit_body(&mut object, options.dry_run).await?;
         let errors = strategy.validate(&object);
         if !errors.is_empty() {
             return Err(Status::invalid(GroupKind { group: &self.kind.info.group, kind: "" }, "", &errors));

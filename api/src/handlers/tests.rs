@@ -14,6 +14,7 @@ mod limits;
 mod logs;
 mod parity;
 mod patches;
+mod policies;
 mod protobuf;
 mod quotas;
 mod reads;
@@ -23,6 +24,7 @@ mod storage;
 mod subresources;
 mod views;
 mod watches;
+mod webhooks;
 mod writes;
 
 use super::Handlers;

@@ -34,6 +34,7 @@ impl Call<'_> {
         let (name, namespace) = (self.name(), self.namespace());
         check_place(&request, name, namespace)?;
         admission::check_token(self.registry(), &self.registry_cx(options.dry_run), name, &request).await?;
+        self.admit_body(&mut request, options.dry_run).await?;
         let account = self.look_up("serviceaccounts", name).await?;
         let seconds = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
         check_seconds(seconds)?;

@@ -7,6 +7,7 @@ use super::strategy::{Claim, Cx, Reservation, WriteOutcome};
 use super::update::Part;
 use super::{Registry, Written};
 use crate::admission;
+use crate::admission::dynamic::{Operation, Request};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
@@ -72,7 +73,15 @@ impl Registry {
         metadata::fill_for_create(object, cx.now);
         kind.strategy.default(object);
         kind.record(cx, Part::Main, None, object);
-        admission::create(self, kind, cx, object).await
+        admission::create(self, kind, cx, object).await?;
+        if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
+            // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
+            metadata::clear_for_create(object);
+            request.mutate(object).await?;
+            set_scope(kind, cx.namespace, object)?;
+            metadata::fill_for_create(object, cx.now);
+        }
+        Ok(())
     }
 
     /// Creates an object that has been admitted and has a name.
@@ -127,6 +136,9 @@ impl Registry {
         kind.strategy.canonicalize(object);
         meta::set_gvk(object, &kind.api_version, &kind.info.kind);
         let admitted = admission::check(self, kind, cx, object, None).await?;
+        if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
+            request.validate(object).await?;
+        }
         let mut warnings = kind.strategy.warnings(object, None);
         warnings.extend(admitted);
         Ok(warnings)

@@ -53,7 +53,7 @@ impl Registry {
         loop {
             let stored = self.show(kind, Arc::clone(edit.current())).await?;
             let (object, memory) = self.decode(kind, &stored)?;
-            let decision = consider(kind, cx, options, &stored, object);
+            let decision = consider(self, kind, cx, options, &stored, object).await;
             if cx.dry_run || decision.is_err() {
                 // The result can be that of an old state.
                 if edit.refresh().await.map_err(fail)? {
@@ -83,7 +83,8 @@ impl Registry {
 }
 
 /// Checks that the object may be deleted, and decides how.
-fn consider(
+async fn consider(
+    registry: &Registry,
     kind: &Kind,
     cx: &Cx<'_>,
     options: &DeleteOptions,
@@ -92,6 +93,7 @@ fn consider(
 ) -> Result<Decision, Status> {
     admission::touch(kind, cx, Operation::Delete, &object)?;
     check_preconditions(kind, stored.name(), stored.uid(), stored.resource_version(), options)?;
+    admission::dynamic::delete(registry, kind, cx, &object, options).await?;
     Ok(decide(kind, cx, options, object))
 }
 

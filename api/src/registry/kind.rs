@@ -219,7 +219,8 @@ impl Kinds {
         &self.kinds
     }
 
-    fn named(&self, resource: &str) -> impl Iterator<Item = &Arc<Kind>> + use<'_> {
+    /// The kinds with this plural, in all groups and versions.
+    pub(crate) fn named(&self, resource: &str) -> impl Iterator<Item = &Arc<Kind>> + use<'_> {
         self.by_resource.get(resource).into_iter().flatten().map(|at| &self.kinds[*at])
     }
 }

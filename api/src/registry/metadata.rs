@@ -27,13 +27,19 @@ pub fn generate_name(base: &str) -> String {
     name
 }
 
-/// Sets the metadata that the server owns in a new object, and removes fields that clients may not set. The generation
-/// is kept, as in kube-apiserver: strategies of kinds that use it set their own.
-pub fn fill_for_create(object: &mut Value, now: Timestamp) {
+/// Removes the metadata of a new object that clients may not set. The generation is kept, as in kube-apiserver: strategies of
+/// kinds that use it set their own.
+pub fn clear_for_create(object: &mut Value) {
     let fields = meta::metadata_mut(object);
-    for name in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+    for name in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "uid", "creationTimestamp"] {
         fields.remove(name);
     }
+}
+
+/// Sets the metadata that the server owns in a new object.
+pub fn fill_for_create(object: &mut Value, now: Timestamp) {
+    clear_for_create(object);
+    let fields = meta::metadata_mut(object);
     fields.insert("uid".into(), uuid::Uuid::new_v4().to_string().into());
     fields.insert("creationTimestamp".into(), format_seconds(now).into());
 }

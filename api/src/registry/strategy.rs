@@ -189,6 +189,8 @@ pub struct Cx<'a> {
     /// Nothing may be stored, including claims.
     pub dry_run: bool,
     pub manager: FieldManager<'a>,
+    /// The request that asks for this write. `None` for writes of the server itself, which webhooks and policies do not see.
+    pub request: Option<&'a crate::http::RequestContext>,
 }
 
 /// Origin of a change, as recorded in `metadata.managedFields`.

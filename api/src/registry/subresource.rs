@@ -34,7 +34,7 @@ pub fn scale_of(kind: &Kind, object: &Value) -> Value {
     scale
 }
 
-fn replicas_paths(kind: &Kind) -> [Vec<&str>; 2] {
+pub(crate) fn replicas_paths(kind: &Kind) -> [Vec<&str>; 2] {
     kind.strategy.replicas_paths().map(|path| path.split('.').skip(1).collect())
 }
 

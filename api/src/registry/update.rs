@@ -10,7 +10,7 @@ use super::metadata;
 use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
 use super::{Registry, Written};
-use crate::admission::{self, Charges, Operation};
+use crate::admission::{self, Charges, Operation, dynamic};
 use api_machinery::apply;
 use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupKind;
@@ -154,6 +154,13 @@ impl Registry {
         if part != Part::Exact {
             admission::update(self, kind, cx, part, &mut new, old).await?;
         }
+        if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
+            // Changes of an exact update would not be validated, so they are dropped.
+            let mut copy = (part == Part::Exact).then(|| new.clone());
+            request.mutate(copy.as_mut().unwrap_or(&mut new)).await?;
+            check_revision(kind, name, &mut new, old)?;
+            set_scope(kind, cx.namespace, &mut new)?;
+        }
         let claims = match kind.strategy.hooks().filter(|_| part == Part::Main) {
             Some(hooks) => hooks.begin_update(cx, self, &mut new, old).await?,
             None => Reservation::new(),
@@ -205,10 +212,14 @@ impl Registry {
         }
         strategy.canonicalize(new);
         apply::keep_times(new, old);
+        let admitted =
+            if part == Part::Exact { Vec::new() } else { admission::check(self, kind, cx, new, Some(old)).await? };
+        if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
+            request.validate(new).await?;
+        }
         if part == Part::Exact {
             return Ok((Vec::new(), Charges::default()));
         }
-        let admitted = admission::check(self, kind, cx, new, Some(old)).await?;
         let charges = admission::charge(self, kind, cx, new, Some(old)).await?;
         let mut warnings = if part == Part::Main { strategy.warnings(new, Some(old)) } else { Vec::new() };
         warnings.extend(admitted);

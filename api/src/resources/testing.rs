@@ -21,6 +21,7 @@ pub(crate) fn with_cx<R>(act: impl FnOnce(&Cx<'_>) -> R) -> R {
         namespace: "default",
         subresource: None,
         dry_run: false,
+        request: None,
         manager: FieldManager::default(),
     })
 }

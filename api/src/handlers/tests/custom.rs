@@ -226,3 +226,20 @@ async fn an_object_whose_owners_would_be_too_deep_to_read_is_rejected() {
     server.post(HATS, &deep(110)).await.expect(201);
     server.delete(HAT).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_policy_sees_objects_and_parameters_in_its_own_version() {
+    let (server, webhook) = (Server::with_hats().await, testing::Server::start(convert).await);
+    let config = json!({"conversionReviewVersions": ["v1"], "clientConfig": webhook.config("/")});
+    server.redefine("/spec/conversion", json!({"strategy": "Webhook", "webhook": config})).await.expect(200);
+    server.post(HATS, &hat("a", json!({"color": "dark "}))).await.expect(201);
+    server.get(HATS).await.expect(200);
+    let rule = json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["v2"], "resources": ["hats"]});
+    let expression = "Object{spec: Object.spec{colour: params.spec.colour + object.spec.colour}}";
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never",
+        "paramKind": {"apiVersion": "example.com/v2", "kind": "Hat"},
+        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]});
+    server.policy("mutating", spec, json!({"paramRef": {"name": "a", "parameterNotFoundAction": "Deny"}})).await;
+    let created = server.post(HATS, &hat("b", json!({"color": "red"}))).await.expect(201);
+    assert_eq!(created["spec"], json!({"color": "dark red"}));
+}

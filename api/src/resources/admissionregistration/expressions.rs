@@ -1,5 +1,6 @@
-//! Validation of CEL expressions in webhooks and policies. Their syntax and variables are checked, but not their types.
+//! Validation of CEL expressions in webhooks and policies.
 
+use crate::admission::dynamic::environment::{Environment, Expression, Purpose};
 use crate::resources::check;
 use crate::resources::value::{list, text};
 use api_machinery::cel;
@@ -9,30 +10,12 @@ use std::collections::BTreeSet;
 
 const CONDITIONS_MAX: usize = 64;
 
-/// Variables that every expression can use.
-const COMMON: [&str; 4] = ["object", "oldObject", "request", "namespaceObject"];
-
-/// Optional variables of an expression.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Variables {
-    pub params: bool,
-    pub authorizer: bool,
-    /// The variables that a policy defines.
-    pub composed: bool,
-}
-
-/// An expression that must not be empty. `problem` explains the error for an empty one.
-pub(super) fn validate(expression: &str, variables: Variables, problem: &str, path: &Path, errors: &mut ErrorList) {
-    if expression.trim().is_empty() {
+/// Reports an expression that is empty or does not compile. `problem` explains the error for an empty one.
+pub(super) fn validate(expression: Expression, problem: &str, path: &Path, errors: &mut ErrorList) {
+    if expression.source.trim().is_empty() {
         errors.push(Error::required(path, problem));
-        return;
-    }
-    let optional =
-        [(variables.params, "params"), (variables.authorizer, "authorizer"), (variables.composed, "variables")];
-    let names: Vec<&str> =
-        COMMON.into_iter().chain(optional.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name)).collect();
-    if let Err(message) = cel::check(expression, &names) {
-        errors.push(Error::invalid(path, expression, message));
+    } else if let Err(message) = expression.program {
+        errors.push(Error::invalid(path, &*expression.source, message));
     }
 }
 
@@ -43,11 +26,16 @@ pub(super) fn validate_conditions(object: &Value, has_params: bool, path: &Path,
     if conditions.len() > CONDITIONS_MAX {
         errors.push(Error::too_many(&path, conditions.len(), CONDITIONS_MAX));
     }
-    let variables = Variables { params: has_params, authorizer: true, composed: false };
+    let mut environment = Environment::new(has_params);
     let mut names = BTreeSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = path.index(index);
-        validate(text(condition, "expression").trim(), variables, "", &path.child("expression"), errors);
+        validate(
+            environment.compile(text(condition, "expression").trim(), Purpose::Condition),
+            "",
+            &path.child("expression"),
+            errors,
+        );
         match text(condition, "name") {
             "" => errors.push(Error::required(&path.child("name"), "")),
             name => {
@@ -60,9 +48,9 @@ pub(super) fn validate_conditions(object: &Value, has_params: bool, path: &Path,
     }
 }
 
-/// Validates `variables` of a policy.
-pub(super) fn validate_variables(spec: &Value, has_params: bool, path: &Path, errors: &mut ErrorList) {
-    let known = Variables { params: has_params, authorizer: true, composed: true };
+/// Validates `variables` of a policy, and returns an environment that has them.
+pub(super) fn validate_variables(spec: &Value, has_params: bool, path: &Path, errors: &mut ErrorList) -> Environment {
+    let mut environment = Environment::new(has_params);
     for (index, variable) in list(spec, "variables").iter().enumerate() {
         let path = path.child("variables").index(index);
         let name = text(variable, "name");
@@ -71,6 +59,7 @@ pub(super) fn validate_variables(spec: &Value, has_params: bool, path: &Path, er
         } else if !cel::is_identifier(name) {
             errors.push(Error::invalid(&path.child("name"), name, "must be a valid CEL identifier"));
         }
-        validate(text(variable, "expression"), known, "expression is not specified", &path.child("expression"), errors);
+        validate(environment.declare(variable).1, "expression is not specified", &path.child("expression"), errors);
     }
+    environment
 }

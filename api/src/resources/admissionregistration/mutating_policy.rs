@@ -1,9 +1,10 @@
 //! MutatingAdmissionPolicy: CEL expressions that change written objects.
 
-use super::expressions::{self, Variables};
+use super::expressions;
 use super::params::ParamAccess;
 use super::validating_policy::{has_same_conditions, param_kind, validate_common};
 use super::{CATEGORIES, GROUP, matching, name_warning, validate_name};
+use crate::admission::dynamic::environment::{Environment, Purpose};
 use crate::registry::strategy::{Column, Cx, Hooks, KindInfo, Strategy};
 use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::value::{default_absent, has, list, name, text};
@@ -82,21 +83,20 @@ impl Strategy for MutatingAdmissionPolicy {
 fn validate(spec: &Value, skip_conditions: bool) -> ErrorList {
     let mut errors = ErrorList::new();
     let path = Path::root("spec");
-    validate_common(spec, skip_conditions, &path, &mut errors);
+    let mut environment = validate_common(spec, skip_conditions, &path, &mut errors);
     matching::validate_mutable(&spec["matchConstraints"], &path.child("matchConstraints"), &mut errors);
     if list(spec, "mutations").is_empty() {
         errors.push(Error::required(&path.child("mutations"), "mutations must contain at least one item"));
     }
-    let variables = Variables { params: has(spec, "paramKind"), authorizer: true, composed: true };
     for (index, mutation) in list(spec, "mutations").iter().enumerate() {
-        validate_mutation(mutation, variables, &path.child("mutations").index(index), &mut errors);
+        validate_mutation(mutation, &mut environment, &path.child("mutations").index(index), &mut errors);
     }
     let policy = text(spec, "reinvocationPolicy");
     check::required_one_of(policy, &["IfNeeded", "Never"], &path.child("reinvocationPolicy"), &mut errors);
     errors
 }
 
-fn validate_mutation(mutation: &Value, variables: Variables, path: &Path, errors: &mut ErrorList) {
+fn validate_mutation(mutation: &Value, environment: &mut Environment, path: &Path, errors: &mut ErrorList) {
     let kind = text(mutation, "patchType");
     let Some((_, own)) = PATCHES.iter().find(|(known, _)| *known == kind) else {
         check::required_one_of(kind, &["ApplyConfiguration", "JSONPatch"], &path.child("patchType"), errors);
@@ -104,7 +104,13 @@ fn validate_mutation(mutation: &Value, variables: Variables, path: &Path, errors
     };
     if has(mutation, own) {
         let path = path.child(*own).child("expression");
-        expressions::validate(text(&mutation[*own], "expression").trim(), variables, "", &path, errors);
+        let purpose = if kind == "JSONPatch" { Purpose::JsonPatch } else { Purpose::ApplyConfiguration };
+        expressions::validate(
+            environment.compile(text(&mutation[*own], "expression").trim(), purpose),
+            "",
+            &path,
+            errors,
+        );
     } else {
         errors.push(Error::required(&path.child(*own), format!("must be specified when patchType is {kind}")));
     }

@@ -1,9 +1,10 @@
 //! ValidatingAdmissionPolicy: CEL expressions that written objects must meet.
 
-use super::expressions::{self, Variables};
+use super::expressions;
 use super::matching::{self, FAILURE_POLICIES};
 use super::params::{self, ParamAccess};
 use super::{CATEGORIES, GROUP, name_warning, validate_name};
+use crate::admission::dynamic::environment::{Environment, Purpose};
 use crate::registry::strategy::{Column, Cx, Hooks, KindInfo, Strategy, Subresource, keep_all_but_status};
 use crate::resources::lifecycle::{create_with_status, keep_metadata, reset_with_metadata, update_with_status};
 use crate::resources::value::{child, default_absent, has, list, name, same, text};
@@ -117,7 +118,7 @@ pub(super) fn has_same_conditions(new: &Value, old: &Value) -> bool {
 }
 
 /// Validates the fields that both kinds of policies have, up to the variables.
-pub(super) fn validate_common(spec: &Value, skip_conditions: bool, path: &Path, errors: &mut ErrorList) {
+pub(super) fn validate_common(spec: &Value, skip_conditions: bool, path: &Path, errors: &mut ErrorList) -> Environment {
     check::one_of(text(spec, "failurePolicy"), FAILURE_POLICIES, &path.child("failurePolicy"), errors);
     let has_params = has(spec, "paramKind");
     if has_params {
@@ -135,15 +136,13 @@ pub(super) fn validate_common(spec: &Value, skip_conditions: bool, path: &Path, 
     if !skip_conditions {
         expressions::validate_conditions(spec, has_params, path, errors);
     }
-    expressions::validate_variables(spec, has_params, path, errors);
+    expressions::validate_variables(spec, has_params, path, errors)
 }
 
 fn validate(object: &Value, skip_conditions: bool) -> ErrorList {
     let mut errors = ErrorList::new();
     let (spec, path) = (&object["spec"], Path::root("spec"));
-    validate_common(spec, skip_conditions, &path, &mut errors);
-    let variables =
-        Variables { params: has(spec, "paramKind"), authorizer: true, composed: !list(spec, "variables").is_empty() };
+    let mut environment = validate_common(spec, skip_conditions, &path, &mut errors);
     let (validations, annotations) = (list(spec, "validations"), list(spec, "auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
         for key in ["validations", "auditAnnotations"] {
@@ -153,7 +152,7 @@ fn validate(object: &Value, skip_conditions: bool) -> ErrorList {
         return errors;
     }
     for (index, validation) in validations.iter().enumerate() {
-        validate_validation(validation, variables, &path.child("validations").index(index), &mut errors);
+        validate_validation(validation, &mut environment, &path.child("validations").index(index), &mut errors);
     }
     let path = path.child("auditAnnotations");
     if annotations.len() > ANNOTATIONS_MAX {
@@ -171,7 +170,7 @@ fn validate(object: &Value, skip_conditions: bool) -> ErrorList {
             errors.push(Error::required(&value_path, text));
         } else {
             let text = "valueExpression is not specified";
-            expressions::validate(expression, variables, text, &value_path, &mut errors);
+            expressions::validate(environment.compile(expression, Purpose::Annotation), text, &value_path, &mut errors);
         }
         if !keys.insert(key) {
             errors.push(Error::duplicate(&path.child("key"), key));
@@ -180,15 +179,20 @@ fn validate(object: &Value, skip_conditions: bool) -> ErrorList {
     errors
 }
 
-fn validate_validation(validation: &Value, variables: Variables, path: &Path, errors: &mut ErrorList) {
+fn validate_validation(validation: &Value, environment: &mut Environment, path: &Path, errors: &mut ErrorList) {
     let expression = text(validation, "expression");
-    expressions::validate(expression, variables, "expression is not specified", &path.child("expression"), errors);
+    expressions::validate(
+        environment.compile(expression, Purpose::Validation),
+        "expression is not specified",
+        &path.child("expression"),
+        errors,
+    );
     let empty = "must be non-empty if specified";
     let (message, message_path) = (text(validation, "messageExpression"), path.child("messageExpression"));
     if !message.is_empty() && message.trim().is_empty() {
         errors.push(Error::invalid(&message_path, message, empty));
     } else if !message.is_empty() {
-        expressions::validate(message, Variables { authorizer: false, ..variables }, "", &message_path, errors);
+        expressions::validate(environment.compile(message, Purpose::Message), "", &message_path, errors);
     }
     let message = text(validation, "message");
     if !message.is_empty() && message.trim().is_empty() {

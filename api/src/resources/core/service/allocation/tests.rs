@@ -53,6 +53,7 @@ impl Services {
             namespace: "default",
             subresource: None,
             dry_run,
+            request: None,
             manager: FieldManager::default(),
         }
     }

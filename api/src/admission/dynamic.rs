@@ -1,0 +1,172 @@
+//! Admission by webhooks and policies, which administrators configure at run time.
+//!
+//! A write passes mutating policies and then mutating webhooks. If one of them changes the object, the built-in plugins run a
+//! second time, and so do the policies and webhooks that ask for it. After validation it passes validating policies and then
+//! validating webhooks. While none is configured, [`Request::new`] returns `None` and a write does no further work here.
+
+mod activation;
+mod config;
+pub(crate) mod environment;
+mod feed;
+mod matching;
+mod mutating_policy;
+mod policy;
+mod request;
+mod response;
+mod type_check;
+mod validating_policy;
+mod view;
+mod webhook;
+
+use crate::registry::options::DeleteOptions;
+use crate::registry::{Cx, Kind, Registry};
+use api_machinery::meta;
+use api_machinery::status::Status;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use serde_json::Value;
+use std::collections::HashMap;
+
+pub(crate) use feed::Dynamic;
+pub(crate) use request::{Operation, Request};
+
+const GROUP: &str = "admissionregistration.k8s.io";
+
+/// Admits the body of a request that stores no object of its kind, such as a Binding, an Eviction or a review.
+///
+/// # Errors
+/// The error of the first webhook or policy that rejects the request.
+pub(crate) async fn admit_body(registry: &Registry, kind: &Kind, cx: &Cx<'_>, body: &mut Value) -> Result<(), Status> {
+    let Some(request) = Request::new(registry, kind, cx, Operation::Create) else { return Ok(()) };
+    request.admit(body).await
+}
+
+/// Admits `exec`, `attach`, `portforward` or `proxy`. The options are an object such as a PodExecOptions; changes of them have
+/// no effect.
+///
+/// # Errors
+/// The error of the first webhook or policy that rejects the request.
+pub async fn connect(registry: &Registry, kind: &Kind, cx: &Cx<'_>, options: Value) -> Result<(), Status> {
+    let Some(request) = Request::new(registry, kind, cx, Operation::Connect) else { return Ok(()) };
+    request.mutate(&mut options.clone()).await?;
+    request.validate(&options).await
+}
+
+/// Admits the deletion of an object.
+///
+/// # Errors
+/// The error of the first webhook or policy that rejects the request.
+pub(crate) async fn delete(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    old: &Value,
+    options: &DeleteOptions,
+) -> Result<(), Status> {
+    let Some(request) = Request::new(registry, kind, cx, Operation::Delete(old, options)) else { return Ok(()) };
+    request.admit(&mut Value::Null).await
+}
+
+// The futures are boxed, so that those of writes stay small.
+impl Request<'_> {
+    async fn admit(&self, object: &mut Value) -> Result<(), Status> {
+        self.mutate(object).await?;
+        self.validate(object).await
+    }
+
+    /// Runs the mutating policies and webhooks. The object of a deletion is null.
+    pub(crate) fn mutate<'f>(&'f self, object: &'f mut Value) -> BoxFuture<'f, Result<(), Status>> {
+        async move {
+            let mut rounds = Rounds::default();
+            self.round(object, &mut rounds).await?;
+            if rounds.changes > 0 {
+                let before = object.clone();
+                self.repeat_built_in(object).await?;
+                rounds.changes += usize::from(before != *object);
+                rounds.is_second = true;
+                self.round(object, &mut rounds).await?;
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+
+    /// Runs the validating policies, and then all validating webhooks at once.
+    pub(crate) fn validate<'f>(&'f self, object: &'f Value) -> BoxFuture<'f, Result<(), Status>> {
+        async move {
+            let mut outcome = Ok(());
+            for policy in self.policies(&self.config.validating_policies) {
+                // Later policies still add their warnings and audit annotations.
+                outcome = outcome.and(validating_policy::run(self, policy, object).await);
+            }
+            outcome?;
+            let mut calls = Vec::new();
+            for (index, hook) in self.config.validating_webhooks.iter().enumerate() {
+                if let Some(view) = hook.select(self, object).await? {
+                    calls.push(hook.validate(view, index));
+                }
+            }
+            join_all(calls).await.into_iter().collect()
+        }
+        .boxed()
+    }
+
+    async fn round(&self, object: &mut Value, rounds: &mut Rounds) -> Result<(), Status> {
+        for policy in self.policies(&self.config.mutating_policies) {
+            mutating_policy::run(self, policy, object, rounds).await?;
+        }
+        for (index, hook) in self.config.mutating_webhooks.iter().enumerate() {
+            if rounds.is_due(&hook.id)
+                && let Some(view) = hook.select(self, object).await?
+            {
+                let changed = hook.mutate(view, (rounds.is_second.into(), index)).await?;
+                rounds.record(&hook.id, hook.reinvokes, object, changed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the built-in plugins see the changes, for example to mount the token into an added container.
+    async fn repeat_built_in(&self, object: &mut Value) -> Result<(), Status> {
+        match self.operation {
+            Operation::Create if self.kind.info.stored && self.cx.subresource.is_none() => {
+                super::create(self.registry, self.kind, self.cx, object).await
+            }
+            Operation::Update(old, part) => super::update(self.registry, self.kind, self.cx, part, object, old).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// The name of the object; empty if it will be generated.
+    fn name<'n>(&'n self, object: &'n Value) -> &'n str {
+        let names = [self.http.info.name(), meta::name(self.old()), meta::name(object)];
+        names.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+    }
+}
+
+/// Decides which mutating policies and webhooks run a second time: those that ask for it, if the object has changed since
+/// their first call.
+#[derive(Default)]
+struct Rounds {
+    is_second: bool,
+    changes: usize,
+    /// The number of changes that each of them has seen.
+    seen: HashMap<String, usize>,
+}
+
+impl Rounds {
+    fn is_due(&self, id: &str) -> bool {
+        !self.is_second || self.seen.get(id).is_some_and(|seen| *seen < self.changes)
+    }
+
+    /// Records a call, and replaces the object with its result.
+    fn record(&mut self, id: &str, reinvokes: bool, object: &mut Value, result: Option<Value>) {
+        if let Some(changed) = result.filter(|result| result != object) {
+            *object = changed;
+            self.changes += 1;
+        }
+        if reinvokes {
+            self.seen.insert(id.to_owned(), self.changes);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Evaluates the expressions of a webhook or a policy for one request.
+
+use super::environment::{Expression, Needs};
+use super::view::View;
+use crate::auth::UserInfo;
+use crate::auth::authz::Attributes;
+use api_machinery::cel::{self, Access, Budget, Decision, EvalError, Host, Val};
+use api_machinery::status::Status;
+use serde_json::Value;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// After a longer evaluation, other requests get their turn.
+const TURN: Duration = Duration::from_millis(1);
+
+/// The parts of a webhook or policy that all of its expressions share.
+#[derive(Debug)]
+pub(super) struct Scope {
+    pub conditions: Vec<Expression>,
+    pub variables: BTreeMap<String, Expression>,
+    pub needs: Needs,
+}
+
+/// The values of the variables, and the budget of the expressions that use them.
+pub(super) struct Activation<'a> {
+    scope: &'a Scope,
+    values: [Val<'a>; 8],
+    computed: RefCell<BTreeMap<&'a str, Result<Val<'a>, EvalError>>>,
+    decided: &'a [(Access, Decision)],
+    undecided: RefCell<Option<Access>>,
+    budget: Budget,
+}
+
+impl Scope {
+    /// True if all match conditions hold. The inner error is that of conditions that failed while none is false.
+    pub(super) async fn matches(&self, view: &View<'_>, params: &Value) -> Result<Result<bool, String>, Status> {
+        if self.conditions.is_empty() {
+            return Ok(Ok(true));
+        }
+        let mut outcome = Ok(true);
+        self.evaluate(view, params, cel::CONDITIONS_COST_MAX, &mut |activation| outcome = activation.conditions())
+            .await?;
+        Ok(outcome)
+    }
+
+    /// Calls `work` with an activation. An expression cannot wait for the authorizer, so `work` is called again after each
+    /// access that it has asked for is decided. The cost of these checks limits their number.
+    pub(super) async fn evaluate(
+        &self,
+        view: &View<'_>,
+        params: &Value,
+        cost_max: u64,
+        work: &mut (dyn FnMut(&Activation<'_>) + Send),
+    ) -> Result<(), Status> {
+        let attributes = if self.needs.request { view.attributes() } else { Value::Null };
+        let namespace = if self.needs.namespace { view.request.namespace().await? } else { None };
+        let namespace = namespace.map_or(Ok(Value::Null), |stored| stored.decode()).map_err(Status::internal_error)?;
+        let mut decided = Vec::new();
+        loop {
+            let started = Instant::now();
+            let undecided = {
+                let [object, old, request, namespace, params] =
+                    [&*view.object, &*view.old, &attributes, &namespace, params].map(Val::json);
+                let [authorizer, resource] = if self.needs.authorizer {
+                    [Val::authorizer(), Val::resource_check(own_access(view))]
+                } else {
+                    [Val::Null, Val::Null]
+                };
+                let activation = Activation {
+                    scope: self,
+                    values: [object, old, request, namespace, params, Val::Variables, authorizer, resource],
+                    computed: RefCell::default(),
+                    decided: &decided,
+                    undecided: RefCell::default(),
+                    budget: Budget::new(cost_max),
+                };
+                work(&activation);
+                activation.undecided.take()
+            };
+            if started.elapsed() > TURN {
+                tokio::task::yield_now().await;
+            }
+            let Some(access) = undecided else { return Ok(()) };
+            let decision = decide(view, &access).await;
+            decided.push((access, decision));
+        }
+    }
+}
+
+impl Activation<'_> {
+    /// The result of an expression as JSON.
+    pub(super) fn eval(&self, expression: &Expression) -> Result<Value, String> {
+        let program = expression.program.as_ref().map_err(|error| format!("compilation error: {error}"))?;
+        let result = program.eval_with(&self.values, &self.budget, self).and_then(|value| value.to_json(&self.budget));
+        result.map_err(|error| match error {
+            EvalError::Budget => error.to_string(),
+            _ => format!("expression '{}' resulted in error: {error}", expression.source),
+        })
+    }
+
+    fn conditions(&self) -> Result<bool, String> {
+        let mut errors = Vec::new();
+        for condition in &self.scope.conditions {
+            match self.eval(condition) {
+                Ok(Value::Bool(false)) => return Ok(false),
+                Ok(_) => {}
+                Err(error) => errors.push(error),
+            }
+        }
+        crate::admission::aggregate(errors).map_or(Ok(true), Err)
+    }
+}
+
+impl<'v, 'a: 'v> Host<'v> for Activation<'a> {
+    fn variable(&self, name: &str) -> Result<Val<'v>, EvalError> {
+        if let Some(known) = self.computed.borrow().get(name) {
+            return known.clone();
+        }
+        let found = self.scope.variables.get_key_value(name);
+        let (name, expression) = found.ok_or_else(|| EvalError::Failed(format!("no such key: {name}")))?;
+        let failed = |step, error| EvalError::Failed(format!("composited variable {name:?} fails to {step}: {error}"));
+        let program = expression.program.as_ref().map_err(|error| failed("compile", error.clone()))?;
+        let result = program.eval_with(&self.values, &self.budget, self).map_err(|error| match error {
+            EvalError::Failed(error) => failed("evaluate", error),
+            limit => limit,
+        });
+        self.computed.borrow_mut().insert(name, result.clone());
+        result
+    }
+
+    fn authorize(&self, access: &Access) -> Decision {
+        if let Some((_, decision)) = self.decided.iter().find(|(known, _)| known == access) {
+            return decision.clone();
+        }
+        self.undecided.borrow_mut().get_or_insert_with(|| access.clone());
+        Decision::default()
+    }
+}
+
+/// The value of `authorizer.requestResource`.
+fn own_access(view: &View<'_>) -> Access {
+    let request = view.request;
+    Access {
+        group: request.requested.info.group.clone(),
+        resource: request.requested.info.resource.clone(),
+        subresource: request.subresource().to_owned(),
+        namespace: request.http.info.namespace().to_owned(),
+        name: request.name(view.original).to_owned(),
+        ..Access::default()
+    }
+}
+
+async fn decide(view: &View<'_>, access: &Access) -> Decision {
+    let account =
+        access.service_account.as_ref().map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
+    let user = account.as_ref().unwrap_or(view.request.cx.user);
+    let attributes = Attributes {
+        subresource: &access.subresource,
+        namespace: &access.namespace,
+        path: &access.path,
+        field_selector: &access.fields,
+        ..Attributes::on_object(user, &access.verb, &access.group, &access.resource, &access.name)
+    };
+    let decision = view.request.registry.authorizer().decide(&attributes).await;
+    Decision { is_allowed: decision.allowed, reason: decision.reason, error: String::new() }
+}

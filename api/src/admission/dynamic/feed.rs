@@ -1,0 +1,62 @@
+//! Keeps the webhooks and policies of a running server up to date.
+
+use super::config::{Compiler, Config, RESOURCES};
+use super::{GROUP, type_check};
+use crate::follow::{RETRY_INTERVAL, follow};
+use crate::registry::Registry;
+use api_machinery::status::Status;
+use api_storage::{ListOptions, Stored, WatchOptions};
+use futures::future::join_all;
+use parking_lot::{Mutex, RwLock};
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+#[derive(Debug, Default)]
+pub(crate) struct Dynamic {
+    config: RwLock<Option<Arc<Config>>>,
+    compiler: Mutex<Compiler>,
+}
+
+impl Dynamic {
+    pub(super) fn config(&self) -> Option<Arc<Config>> {
+        self.config.read().clone()
+    }
+
+    /// Reads the current objects. A server does so before it accepts requests, so that none evades admission.
+    ///
+    /// # Errors
+    /// An object cannot be read; the previous configuration stays in effect.
+    pub(crate) async fn load(registry: &Registry) -> Result<(), Status> {
+        let mut objects: [Vec<Arc<Stored>>; 6] = Default::default();
+        for (resource, objects) in RESOURCES.iter().zip(&mut objects) {
+            let Some(kind) = registry.kinds().stored(GROUP, resource) else { continue };
+            *objects = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?.items;
+        }
+        let this = registry.dynamic_admission();
+        let config = this.compiler.lock().compile(&objects).map_err(Status::internal_error)?;
+        *this.config.write() = config.map(Arc::new);
+        Ok(())
+    }
+
+    /// Follows changes, and writes the status of policies, until `stop` is cancelled.
+    pub(crate) async fn run(registry: Arc<Registry>, stop: CancellationToken) -> Result<(), Infallible> {
+        let has_news = Notify::new();
+        let stores = RESOURCES.iter().filter_map(|resource| registry.kinds().stored(GROUP, resource)?.store().ok());
+        let watches =
+            join_all(stores.map(|store| follow(store, WatchOptions::default(), &has_news)).collect::<Vec<_>>());
+        let reload = async {
+            loop {
+                has_news.notified().await;
+                if let Err(error) = Self::load(&registry).await.and(type_check::report(&registry).await) {
+                    tracing::warn!(%error, "failed to update admission webhooks and policies; retrying");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    has_news.notify_one();
+                }
+            }
+        };
+        stop.run_until_cancelled(futures::future::join(watches, reload)).await;
+        Ok(())
+    }
+}

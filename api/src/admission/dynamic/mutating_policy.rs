@@ -1,0 +1,94 @@
+//! Runs a MutatingAdmissionPolicy with all of its bindings and parameters.
+
+use super::Rounds;
+use super::config::Bound;
+use super::environment::Purpose;
+use super::policy::{Binding, Policy, denial};
+use super::request::Request;
+use super::view::View;
+use api_machinery::patch::{self, JsonPatchError};
+use api_machinery::status::Status;
+use api_machinery::{apply, cel, meta};
+use serde_json::Value;
+
+pub(super) async fn run(
+    request: &Request<'_>,
+    bound: &Bound,
+    object: &mut Value,
+    rounds: &mut Rounds,
+) -> Result<(), Status> {
+    let policy = &*bound.policy;
+    if object.is_null() {
+        return Ok(());
+    }
+    let selected = policy.select(request, object).await;
+    let Some((kind, param_kind)) = tolerate(request, object, policy, None, selected)? else { return Ok(()) };
+    for binding in &bound.bindings {
+        let params = binding.select(request, object, param_kind).await;
+        for param in tolerate(request, object, policy, Some(binding), params)? {
+            let params = param.read(request).await?;
+            let id = format!("{}/{}/{}", policy.name, binding.name, meta::name(&params));
+            if !rounds.is_due(&id) {
+                continue;
+            }
+            let mut view = View::new(request, kind, object).await?;
+            let matches = policy.scope.matches(&view, &params).await?;
+            if tolerate(request, object, policy, Some(binding), matches)? {
+                mutate(policy, binding, &mut view, &params).await?;
+                let changed = view.finish().await?;
+                rounds.record(&id, policy.reinvokes, object, Some(changed));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Applies the mutations one after another. Each sees the result of the previous one.
+async fn mutate(policy: &Policy, binding: &Binding, view: &mut View<'_>, params: &Value) -> Result<(), Status> {
+    for (purpose, expression) in &policy.mutations {
+        let mut patch = Ok(Value::Null);
+        policy
+            .scope
+            .evaluate(view, params, cel::REQUEST_COST_MAX, &mut |values| patch = values.eval(expression))
+            .await?;
+        let changed = patch.and_then(|patch| patched(view, *purpose, patch));
+        if let Some(changed) = tolerate(view.request, view.original, policy, Some(binding), changed)? {
+            view.replace(changed)?;
+        }
+    }
+    Ok(())
+}
+
+/// The object with a patch; `None` if a `test` of a JSON patch fails.
+fn patched(view: &View<'_>, purpose: Purpose, patch: Value) -> Result<Option<Value>, String> {
+    if purpose == Purpose::JsonPatch {
+        return match patch::apply_json(patch, &view.object) {
+            Err(JsonPatchError::Test(_)) => Ok(None),
+            result => result.map(Some).map_err(|error| format!("JSON Patch: {error}")),
+        };
+    }
+    let (schema, definition) = view.definition().ok_or("the object has no schema")?;
+    apply::mutate(schema, definition, &view.object, &patch)
+        .map(Some)
+        .map_err(|error| format!("error applying patch: {error}"))
+}
+
+/// Applies the failure policy to the result of a step. A step whose failure is ignored has the default result.
+fn tolerate<T: Default>(
+    request: &Request<'_>,
+    object: &Value,
+    policy: &Policy,
+    binding: Option<&Binding>,
+    result: Result<T, String>,
+) -> Result<T, Status> {
+    if policy.ignores_failure {
+        return Ok(result.unwrap_or_default());
+    }
+    result.map_err(|error| {
+        let origin = match binding {
+            Some(binding) => format!("'{}' with binding '{}'", policy.name, binding.name),
+            None => format!("{:?}", policy.name),
+        };
+        denial(request, object, "", format!("policy {origin} denied request: {error}"))
+    })
+}

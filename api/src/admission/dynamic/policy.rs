@@ -1,0 +1,202 @@
+//! Compiled admission policies of both kinds, their bindings and their parameters.
+
+use super::activation::Scope;
+use super::environment::{Environment, Expression, Purpose};
+use super::matching::{Matcher, strings};
+use super::request::Request;
+use crate::registry::{Kind, Kinds};
+use api_machinery::meta;
+use api_machinery::selector::{FieldSelector, LabelSelector};
+use api_machinery::status::{Cause, Status, reason};
+use api_machinery::value::{get, items_at, str_or_empty};
+use api_storage::{ListOptions, ListRevision, Predicate, Stored};
+use serde_json::Value;
+use std::sync::Arc;
+
+#[derive(Debug)]
+pub(super) struct Policy {
+    pub name: String,
+    pub matcher: Matcher,
+    pub scope: Scope,
+    pub ignores_failure: bool,
+    pub reinvokes: bool,
+    pub validations: Vec<Validation>,
+    /// Keys and expressions.
+    pub annotations: Vec<(String, Expression)>,
+    pub mutations: Vec<(Purpose, Expression)>,
+    param_kind: Value,
+}
+
+#[derive(Debug)]
+pub(super) struct Validation {
+    pub expression: Expression,
+    pub message: String,
+    pub message_expression: Option<Expression>,
+    pub reason: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Binding {
+    pub name: String,
+    pub policy: String,
+    pub actions: Vec<String>,
+    matcher: Matcher,
+    param_ref: Value,
+}
+
+/// A parameter object; `None` if a policy is evaluated without one.
+pub(super) struct Param<'a>(Option<(&'a Kind, Arc<Stored>)>);
+
+impl Policy {
+    pub(super) fn new(object: &Value) -> Self {
+        Self::compile(object, Environment::new(object["spec"]["paramKind"].is_object()))
+    }
+
+    pub(super) fn compile(object: &Value, mut environment: Environment) -> Self {
+        let spec = &object["spec"];
+        let items = |name| items_at(spec, &[name]).iter();
+        let conditions = environment.conditions(spec);
+        let variables = items("variables").map(|variable| environment.declare(variable)).collect();
+        let mut compile = |item: &Value, field, purpose| environment.compile(str_or_empty(item, &[field]), purpose);
+        let validation = |item: &Value| Validation {
+            expression: compile(item, "expression", Purpose::Validation),
+            message: str_or_empty(item, &["message"]).trim().to_owned(),
+            message_expression: Some(compile(item, "messageExpression", Purpose::Message))
+                .filter(|one| !one.source.is_empty()),
+            reason: str_or_empty(item, &["reason"]).to_owned(),
+        };
+        let validations = items("validations").map(validation).collect();
+        let annotation = |item: &Value| {
+            (str_or_empty(item, &["key"]).to_owned(), compile(item, "valueExpression", Purpose::Annotation))
+        };
+        let annotations = items("auditAnnotations").map(annotation).collect();
+        let mutation = |item: &Value| {
+            let (field, purpose) = if item["patchType"] == "JSONPatch" {
+                ("jsonPatch", Purpose::JsonPatch)
+            } else {
+                ("applyConfiguration", Purpose::ApplyConfiguration)
+            };
+            (purpose, compile(&item[field], "expression", purpose))
+        };
+        let mutations = items("mutations").map(mutation).collect();
+        Self {
+            name: meta::name(object).to_owned(),
+            matcher: Matcher::of_resources(&spec["matchConstraints"]),
+            scope: Scope { conditions, variables, needs: environment.needs },
+            ignores_failure: spec["failurePolicy"] == "Ignore",
+            reinvokes: spec["reinvocationPolicy"] == "IfNeeded",
+            validations,
+            annotations,
+            mutations,
+            param_kind: spec["paramKind"].clone(),
+        }
+    }
+
+    /// The kind in whose version the policy applies to the request, and the kind of its parameters.
+    pub(super) async fn select<'a>(
+        &self,
+        request: &Request<'a>,
+        object: &Value,
+    ) -> Result<Option<(&'a Kind, Option<&'a Kind>)>, String> {
+        let failed = |why| format!("failed to configure policy: {why}");
+        let Some(kind) = self.matcher.select(request, object).await.map_err(|status| failed(status.message))? else {
+            return Ok(None);
+        };
+        Ok(Some((kind, param_kind(request.served(), &self.param_kind).map_err(failed)?)))
+    }
+}
+
+/// The kind that a `paramKind` names; `None` if that is null.
+pub(super) fn param_kind<'k>(kinds: &'k Kinds, named: &Value) -> Result<Option<&'k Kind>, String> {
+    if named.is_null() {
+        return Ok(None);
+    }
+    let [version, name] = ["apiVersion", "kind"].map(|field| str_or_empty(named, &[field]));
+    let found = kinds.iter().find(|kind| kind.info.kind == name && kind.api_version == version);
+    found.map(Some).ok_or_else(|| format!("failed to find resource referenced by paramKind: '{version}, Kind={name}'"))
+}
+
+impl Binding {
+    pub(super) fn new(object: &Value) -> Self {
+        let spec = &object["spec"];
+        Self {
+            name: meta::name(object).to_owned(),
+            policy: str_or_empty(spec, &["policyName"]).to_owned(),
+            actions: strings(spec, "validationActions"),
+            matcher: Matcher::of_resources(&spec["matchResources"]),
+            param_ref: spec["paramRef"].clone(),
+        }
+    }
+
+    /// The parameters with each of which the policy is evaluated; empty if the binding does not apply.
+    pub(super) async fn select<'a>(
+        &self,
+        request: &Request<'_>,
+        object: &Value,
+        param_kind: Option<&'a Kind>,
+    ) -> Result<Vec<Param<'a>>, String> {
+        let params = match (self.matcher.select(request, object).await, param_kind) {
+            (Err(status), _) => Err(status.message),
+            (Ok(None), _) => Ok(Vec::new()),
+            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request.cx.namespace).await,
+            _ => Ok(vec![Param(None)]),
+        };
+        params.map_err(|why| format!("failed to configure binding: {why}"))
+    }
+
+    async fn params<'a>(&self, kind: &'a Kind, request_namespace: &str) -> Result<Vec<Param<'a>>, String> {
+        let [name, namespace] = ["name", "namespace"].map(|field| str_or_empty(&self.param_ref, &[field]));
+        let namespace = match (kind.info.namespaced, namespace, request_namespace) {
+            (false, "", _) => None,
+            (false, ..) => {
+                return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into());
+            }
+            (true, "", "") => {
+                return Err(
+                    "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into()
+                );
+            }
+            (true, "", namespace) | (true, namespace, _) => Some(namespace.to_owned()),
+        };
+        let predicate = match name {
+            "" => Predicate::labels(LabelSelector::from_object(get(&self.param_ref, &["selector"]))?),
+            name => Predicate::fields(FieldSelector::one("metadata.name", name)),
+        };
+        let options = ListOptions { namespace, predicate, revision: ListRevision::Any, ..ListOptions::default() };
+        let found = kind
+            .store()
+            .map_err(|status| status.message)?
+            .list(options)
+            .await
+            .map_err(|error| error.to_string())?
+            .items;
+        if found.is_empty() && self.param_ref["parameterNotFoundAction"] == "Deny" {
+            return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
+        }
+        Ok(found.into_iter().map(|stored| Param(Some((kind, stored)))).collect())
+    }
+}
+
+impl Param<'_> {
+    pub(super) async fn read(&self, request: &Request<'_>) -> Result<Value, Status> {
+        let Some((kind, stored)) = &self.0 else { return Ok(Value::Null) };
+        request
+            .registry
+            .show(kind, Arc::clone(stored))
+            .await?
+            .decode()
+            .map_err(|error| kind.status(&error, stored.name()))
+    }
+}
+
+/// The response for a request that a policy denies. The default reason is Invalid.
+pub(super) fn denial(request: &Request<'_>, object: &Value, why: &str, message: String) -> Status {
+    let (code, why) = match why {
+        reason::UNAUTHORIZED => (401, why),
+        reason::FORBIDDEN => (403, why),
+        reason::REQUEST_ENTITY_TOO_LARGE => (413, why),
+        _ => (422, reason::INVALID),
+    };
+    Status { code, reason: why.to_owned(), ..request.forbidden(object, &message) }
+        .with_cause(Cause { message, ..Cause::default() })
+}

@@ -1,0 +1,139 @@
+//! The attributes of a request that webhooks and policies see.
+
+use super::GROUP;
+use super::config::{Bound, Config};
+use crate::http::RequestContext;
+use crate::registry::options::DeleteOptions;
+use crate::registry::{Cx, Kind, Kinds, Part, Registry};
+use api_machinery::status::Status;
+use api_storage::{ReadRevision, StorageError, Stored};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The operation, with the stored object if there is one.
+#[derive(Clone, Copy)]
+pub(crate) enum Operation<'a> {
+    Create,
+    Update(&'a Value, Part),
+    Delete(&'a Value, &'a DeleteOptions),
+    Connect,
+}
+
+impl Operation<'_> {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Create => "CREATE",
+            Self::Update(..) => "UPDATE",
+            Self::Delete(..) => "DELETE",
+            Self::Connect => "CONNECT",
+        }
+    }
+}
+
+pub(crate) struct Request<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) config: Arc<Config>,
+    pub(super) cx: &'a Cx<'a>,
+    pub(super) http: &'a RequestContext,
+    /// The kind in which the write path has the objects.
+    pub(super) kind: &'a Kind,
+    /// The kind in the path of the request.
+    pub(super) requested: &'a Kind,
+    pub(super) operation: Operation<'a>,
+}
+
+impl<'a> Request<'a> {
+    /// `None` if no webhook or policy can apply. They never apply to their own configuration, so that it can be repaired.
+    pub(crate) fn new(
+        registry: &'a Registry,
+        kind: &'a Kind,
+        cx: &'a Cx<'a>,
+        operation: Operation<'a>,
+    ) -> Option<Self> {
+        let config = registry.dynamic_admission().config()?;
+        let http = cx.request.filter(|_| kind.info.group != GROUP)?;
+        let requested = http.kind(registry).map_or(kind, Arc::as_ref);
+        Some(Self { registry, config, cx, http, kind, requested, operation })
+    }
+
+    /// The policies that can apply. None does to reviews of tokens and of access.
+    pub(super) fn policies<'p>(&self, all: &'p [Bound]) -> &'p [Bound] {
+        if matches!(self.kind.key().0, "authentication.k8s.io" | "authorization.k8s.io") { &[] } else { all }
+    }
+
+    pub(super) fn served(&self) -> &'a Kinds {
+        self.http.snapshot(self.registry).kinds()
+    }
+
+    /// The stored object; null if there is none.
+    pub(super) fn old(&self) -> &'a Value {
+        match self.operation {
+            Operation::Update(old, _) | Operation::Delete(old, _) => old,
+            Operation::Create | Operation::Connect => &Value::Null,
+        }
+    }
+
+    pub(super) fn subresource(&self) -> &'a str {
+        self.cx.subresource.unwrap_or_default()
+    }
+
+    pub(super) fn is_for_namespace(&self) -> bool {
+        self.kind.key() == ("", "namespaces")
+    }
+
+    /// The Namespace of the object; `None` for a cluster-scoped one.
+    pub(super) async fn namespace(&self) -> Result<Option<Arc<Stored>>, Status> {
+        let name = self.cx.namespace;
+        let Some(kind) = self.registry.kinds().stored("", "namespaces").filter(|_| !name.is_empty()) else {
+            return Ok(None);
+        };
+        let found = match kind.store()?.get(None, name, ReadRevision::Any).await {
+            Err(StorageError::NotFound { .. }) => kind.store()?.get(None, name, ReadRevision::Consistent).await,
+            found => found,
+        };
+        found.map(Some).map_err(|error| kind.status(&error, name))
+    }
+
+    /// The options of the operation. Those of a patch appear as the options of the update or create that it causes.
+    pub(super) fn options(&self) -> Value {
+        let query = self.http.info.query();
+        let written = |kind| json!({"kind": kind, "fieldManager": query.text("fieldManager"), "fieldValidation": query.text("fieldValidation")});
+        let mut options = match self.operation {
+            Operation::Connect => return Value::Null,
+            Operation::Create => written("CreateOptions"),
+            Operation::Update(..) => written("UpdateOptions"),
+            Operation::Delete(_, options) => json!({
+                "kind": "DeleteOptions",
+                "gracePeriodSeconds": options.grace_period_seconds,
+                "orphanDependents": options.orphan_dependents,
+                "propagationPolicy": options.propagation.map(|policy| format!("{policy:?}")),
+                "preconditions": without_empty(json!({"uid": options.uid, "resourceVersion": options.resource_version})),
+            }),
+        };
+        options["apiVersion"] = "meta.k8s.io/v1".into();
+        options["dryRun"] = json!(self.cx.dry_run.then_some(["All"]));
+        without_empty(options)
+    }
+
+    /// Adds an annotation to the audit event. `make` returns its key and value.
+    pub(super) fn annotate(&self, make: impl FnOnce() -> (String, String)) {
+        if let Some(audit) = &self.http.audit {
+            let (key, value) = make();
+            audit.annotate(key, value);
+        }
+    }
+
+    /// 403 for the object.
+    pub(super) fn forbidden(&self, object: &Value, why: &str) -> Status {
+        let name = Some(self.name(object)).filter(|name| !name.is_empty());
+        Status::forbidden(self.requested.resource(), name.unwrap_or(crate::admission::name_of(object)), why)
+    }
+}
+
+/// Removes the fields that Go omits.
+pub(super) fn without_empty(mut object: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null() && *value != "" && *value != json!({}));
+    }
+    object
+}

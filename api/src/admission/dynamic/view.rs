@@ -1,0 +1,130 @@
+//! The objects of a request in the version that the rules of a webhook or policy name.
+
+use super::request::{Operation, Request, without_empty};
+use crate::auth::authz::review::user_info;
+use crate::registry::Kind;
+use crate::registry::subresource::{replicas_paths, scale_of};
+use api_machinery::schema::{Definition, Schema};
+use api_machinery::status::Status;
+use api_machinery::value;
+use serde_json::{Value, json};
+use std::borrow::Cow;
+
+/// Size of an object after a change by a webhook or policy; that of a request body. Larger ones are errors.
+const OBJECT_BYTES_MAX: usize = 3 << 20;
+
+pub(super) struct View<'a> {
+    pub request: &'a Request<'a>,
+    /// The kind that the rules name.
+    pub kind: &'a Kind,
+    pub object: Cow<'a, Value>,
+    pub old: Cow<'a, Value>,
+    /// The object as the write path has it.
+    pub original: &'a Value,
+}
+
+impl<'a> View<'a> {
+    pub(super) async fn new(request: &'a Request<'a>, kind: &'a Kind, original: &'a Value) -> Result<Self, Status> {
+        let (object, old) = (show(request, kind, original).await?, show(request, kind, request.old()).await?);
+        Ok(Self { request, kind, object, old, original })
+    }
+
+    /// An AdmissionRequest without its uid and objects.
+    pub(super) fn attributes(&self) -> Value {
+        let request = self.request;
+        let resource = |kind: &Kind| json!({"group": kind.info.group, "version": kind.info.version, "resource": kind.info.resource});
+        let body = |kind| {
+            let (group, version, kind) = self.body_kind(kind);
+            json!({"group": group, "version": version, "kind": kind})
+        };
+        let name = request.name(self.original);
+        let mut attributes = without_empty(json!({
+            "kind": body(self.kind),
+            "resource": resource(self.kind),
+            "subResource": request.subresource(),
+            "requestKind": body(request.requested),
+            "requestResource": resource(request.requested),
+            "requestSubResource": request.subresource(),
+            "name": name,
+            "namespace": if request.is_for_namespace() { name } else { request.cx.namespace },
+            "operation": request.operation.name(),
+            "userInfo": user_info(request.cx.user),
+            "dryRun": request.cx.dry_run,
+        }));
+        attributes["options"] = request.options();
+        attributes
+    }
+
+    /// Group, version and kind of the objects in requests for a resource.
+    fn body_kind(&self, kind: &'a Kind) -> (&'a str, &'a str, &'a str) {
+        match self.request.operation {
+            Operation::Connect => ("", "v1", value::str_or_empty(self.original, &["kind"])),
+            _ => foreign_body(self.request).unwrap_or((&kind.info.group, &kind.info.version, &kind.info.kind)),
+        }
+    }
+
+    /// The type of the object; `None` for the options of a connection.
+    pub(super) fn definition(&self) -> Option<(&'a Schema, &'a Definition)> {
+        let schema = if foreign_body(self.request).is_some() { Schema::built_in() } else { &self.kind.schema };
+        let (group, version, kind) = self.body_kind(self.kind);
+        Some((schema, schema.kind(group, version, kind)?))
+    }
+
+    /// Replaces the object with a changed one. It is checked, pruned and defaulted like the body of a request.
+    ///
+    /// # Errors
+    /// 500 if it is no object of the kind.
+    pub(super) fn replace(&mut self, mut changed: Value) -> Result<(), Status> {
+        if !changed.is_object() || value::encoded_bytes(&changed) > OBJECT_BYTES_MAX {
+            return Err(Status::internal_error("the result of the patch is no object, or is too large"));
+        }
+        for field in ["apiVersion", "kind"] {
+            changed[field] = self.object[field].clone();
+        }
+        if let Some((schema, definition)) = self.definition() {
+            definition.conform(schema, &mut changed).map_err(Status::internal_error)?;
+            if foreign_body(self.request).is_none() && self.kind.strategy.form().is_none() {
+                self.kind.strategy.default(&mut changed);
+            }
+        }
+        self.object = Cow::Owned(changed);
+        Ok(())
+    }
+
+    /// Converts the object back for the write path.
+    pub(super) async fn finish(self) -> Result<Value, Status> {
+        let (own, mut object) = (self.request.kind, self.object.into_owned());
+        if self.request.subresource() == "scale" {
+            let replicas = value::i64_at(&object, &["spec", "replicas"]).unwrap_or(0);
+            object = self.original.clone();
+            let [wanted, _] = replicas_paths(own);
+            value::set(&mut object, &wanted, replicas);
+        } else if let Some(form) = self.kind.strategy.form() {
+            form.store(&mut object, own);
+            own.strategy.default(&mut object);
+        } else if let Some(custom) = own.custom() {
+            custom.convert(self.request.registry, std::slice::from_mut(&mut object), &own.api_version).await?;
+        }
+        Ok(object)
+    }
+}
+
+/// The kind of the body if it is not that of the resource, as for `scale`.
+pub(super) fn foreign_body<'a>(request: &Request<'a>) -> Option<(&'a str, &'a str, &'a str)> {
+    request.kind.info.subresource(request.cx.subresource?)?.body
+}
+
+async fn show<'a>(request: &Request<'_>, kind: &Kind, object: &'a Value) -> Result<Cow<'a, Value>, Status> {
+    let mut shown = Cow::Borrowed(object);
+    if object.is_null() {
+        return Ok(shown);
+    }
+    if request.subresource() == "scale" {
+        shown = Cow::Owned(scale_of(request.kind, object));
+    } else if let Some(form) = kind.strategy.form() {
+        form.show(shown.to_mut(), kind);
+    } else if let Some(custom) = kind.custom().filter(|_| kind.api_version != request.kind.api_version) {
+        custom.convert(request.registry, std::slice::from_mut(shown.to_mut()), &kind.api_version).await?;
+    }
+    Ok(shown)
+}

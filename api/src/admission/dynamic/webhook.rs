@@ -1,0 +1,171 @@
+//! Calls an admission webhook.
+
+use super::activation::Scope;
+use super::environment::Environment;
+use super::matching::{Matcher, strings};
+use super::request::Request;
+use super::response::Response;
+use super::view::View;
+use crate::{metrics, outbound};
+use api_machinery::status::Status;
+use api_machinery::value::{i64_at, items_at, str_or_empty};
+use api_machinery::{meta, patch};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Size of a response: enough for a patch that replaces the largest object, in base64. A larger one is a failed call.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+const TIMEOUT_SECONDS_DEFAULT: u64 = 10;
+
+#[derive(Debug)]
+pub(super) struct Webhook {
+    /// Unique among the mutating webhooks and policies.
+    pub id: String,
+    pub reinvokes: bool,
+    name: String,
+    configuration: String,
+    is_mutating: bool,
+    matcher: Matcher,
+    scope: Scope,
+    client: outbound::Client,
+    timeout: Duration,
+    ignores_failure: bool,
+    has_side_effects: bool,
+    review_version: String,
+}
+
+/// The round of a call and the index of its webhook, for the keys of audit annotations.
+type Position = (usize, usize);
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Review<'a> {
+    kind: &'a str,
+    api_version: &'a str,
+    request: ReviewRequest<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReviewRequest<'a> {
+    uid: &'a str,
+    #[serde(flatten)]
+    attributes: Value,
+    object: &'a Value,
+    old_object: &'a Value,
+}
+
+impl Webhook {
+    /// The webhooks of a MutatingWebhookConfiguration or a ValidatingWebhookConfiguration.
+    pub(super) fn all(configuration: &Value) -> Vec<Arc<Self>> {
+        items_at(configuration, &["webhooks"]).iter().map(|hook| Arc::new(Self::new(configuration, hook))).collect()
+    }
+
+    fn new(configuration: &Value, hook: &Value) -> Self {
+        let mut environment = Environment::new(false);
+        let conditions = environment.conditions(hook);
+        let name = str_or_empty(hook, &["name"]);
+        let version = strings(hook, "admissionReviewVersions").into_iter().find(|one| one == "v1" || one == "v1beta1");
+        Self {
+            id: format!("{}/{name}", meta::name(configuration)),
+            reinvokes: hook["reinvocationPolicy"] == "IfNeeded",
+            name: name.to_owned(),
+            configuration: meta::name(configuration).to_owned(),
+            is_mutating: configuration["kind"] == "MutatingWebhookConfiguration",
+            matcher: Matcher::of_webhook(hook),
+            scope: Scope { conditions, variables: [].into(), needs: environment.needs },
+            client: outbound::Client::of(&hook["clientConfig"]),
+            timeout: Duration::from_secs(
+                i64_at(hook, &["timeoutSeconds"]).map_or(TIMEOUT_SECONDS_DEFAULT, i64::unsigned_abs),
+            ),
+            ignores_failure: hook["failurePolicy"] == "Ignore",
+            has_side_effects: !matches!(str_or_empty(hook, &["sideEffects"]), "None" | "NoneOnDryRun"),
+            review_version: format!("admission.k8s.io/{}", version.as_deref().unwrap_or("v1")),
+        }
+    }
+
+    /// The objects to send; `None` if the webhook does not apply.
+    pub(super) async fn select<'a>(
+        &self,
+        request: &'a Request<'a>,
+        object: &'a Value,
+    ) -> Result<Option<View<'a>>, Status> {
+        let Some(kind) = self.matcher.select(request, object).await? else { return Ok(None) };
+        let view = View::new(request, kind, object).await?;
+        match self.scope.matches(&view, &Value::Null).await? {
+            Err(error) if !self.ignores_failure => Err(request.forbidden(object, &error)),
+            matches => Ok((matches == Ok(true)).then_some(view)),
+        }
+    }
+
+    pub(super) async fn validate(&self, view: View<'_>, index: usize) -> Result<(), Status> {
+        self.call(&view, (0, index)).await.map(drop)
+    }
+
+    /// Returns the object if the webhook has patched it.
+    pub(super) async fn mutate(&self, mut view: View<'_>, position: Position) -> Result<Option<Value>, Status> {
+        let request = view.request;
+        let annotation = |prefix, mut value: Value| {
+            (value["configuration"], value["webhook"]) = (json!(self.configuration), json!(self.name));
+            (annotation_key(prefix, position), value.to_string())
+        };
+        let outcome = self.call(&view, position).await;
+        request.annotate(|| annotation("mutation", json!({"mutated": matches!(outcome, Ok(Some(_)))})));
+        let Some(patch) = outcome? else { return Ok(None) };
+        if view.object.is_null() {
+            let why = "attempted to modify the object, which is not supported for this operation";
+            return Err(Status::internal_error(format_args!("admission webhook {:?} {why}", self.name)));
+        }
+        if request.http.audit.as_ref().is_some_and(|audit| audit.has_objects()) {
+            request.annotate(|| annotation("patch", json!({"patch": patch, "patchType": "JSONPatch"})));
+        }
+        view.replace(patch::apply_json(patch, &view.object).map_err(Status::internal_error)?)?;
+        view.finish().await.map(Some)
+    }
+
+    /// Sends the review and applies the failure policy. Returns the patch, if there is one.
+    async fn call(&self, view: &View<'_>, position: Position) -> Result<Option<Value>, Status> {
+        let (request, name) = (view.request, &self.name);
+        if request.cx.dry_run && self.has_side_effects {
+            return Err(Status::bad_request(format!("admission webhook {name:?} does not support dry run")));
+        }
+        let uid = uuid::Uuid::new_v4().to_string();
+        let asked =
+            ReviewRequest { uid: &uid, attributes: view.attributes(), object: &view.object, old_object: &view.old };
+        let body =
+            serde_json::to_vec(&Review { kind: "AdmissionReview", api_version: &self.review_version, request: asked });
+        let body = body.map_err(Status::internal_error)?;
+        let _memory = request.registry.memory().reserve(body.len())?;
+        let started = Instant::now();
+        let response = match self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX).await {
+            Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating)
+                .map_err(|error| format!("received invalid webhook response: {error}")),
+            Err(error) => Err(format!("failed to call webhook: {error}")),
+        };
+        let outcome = match response {
+            Ok(response) => response.apply(request, name),
+            Err(error) if self.ignores_failure => {
+                tracing::warn!(webhook = name, error, "failed to call an admission webhook; ignoring it");
+                metrics::admission::failed_open(name, self.is_mutating);
+                let prefix = if self.is_mutating { "failed-open.mutation" } else { "failed-open.validating" };
+                request.annotate(|| (annotation_key(prefix, position), name.clone()));
+                Ok(None)
+            }
+            Err(error) => Err(Status::internal_error(format_args!("failed calling webhook {name:?}: {error}"))),
+        };
+        metrics::admission::webhook(
+            name,
+            self.is_mutating,
+            request.operation.name(),
+            outcome.is_err(),
+            started.elapsed(),
+        );
+        outcome
+    }
+}
+
+fn annotation_key(prefix: &str, (round, index): Position) -> String {
+    format!("{prefix}.webhook.admission.k8s.io/round_{round}_index_{index}")
+}

@@ -1,0 +1,132 @@
+//! Validating and mutating admission policies.
+
+use super::webhooks::{ADMISSION, DEPLOYMENTS, PODS, rules, with};
+use super::*;
+use crate::admission::dynamic::Dynamic;
+use api_machinery::codec::{self, Format};
+use std::time::Duration;
+
+impl Server {
+    pub(super) async fn policy(&self, phase: &str, spec: Value, binding: Value) {
+        let spec = with(json!({"matchConstraints": {"resourceRules": rules("deployments")}}), spec);
+        self.configure(&format!("{phase}admissionpolicies"), json!({"spec": spec})).await;
+        let binding = with(json!({"policyName": "test"}), binding);
+        self.configure(&format!("{phase}admissionpolicybindings"), json!({"spec": binding})).await;
+    }
+
+    async fn try_deployment(&self) -> Answer {
+        self.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("d")).await
+    }
+}
+
+// proves: EX-12
+#[tokio::test]
+async fn a_policy_denies_or_warns_by_its_parameters() {
+    let server = Server::start().await;
+    server.post(MAPS, &with(map("low"), json!({"data": {"max": "1"}}))).await.expect(201);
+    server.post(MAPS, &with(map("high"), json!({"data": {"max": "5"}}))).await.expect(201);
+    let spec = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+        "variables": [{"name": "max", "expression": "int(params.data.max)"}, {"name": "unused", "expression": "1 / 0"}],
+        "validations": [{"expression": "object.spec.replicas <= variables.max", "reason": "Forbidden",
+            "messageExpression": "'at most %d in %s'.format([variables.max, namespaceObject.metadata.name])"}]});
+    let bound = async |action: &str, name: &str| {
+        let binding =
+            json!({"validationActions": [action], "paramRef": {"name": name, "parameterNotFoundAction": "Deny"}});
+        server.policy("validating", spec.clone(), binding).await;
+        server.try_deployment().await
+    };
+    let origin = "ValidatingAdmissionPolicy 'test' with binding 'test'";
+    let denied = format!("deployments.apps \"d\" is forbidden: {origin} denied request: at most 1 in default");
+    assert_eq!(bound("Deny", "low").await.refusal(), (403, "Forbidden".into(), denied));
+    bound("Deny", "high").await.expect(201);
+    let warned = bound("Warn", "low").await;
+    assert_eq!(
+        (warned.code, warned.warnings),
+        (201, vec![format!("Validation failed for {origin}: at most 1 in default")])
+    );
+    assert!(bound("Warn", "missing").await.refusal().2.contains("failed to configure binding: no params found"));
+}
+
+#[tokio::test]
+async fn errors_and_exceeded_limits_follow_the_failure_policy() {
+    let server = Server::start().await;
+    for (expression, error) in [
+        ("object.missing", "no such key: missing"),
+        ("lists.range(2000000) == []", "cost limit exceeded"),
+        ("dyn(variables).v", "max recursion depth exceeded"),
+    ] {
+        for (policy, code) in [("Fail", 422), ("Ignore", 201)] {
+            let spec = json!({"failurePolicy": policy, "variables": [{"name": "v", "expression": expression}],
+                "validations": [{"expression": "variables.v"}]});
+            server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+            let answer = server.try_deployment().await.expect(code);
+            assert!(code == 201 || answer["message"].as_str().unwrap().ends_with(error), "{answer}");
+        }
+    }
+}
+
+// proves: EX-13
+#[tokio::test]
+async fn mutations_build_on_each_other() {
+    let server = Server::start().await;
+    let apply = |source: &str| json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": source}});
+    let patch = |source: &str| json!({"patchType": "JSONPatch", "jsonPatch": {"expression": source}});
+    let mutated = async |mutations: &[Value]| {
+        server.policy("mutating", json!({"reinvocationPolicy": "IfNeeded", "mutations": mutations}), json!({})).await;
+        server.try_deployment().await
+    };
+    let mutations = [
+        apply("Object{spec: Object.spec{replicas: object.spec.replicas + 1}}"),
+        patch("[JSONPatch{op: 'replace', path: '/spec/replicas', value: object.spec.replicas * 10}]"),
+        patch("[JSONPatch{op: 'remove', path: '/spec'}, JSONPatch{op: 'test', path: '/kind', value: 'Pod'}]"),
+    ];
+    assert_eq!(mutated(&mutations).await.expect(201)["spec"]["replicas"], 30);
+    let atomic = mutated(&[apply("Object{spec: Object.spec{selector: Object.spec.selector{}}}")]).await;
+    assert!(atomic.refusal().2.ends_with("may not mutate atomic arrays, maps or structs: .spec.selector"));
+}
+
+// proves: AD-09
+#[tokio::test]
+async fn the_example_injects_settings_into_labelled_pods() {
+    let server = Server::start().await;
+    let labelled = json!({"metadata": {"name": "a", "labels": {"preset": "db"}}});
+    server.post(MAPS, &with(labelled.clone(), json!({"data": {"HOST": "db", "PORT": "1"}}))).await.expect(201);
+    let documents = include_str!("../../../../deploy/manifests/pod-preset.yaml").split("---\n");
+    for (resource, text) in ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"].iter().zip(documents) {
+        server.configure(resource, codec::decode(Format::Yaml, text.as_bytes()).unwrap().value).await;
+    }
+    let mut wanted = with(pod("a"), labelled);
+    wanted["spec"]["containers"][0]["env"] = json!([{"name": "PORT", "value": "2"}]);
+    let env = async |pod| server.post(PODS, &pod).await.expect(201)["spec"]["containers"][0]["env"].take();
+    assert_eq!(env(wanted).await, json!([{"name": "PORT", "value": "2"}, {"name": "HOST", "value": "db"}]));
+    assert_eq!(env(pod("b")).await, Value::Null);
+}
+
+#[tokio::test]
+async fn a_running_server_follows_policies_and_reports_wrong_types() {
+    let server = Server::start().await;
+    let path = format!("{ADMISSION}/validatingadmissionpolicies");
+    let rule =
+        json!({"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]});
+    let policy = json!({"metadata": {"name": "p"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "object.spec.replicas > 1"}, {"expression": "object.spec.replicas > '1'"}]}});
+    let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
+    let checks = async {
+        server.post(&path, &policy).await.expect(201);
+        server.post(&format!("{ADMISSION}/validatingadmissionpolicybindings"), &binding).await.expect(201);
+        let mut ticks = tokio::time::interval(Duration::from_millis(10));
+        loop {
+            ticks.tick().await;
+            let status = server.get(&format!("{path}/p")).await.expect(200)["status"].take();
+            if status["observedGeneration"] == 1 && server.try_deployment().await.code == 422 {
+                return status["typeChecking"]["expressionWarnings"][0].clone();
+            }
+        }
+    };
+    let warning = tokio::select! {
+        _ = Dynamic::run(Arc::clone(server.handlers.registry()), CancellationToken::new()) => panic!("the feed has ended"),
+        warning = tokio::time::timeout(Duration::from_secs(120), checks) => warning.unwrap(),
+    };
+    assert_eq!(warning["fieldRef"], "spec.validations[1].expression");
+    assert!(warning["warning"].as_str().unwrap().contains("no matching overload for '_>_' applied to '(int, string)'"));
+}

@@ -1,0 +1,200 @@
+//! Admission webhooks, with a real HTTPS server.
+
+use super::*;
+use crate::admission::dynamic::Dynamic;
+use crate::outbound::testing;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+pub(super) const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
+pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(super) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+
+impl Server {
+    /// Creates or replaces the object `test` of a resource of admissionregistration.k8s.io, and puts it into effect.
+    pub(super) async fn configure(&self, resource: &str, object: Value) {
+        self.delete(&format!("{ADMISSION}/{resource}/test")).await;
+        self.post(&format!("{ADMISSION}/{resource}"), &with(json!({"metadata": {"name": "test"}}), object))
+            .await
+            .expect(201);
+        Dynamic::load(self.handlers.registry()).await.unwrap();
+    }
+
+    async fn hooks(&self, phase: &str, hooks: &[Value]) {
+        self.configure(&format!("{phase}webhookconfigurations"), json!({"webhooks": hooks})).await;
+    }
+}
+
+pub(super) fn with(mut object: Value, more: Value) -> Value {
+    object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    object
+}
+
+pub(super) fn rules(resource: &str) -> Value {
+    json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]}])
+}
+
+/// A webhook that responds by the path.
+async fn backend() -> testing::Server {
+    testing::Server::start(|path, review| {
+        let add = |path: &str, value: Value| {
+            let patch = json!([{"op": "add", "path": path, "value": value}]);
+            json!({"patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
+        };
+        let containers = review["request"]["object"]["spec"]["containers"].as_array().map_or(0, Vec::len);
+        let response = match path {
+            "/deny" => json!({"allowed": false, "status": {"code": 403, "message": "no"}, "warnings": ["careful"]}),
+            "/count" => add("/metadata/labels", json!({"containers": containers.to_string()})),
+            "/sidecar" => add("/spec/containers/-", json!({"name": "sidecar", "image": "i", "unknown": 1})),
+            "/replicas" => add("/spec/replicas", json!(7)),
+            "/note" => add("/note", json!("changed")),
+            "/move" => add("/metadata/namespace", json!("kube-system")),
+            "/uid" => add("/metadata/uid", json!("chosen")),
+            "/mistype" => add("/data", json!(1)),
+            _ => json!({}),
+        };
+        let response = with(json!({"uid": review["request"]["uid"], "allowed": true}), response);
+        json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response})
+    })
+    .await
+}
+
+fn hook(backend: &testing::Server, name: &str, resource: &str) -> Value {
+    json!({"name": format!("{name}.example.com"), "clientConfig": backend.config(&format!("/{name}")), "timeoutSeconds": 30,
+        "rules": rules(resource), "sideEffects": "None", "admissionReviewVersions": ["v1"]})
+}
+
+// proves: EX-11
+#[tokio::test]
+async fn a_validating_webhook_sees_each_write_once_and_can_deny_it() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.post(PODS, &pod("p")).await.expect(201);
+    server.post(MAPS, &map("m")).await.expect(201);
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    for (name, is_denied) in [("deny", true), ("allow", false)] {
+        server.hooks("validating", &[hook(&backend, name, "*/*")]).await;
+        let named = |name: &str| json!({"metadata": {"name": name}});
+        let answers = [
+            server.post(&format!("{MAPS}?dryRun=All"), &map("new")).await,
+            server.patch(&format!("{DEPLOYMENTS}/d/scale"), "merge-patch", &json!({"spec": {"replicas": 3}})).await,
+            server.put("/api/v1/namespaces/default/finalize", &named("default")).await,
+            server.post(&format!("{PODS}/p/binding"), &with(named("p"), json!({"target": {"name": "n"}}))).await,
+            server.post(&format!("{PODS}/p/eviction"), &named("p")).await,
+            server.post("/api/v1/namespaces/default/serviceaccounts/default/token", &json!({})).await,
+            server.delete(MAPS).await,
+        ];
+        for answer in answers {
+            assert_eq!(answer.code >= 400, is_denied, "{answer:?}");
+            if is_denied {
+                assert_eq!(answer.refusal().2, r#"admission webhook "deny.example.com" denied the request: no"#);
+                assert_eq!((answer.code, answer.warnings), (403, vec!["careful".to_owned()]));
+            }
+        }
+        let summary = |seen: &testing::Seen| {
+            let fields = ["operation", "kind/kind", "object/kind", "oldObject/kind", "name", "options/dryRun/0"];
+            let field = |path| seen.body.pointer(&format!("/request/{path}")).and_then(Value::as_str).unwrap_or("-");
+            fields.map(field).join(" ")
+        };
+        let wanted = [
+            "CREATE ConfigMap ConfigMap - new All",
+            "UPDATE Scale Scale Scale d -",
+            "UPDATE Namespace Namespace Namespace default -",
+            "CREATE Binding Binding - p -",
+            "CREATE Eviction Eviction - p -",
+            "CREATE TokenRequest TokenRequest - default -",
+            "DELETE ConfigMap - ConfigMap m -",
+        ];
+        assert_eq!(backend.take().iter().map(summary).collect::<Vec<_>>(), wanted);
+    }
+}
+
+// proves: EX-10
+#[tokio::test]
+async fn an_added_container_gets_defaults_and_a_token_and_earlier_webhooks_see_it() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let again = with(hook(&backend, "count", "pods"), json!({"reinvocationPolicy": "IfNeeded"}));
+    server.hooks("mutating", &[again, hook(&backend, "sidecar", "pods")]).await;
+    let created = server.post(PODS, &pod("p")).await.expect(201);
+    let sidecar = &created["spec"]["containers"][1];
+    assert_eq!(created["metadata"]["labels"]["containers"], "2");
+    assert_eq!(sidecar["terminationMessagePolicy"], "File");
+    assert!(sidecar["unknown"].is_null() && sidecar["volumeMounts"][0]["readOnly"] == true, "{sidecar}");
+    let seen = backend.take();
+    assert_eq!(seen.iter().map(|seen| &*seen.path).collect::<Vec<_>>(), ["/count", "/sidecar", "/count"]);
+    assert!(seen[0].body["request"]["object"]["metadata"]["creationTimestamp"].is_null());
+}
+
+#[tokio::test]
+async fn patches_apply_to_the_kind_and_version_that_the_webhook_sees() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let mut note = hook(&backend, "note", "events");
+    note["rules"][0]["apiGroups"] = json!(["events.k8s.io"]);
+    server.hooks("mutating", &[hook(&backend, "replicas", "*/scale"), note.clone()]).await;
+    assert_eq!(server.post(DEPLOYMENTS, &deployment("d")).await.expect(201)["spec"]["replicas"], 2);
+    let scaled = server.patch(&format!("{DEPLOYMENTS}/d/scale"), "merge-patch", &json!({})).await;
+    assert_eq!(scaled.expect(200)["spec"]["replicas"], 7);
+    let event =
+        json!({"metadata": {"generateName": "e"}, "involvedObject": {"namespace": "default"}, "message": "own"});
+    for (policy, message) in [("Equivalent", "changed"), ("Exact", "own")] {
+        server.hooks("mutating", &[with(note.clone(), json!({"matchPolicy": policy}))]).await;
+        assert_eq!(server.post("/api/v1/namespaces/default/events", &event).await.expect(201)["message"], message);
+    }
+}
+
+#[tokio::test]
+async fn a_patch_cannot_move_or_corrupt_an_object() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.post(MAPS, &map("old")).await.expect(201);
+    for (name, created, updated) in [("move", 400, 400), ("mistype", 500, 500), ("uid", 201, 409)] {
+        server.hooks("mutating", &[hook(&backend, name, "configmaps")]).await;
+        assert_ne!(server.post(MAPS, &map("new")).await.expect(created)["metadata"]["uid"], "chosen");
+        server.put(&format!("{MAPS}/old"), &map("old")).await.expect(updated);
+    }
+}
+
+#[tokio::test]
+async fn selectors_conditions_and_the_failure_policy_decide_the_outcome() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let conditions = |expression: &str| json!({"matchConditions": [{"name": "c", "expression": expression}]});
+    let namespace = |name: &str| json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}}});
+    for (name, settings, code, message) in [
+        ("deny", namespace("other"), 201, ""),
+        ("deny", namespace("default"), 403, "denied"),
+        ("deny", json!({"objectSelector": {"matchLabels": {"a": "b"}}}), 201, ""),
+        ("deny", conditions("request.userInfo.username != 'tester'"), 201, ""),
+        ("deny", conditions("authorizer.requestResource.check('x').allowed()"), 403, "denied"),
+        ("deny", conditions("authorizer.serviceAccount('a', 'b').path('/x').check('get').allowed()"), 201, ""),
+        ("allow", conditions("object.x == 1"), 403, "expression 'object.x == 1' resulted in error: no such key: x"),
+        ("fail", json!({}), 500, r#"failed calling webhook "fail.example.com""#),
+        ("fail", json!({"failurePolicy": "Ignore"}), 201, ""),
+        ("deny", json!({"failurePolicy": "Ignore"}), 403, "denied"),
+        ("hang", json!({"timeoutSeconds": 1}), 500, "/hang?timeout=1s\": context deadline exceeded"),
+    ] {
+        server.hooks("validating", &[with(hook(&backend, name, "configmaps"), settings)]).await;
+        let answer = server.post(&format!("{MAPS}?dryRun=All"), &map("m")).await.expect(code);
+        assert!(answer["message"].as_str().unwrap_or_default().contains(message), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_service_is_called_at_its_endpoint() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
+    server.post("/api/v1/namespaces/default/services", &service).await.expect(201);
+    let config = json!({"service": {"namespace": "default", "name": "hook", "path": "/deny"}, "caBundle": backend.config("")["caBundle"]});
+    server.hooks("validating", &[with(hook(&backend, "deny", "configmaps"), json!({"clientConfig": config}))]).await;
+    let store = |group, resource| server.handlers.registry().kinds().stored(group, resource).unwrap().store().unwrap();
+    store("", "services").catch_up().await.unwrap();
+    assert!(server.post(MAPS, &map("m")).await.refusal().2.ends_with(r#"no endpoints available for service "hook""#));
+    // Validation rejects loopback addresses.
+    let slice = json!({"kind": "EndpointSlice", "apiVersion": "discovery.k8s.io/v1",
+        "metadata": {"name": "a", "namespace": "default", "labels": {"kubernetes.io/service-name": "hook"}},
+        "ports": [{"port": backend.port}], "endpoints": [{"addresses": ["127.0.0.1"]}]});
+    let slices = store("discovery.k8s.io", "endpointslices");
+    slices
+        .create(Some("default"), "a", api_storage::NewObject { value: &slice, fields: Default::default() }, None)
+        .await
+        .unwrap();
+    slices.catch_up().await.unwrap();
+    server.post(MAPS, &map("m")).await.expect(403);
+}
