@@ -31,6 +31,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         tls: TlsMaterial { cert_chain_pem: server.cert_pem.into(), key_pem: server.key_pem.into() },
         client_ca_pem: ca.pem.clone().into(),
         service_account_issuer: "https://kubernetes.default.svc.cluster.local".to_owned(),
+        access: Default::default(),
         service_account_audiences: Vec::new(),
         service_account_signing_key_pem: rcgen::KeyPair::generate()?.serialize_pem().into(),
         service_cidr: "10.96.0.0/16".parse()?,

@@ -9,11 +9,18 @@ pub(crate) mod certificates;
 mod default_class;
 mod default_tolerations;
 pub mod dynamic;
+mod event_rate_limit;
 mod limit_ranger;
 mod machine_volumes;
 mod namespace_lifecycle;
 mod node_restriction;
+mod node_selector;
+mod optional;
+mod owner_references;
+mod plugins;
+mod pod_resize;
 mod pod_security;
+mod pod_security_config;
 mod priority;
 mod quota;
 mod runtime_class;
@@ -26,11 +33,13 @@ use crate::registry::{Cx, Kind, Part, Registry};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::status::Status;
-use api_storage::{ListOptions, ListRevision, StorageError, Stored};
+use api_storage::{ListOptions, ListRevision, ReadRevision, StorageError, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
 pub(crate) use node_restriction::check_token;
+pub(crate) use plugins::Plugin;
+pub use plugins::Plugins;
 pub(crate) use quota::{Charges, Quotas, charge};
 
 /// Operation on an existing object.
@@ -53,42 +62,71 @@ fn name_of(object: &Value) -> &str {
 /// # Errors
 /// The error of the first plugin that rejects the object.
 pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<(), Status> {
+    let has = |plugin| registry.plugins().has(plugin);
     namespace_lifecycle::create(registry, kind, cx, object).await?;
     match kind.key() {
         ("", "pods") => {
-            limit_ranger::set_defaults(registry, cx, object).await?;
-            service_account::create(registry, kind, cx, object).await?;
+            if has(Plugin::LimitRanger) {
+                limit_ranger::set_defaults(registry, cx, object).await?;
+            }
+            if has(Plugin::ServiceAccount) {
+                service_account::create(registry, kind, cx, object).await?;
+            }
             node_restriction::create(registry, kind, cx, object).await?;
-            priority::create_pod(registry, kind, object).await?;
-            default_tolerations::set(object);
-            runtime_class::create(registry, kind, object).await?;
+            if has(Plugin::PodNodeSelector) {
+                node_selector::create(registry, kind, cx, object).await?;
+            }
+            if has(Plugin::Priority) {
+                priority::create_pod(registry, kind, object).await?;
+            }
+            if has(Plugin::DefaultTolerationSeconds) {
+                default_tolerations::set(object);
+            }
+            optional::mutate_pod(registry, object, None);
+            if has(Plugin::RuntimeClass) {
+                runtime_class::create(registry, kind, object).await?;
+            }
             topology_labels::create(registry, object).await?;
         }
         ("", "nodes") => {
             node_restriction::create(registry, kind, cx, object).await?;
-            taint_nodes::create(object);
+            if has(Plugin::TaintNodesByCondition) {
+                taint_nodes::create(object);
+            }
         }
         ("", "persistentvolumeclaims") => {
-            default_class::set(registry, &default_class::CLAIM, object).await?;
-            storage::protect(kind, object);
+            if has(Plugin::DefaultStorageClass) {
+                default_class::set(registry, &default_class::CLAIM, object).await?;
+            }
+            if has(Plugin::StorageObjectInUseProtection) {
+                storage::protect(kind, object);
+            }
+        }
+        ("storage.k8s.io", "volumeattributesclasses") if has(Plugin::StorageObjectInUseProtection) => {
+            storage::protect(kind, object)
+        }
+        ("networking.k8s.io", "ingresses") if has(Plugin::DefaultIngressClass) => {
+            default_class::set(registry, &default_class::INGRESS, object).await?
         }
         ("", "persistentvolumes") => {
             machine_volumes::create(registry, kind, cx, object).await?;
-            storage::protect(kind, object);
+            if has(Plugin::StorageObjectInUseProtection) {
+                storage::protect(kind, object);
+            }
         }
-        ("storage.k8s.io", "volumeattributesclasses") => storage::protect(kind, object),
-        ("networking.k8s.io", "ingresses") => default_class::set(registry, &default_class::INGRESS, object).await?,
         ("certificates.k8s.io", "certificatesigningrequests") => {
             node_restriction::create(registry, kind, cx, object).await?;
             certificates::create_request(kind, object)?;
         }
         ("certificates.k8s.io", "clustertrustbundles") => {
-            certificates::trust_bundle(registry, kind, cx, object, None)?;
+            certificates::trust_bundle(registry, kind, cx, object, None).await?;
         }
         ("coordination.k8s.io", "leases") | ("storage.k8s.io", "csinodes") => {
             node_restriction::create(registry, kind, cx, object).await?
         }
-        ("scheduling.k8s.io", "priorityclasses") => priority::check_class(registry, kind, object).await?,
+        ("scheduling.k8s.io", "priorityclasses") if has(Plugin::Priority) => {
+            priority::check_class(registry, kind, object).await?
+        }
         _ => {}
     }
     Ok(())
@@ -117,20 +155,28 @@ pub async fn update(
     old: &Value,
 ) -> Result<(), Status> {
     machine_volumes::update(kind, cx, new, old)?;
+    let has = |plugin| registry.plugins().has(plugin);
     node_restriction::update(kind, cx, new, old)?;
     match (&*kind.info.group, &*kind.info.resource, part) {
         ("", "pods", Part::Main) => {
             priority::keep(new, old);
-            default_tolerations::set(new);
+            if has(Plugin::DefaultTolerationSeconds) {
+                default_tolerations::set(new);
+            }
+            optional::mutate_pod(registry, new, Some(old));
         }
-        ("", "pods", Part::Status) if cx.subresource == Some("resize") && meta::deletion_timestamp(old).is_none() => {
+        ("", "pods", Part::Status)
+            if cx.subresource == Some("resize")
+                && meta::deletion_timestamp(old).is_none()
+                && has(Plugin::LimitRanger) =>
+        {
             limit_ranger::set_defaults(registry, cx, new).await?;
         }
         ("certificates.k8s.io", "certificatesigningrequests", Part::Status) => {
-            certificates::update_request(registry, kind, cx, new, old)?;
+            certificates::update_request(registry, kind, cx, new, old).await?;
         }
         ("certificates.k8s.io", "clustertrustbundles", _) => {
-            certificates::trust_bundle(registry, kind, cx, new, Some(old))?;
+            certificates::trust_bundle(registry, kind, cx, new, Some(old)).await?;
         }
         _ => {}
     }
@@ -149,21 +195,30 @@ pub async fn check(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
+    let has = |plugin| registry.plugins().has(plugin);
     let is_deleting = old.is_some_and(|old| meta::deletion_timestamp(old).is_some());
     let is_limited = match kind.key() {
         ("", "pods") => old.is_none() || cx.subresource == Some("resize"),
         ("", "persistentvolumeclaims") => cx.subresource.is_none(),
         _ => false,
     };
-    if is_limited && !is_deleting {
+    if is_limited && !is_deleting && has(Plugin::LimitRanger) {
         limit_ranger::check(registry, kind, cx, new).await?;
     }
-    if kind.key() == ("", "pods") && cx.subresource == Some("ephemeralcontainers") {
+    if kind.key() == ("", "pods") && cx.subresource == Some("ephemeralcontainers") && has(Plugin::ServiceAccount) {
         service_account::check_ephemeral(registry, kind, cx, new).await?;
     }
-    let warnings = pod_security::check(registry, kind, cx, new, old).await?;
-    if let (("", "persistentvolumeclaims"), Some(old), None) = (kind.key(), old, cx.subresource) {
-        storage::check_resize(registry, kind, new, old).await?;
+    let warnings =
+        if has(Plugin::PodSecurity) { pod_security::check(registry, kind, cx, new, old).await? } else { Vec::new() };
+    optional::check(registry, kind, cx, new, old).await?;
+    match (kind.key(), old, cx.subresource) {
+        (("", "persistentvolumeclaims"), Some(old), None) if has(Plugin::PersistentVolumeClaimResize) => {
+            storage::check_resize(registry, kind, new, old).await?
+        }
+        (("", "pods"), Some(old), Some("resize")) if has(Plugin::PodResizeValidator) => {
+            pod_resize::check(registry, kind, new, old).await?
+        }
+        _ => {}
     }
     Ok(warnings)
 }
@@ -175,6 +230,16 @@ pub async fn check(
 pub fn delete(kind: &Kind, name: &str) -> Result<(), Status> {
     namespace_lifecycle::delete(kind, name)?;
     priority::delete_class(kind, name)
+}
+
+/// A Namespace or a Node. The cache may not have one that was just created.
+async fn cluster_object(registry: &Registry, resource: &str, name: &str) -> Result<Arc<Stored>, Status> {
+    let kind = registry.kinds().stored("", resource).ok_or_else(Status::unknown_resource)?;
+    let found = match kind.store()?.get(None, name, ReadRevision::Any).await {
+        Err(StorageError::NotFound { .. }) => kind.store()?.get(None, name, ReadRevision::Consistent).await,
+        found => found,
+    };
+    found.map_err(|error| kind.status(&error, name))
 }
 
 /// The objects of a core kind in a namespace, as [`stored_in`].

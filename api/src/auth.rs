@@ -4,6 +4,7 @@
 
 pub mod authority;
 pub mod authz;
+pub mod external;
 pub mod jwks;
 pub mod keys;
 pub mod objects;

@@ -40,10 +40,18 @@ pub struct Config {
     pub priority_and_fairness: bool,
     /// The built-in group versions and resources that are served.
     pub runtime_config: RuntimeConfig,
+    pub access: Access,
     /// The audit log; `None` for none.
     pub audit: Option<AuditConfig>,
     /// Time between failing readiness and closing connections at shutdown, so that load balancers can react.
     pub shutdown_delay: Duration,
+}
+
+/// Optional settings of authentication, authorization and admission.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    pub external: crate::auth::external::Settings,
+    pub plugins: Arc<crate::admission::Plugins>,
 }
 
 /// The audit policy, and the log that its events go to.
@@ -74,4 +82,20 @@ impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config").field("listen", &self.listen).finish_non_exhaustive()
     }
+}
+
+/// Reads a document of a configuration file, after checking its group and kind. All of their versions have the same fields.
+pub(crate) fn typed<T: serde::de::DeserializeOwned>(
+    mut document: serde_json::Value,
+    group: &str,
+    kind: &str,
+) -> Result<T, String> {
+    let [own_version, own_kind] =
+        ["apiVersion", "kind"].map(|field| api_machinery::value::remove(&mut document, &[field]).unwrap_or_default());
+    if own_kind != kind
+        || !["v1", "v1beta1", "v1alpha1"].iter().any(|version| own_version == format!("{group}/{version}"))
+    {
+        return Err(format!("expected the kind {kind} of {group}, but found {own_kind} of {own_version}"));
+    }
+    serde_json::from_value(document).map_err(|error| error.to_string())
 }

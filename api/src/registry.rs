@@ -22,8 +22,8 @@ pub mod strategy;
 pub mod subresource;
 mod update;
 
-use crate::admission::Quotas;
 use crate::admission::dynamic::Dynamic;
+use crate::admission::{Plugins, Quotas};
 use crate::auth::authz::Authorizer;
 use crate::custom::Definitions;
 use crate::runtime_config::RuntimeConfig;
@@ -61,6 +61,7 @@ pub struct Registry {
     node_ports: NodePorts,
     quotas: Quotas,
     dynamic_admission: Dynamic,
+    plugins: Arc<Plugins>,
     /// Generates a name from a base. Random, except in tests of name collisions.
     name_generator: fn(&str) -> String,
     /// Memory of the decoded objects of all requests.
@@ -85,6 +86,7 @@ impl Registry {
             node_ports: NodePorts::new(storage, settings.node_ports.clone()),
             quotas: Quotas::default(),
             dynamic_admission: Dynamic::default(),
+            plugins: Arc::default(),
             name_generator: metadata::generate_name,
             memory: Memory::default(),
         }
@@ -139,6 +141,15 @@ impl Registry {
     /// Cluster addresses of services.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
+    }
+
+    /// Runs these admission plugins instead of the default ones.
+    pub fn with_plugins(self, plugins: Arc<Plugins>) -> Self {
+        Self { plugins, ..self }
+    }
+
+    pub(crate) fn plugins(&self) -> &Plugins {
+        &self.plugins
     }
 
     /// Admission webhooks and policies.

@@ -10,6 +10,7 @@ pub mod local;
 use crate::admission::dynamic::Dynamic;
 use crate::audit::{self, Audit};
 use crate::auth::authz::{Authorizer, NodeAuthorizer, feed};
+use crate::auth::external::External;
 use crate::auth::keys::{KeyError, SigningKey};
 use crate::auth::objects::LiveObjects;
 use crate::auth::tokens::Tokens;
@@ -52,6 +53,7 @@ const ACCEPT: TaskKind = TaskKind { name: "api-accept", on_error: OnError::ShutD
 const SYSTEM_OBJECTS: TaskKind = TaskKind { name: "api-system-objects", on_error: OnError::Log };
 const POLICY: TaskKind = TaskKind { name: "api-policy", on_error: OnError::ShutDown };
 const FAIRNESS: TaskKind = TaskKind { name: "api-fairness", on_error: OnError::ShutDown };
+const EXTERNAL_AUTH: TaskKind = TaskKind { name: "api-external-auth", on_error: OnError::ShutDown };
 const ADMISSION: TaskKind = TaskKind { name: "api-admission", on_error: OnError::ShutDown };
 const BLOCKED: TaskKind = TaskKind { name: "api-blocked-requests", on_error: OnError::ShutDown };
 const DEFINITIONS: TaskKind = TaskKind { name: "api-custom-resources", on_error: OnError::ShutDown };
@@ -79,6 +81,8 @@ pub enum StartError {
     Definitions(Status),
     #[error("failed to read admission webhooks and policies: {0}")]
     Admission(Status),
+    #[error("invalid settings of authentication or authorization: {0}")]
+    ExternalAuth(String),
     #[error("failed to open the audit log: {0}")]
     Audit(std::io::Error),
     #[error("failed to create the client for kubelets: {0}")]
@@ -123,7 +127,9 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let authorizer = Arc::new(Authorizer::default().with_nodes(nodes));
     let settings = Settings { service_cidr: config.service_cidr, node_ports: config.node_port_range.clone() };
     let registry = Arc::new(
-        Registry::new(resources::TABLE, storage, Arc::clone(&authorizer), &settings).serving(&config.runtime_config),
+        Registry::new(resources::TABLE, storage, Arc::clone(&authorizer), &settings)
+            .with_plugins(Arc::clone(&config.access.plugins))
+            .serving(&config.runtime_config),
     );
     let tokens = Arc::new(Tokens::new(
         config.service_account_issuer.clone(),
@@ -131,6 +137,9 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         key,
         Arc::new(LiveObjects::new(registry.kinds())?),
     ));
+
+    let external = External::load(config.access.external.clone(), Arc::clone(&tokens), Arc::clone(&authorizer))
+        .map_err(StartError::ExternalAuth)?;
 
     let audit = match &config.audit {
         Some(AuditConfig { policy, log }) => {
@@ -193,6 +202,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     supervisor.spawn(BLOCKED, blocked.run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
     supervisor
         .spawn(DEFINITIONS, crate::custom::controller::run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
+    supervisor.spawn(EXTERNAL_AUTH, external.run(handle.app.stop.clone()));
     supervisor.spawn(ADMISSION, Dynamic::run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
     let flow_control_changed = Arc::new(Notify::new());
     if let Some(fairness) = fairness {

@@ -33,7 +33,7 @@ pub(super) fn create_request(kind: &Kind, object: &Value) -> Result<(), Status> 
 }
 
 /// Checks an approval, or a change of the certificate or of conditions.
-pub(super) fn update_request(
+pub(super) async fn update_request(
     registry: &Registry,
     kind: &Kind,
     cx: &Cx<'_>,
@@ -47,11 +47,11 @@ pub(super) fn update_request(
     if verb == "sign" && !is_changed {
         return Ok(());
     }
-    check(registry, kind, cx, old, verb, &format!("{verb} requests with signerName"))
+    check(registry, kind, cx, old, verb, &format!("{verb} requests with signerName")).await
 }
 
 /// Checks a new or changed ClusterTrustBundle. `old` is `None` for a new one.
-pub(super) fn trust_bundle(
+pub(super) async fn trust_bundle(
     registry: &Registry,
     kind: &Kind,
     cx: &Cx<'_>,
@@ -66,14 +66,14 @@ pub(super) fn trust_bundle(
     if signer(new).is_empty() || old.is_some_and(|old| parts(old) == parts(new)) {
         return Ok(());
     }
-    check(registry, kind, cx, new, "attest", "attest for signerName")
+    check(registry, kind, cx, new, "attest", "attest for signerName").await
 }
 
 fn signer(object: &Value) -> &str {
     value::str_or_empty(object, &["spec", "signerName"])
 }
 
-fn check(
+async fn check(
     registry: &Registry,
     kind: &Kind,
     cx: &Cx<'_>,
@@ -82,7 +82,7 @@ fn check(
     action: &str,
 ) -> Result<(), Status> {
     let signer = signer(object);
-    if may_act_for(registry, cx.user, verb, signer) {
+    if may_act_for(registry, cx.user, verb, signer).await {
         return Ok(());
     }
     let why = format!("user not permitted to {action} {}", quote(signer));
@@ -90,9 +90,8 @@ fn check(
 }
 
 /// True if the user has a permission for the signer, or for all signers of its domain.
-pub(crate) fn may_act_for(registry: &Registry, user: &UserInfo, verb: &str, signer: &str) -> bool {
+pub(crate) async fn may_act_for(registry: &Registry, user: &UserInfo, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
-    [signer, &domain]
-        .into_iter()
-        .any(|name| registry.authorizer().allows(&Attributes::on_object(user, verb, GROUP, "signers", name)))
+    let [own, all] = [signer, &domain].map(|name| Attributes::on_object(user, verb, GROUP, "signers", name));
+    registry.authorizer().permits(&own).await || registry.authorizer().permits(&all).await
 }

@@ -3,7 +3,6 @@
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::{Cause, Status};
-use api_storage::{ReadRevision, StorageError};
 use serde_json::Value;
 
 const PROTECTED: &[&str] = &["default", "kube-system", "kube-public"];
@@ -13,14 +12,7 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object
     if !kind.info.namespaced || !kind.info.stored || cx.namespace.is_empty() {
         return Ok(());
     }
-    let Some(namespaces) = registry.kinds().stored("", "namespaces") else { return Ok(()) };
-    let store = namespaces.store()?;
-    let found = match store.get(None, cx.namespace, ReadRevision::Any).await {
-        // The cache may not contain a namespace that was just created.
-        Err(StorageError::NotFound { .. }) => store.get(None, cx.namespace, ReadRevision::Consistent).await,
-        found => found,
-    };
-    let namespace = found.map_err(|error| error.status(NAMESPACES, cx.namespace))?;
+    let namespace = super::cluster_object(registry, "namespaces", cx.namespace).await?;
     if !namespace.is_deleting() && namespace.field("status.phase") != Some("Terminating") {
         return Ok(());
     }

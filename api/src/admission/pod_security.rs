@@ -51,17 +51,27 @@ pub(super) async fn check(
         Some(subresource) => !is_pod || IGNORED.contains(&subresource),
         None => false,
     };
-    if is_ignored || (is_pod && old.is_some_and(|old| !has_new_images(new, old))) {
+    if is_ignored
+        || registry.plugins().pod_security.exempts(cx, template)
+        || (is_pod && old.is_some_and(|old| !has_new_images(new, old)))
+    {
         return Ok(Vec::new());
     }
     let Some(policy) = policy_of(registry, cx.namespace).await? else { return Ok(Vec::new()) };
+    let warn = |standard: Standard| {
+        evaluate(template, standard)
+            .map(|found| format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), found.details))
+    };
+    if let Some(audit) = cx.request.and_then(|request| request.audit.as_ref())
+        && let Some(text) = warn(policy.audit)
+    {
+        audit.annotate("pod-security.kubernetes.io/audit-violations", text);
+    }
     if is_pod && let Some(violations) = evaluate(template, policy.enforce) {
         let why = format!("violates PodSecurity {}: {}", quote(&policy.enforce.to_string()), violations.details);
         return Err(Status::forbidden(kind.resource(), super::name_of(new), why));
     }
-    let violations = evaluate(template, policy.warn);
-    let warn = |details| format!("would violate PodSecurity {}: {details}", quote(&policy.warn.to_string()));
-    Ok(violations.map(|violations| warn(violations.details)).into_iter().collect())
+    Ok(warn(policy.warn).into_iter().collect())
 }
 
 /// The policy of a namespace; `None` if it has no labels for one.
@@ -76,7 +86,9 @@ async fn policy_of(registry: &Registry, name: &str) -> Result<Option<Policy>, St
         }
     };
     let is_labelled = namespace.labels().any(|(key, _)| key.starts_with(LABEL_PREFIX));
-    Ok(is_labelled.then(|| Policy::of(|key| namespace.label(key)).0))
+    let config = &registry.plugins().pod_security;
+    Ok((is_labelled || config.has_defaults())
+        .then(|| Policy::of(|key| namespace.label(key).or(config.default_of(key))).0))
 }
 
 /// True if an update can change what the pod may do: it has other containers or images.
@@ -93,7 +105,9 @@ async fn check_namespace(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
-    let of = |namespace: &Value| Policy::of(|key| str_in(namespace, key));
+    let of = |namespace: &Value| {
+        Policy::of(|key| str_in(namespace, key).or(registry.plugins().pod_security.default_of(key)))
+    };
     let (policy, errors) = of(new);
     let before = old.map(of);
     let old_errors = before.as_ref().and_then(|(_, errors)| errors.aggregate());

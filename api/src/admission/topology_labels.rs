@@ -22,6 +22,9 @@ pub(super) async fn create(registry: &Registry, pod: &mut Value) -> Result<(), S
 /// # Errors
 /// The store failed.
 pub(crate) async fn of_node(registry: &Registry, node: &str) -> Result<Vec<(&'static str, String)>, Status> {
+    if !registry.plugins().has(super::Plugin::PodTopologyLabels) {
+        return Ok(Vec::new());
+    }
     let Some(nodes) = registry.kinds().stored("", "nodes") else { return Ok(Vec::new()) };
     match nodes.store()?.get(None, node, ReadRevision::Any).await {
         Ok(node) => Ok(LABELS.iter().filter_map(|key| Some((*key, node.label(key)?.to_owned()))).collect()),

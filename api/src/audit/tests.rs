@@ -125,6 +125,7 @@ fn config(audit: AuditConfig) -> Config {
     let certificate = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
     let (cert_pem, key_pem) = (certificate.pem().into_bytes(), key.serialize_pem().into_bytes());
     Config {
+        access: Default::default(),
         listen: vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 0))],
         tls: TlsMaterial { cert_chain_pem: cert_pem.clone(), key_pem: key_pem.clone() },
         client_ca_pem: cert_pem.clone(),

@@ -1,4 +1,4 @@
-//! Authorization: the Node authorizer, then RBAC, both evaluated in memory.
+//! Authorization: the Node authorizer, then RBAC, both evaluated in memory. Webhooks can come before or after them.
 //!
 //! [`Authorizer`] holds all roles and bindings, indexed by user and group; [`feed`] keeps them up to date. Requests of
 //! kubelets go to [`node`] first. The group `system:masters` may do everything, so that a broken policy can be repaired.
@@ -6,6 +6,7 @@
 //! Not here: the RBAC kinds (`resources::rbac`). They call [`escalation`] before a role or binding is written.
 
 pub mod attributes;
+mod chain;
 pub mod escalation;
 pub mod feed;
 pub mod node;
@@ -13,8 +14,11 @@ pub mod policy;
 pub mod review;
 pub mod rule;
 
+use crate::auth::external::Link;
 use crate::auth::user::{MASTERS, UserInfo};
+use futures::FutureExt;
 use parking_lot::RwLock;
+use std::sync::Arc;
 
 pub use attributes::Attributes;
 pub use node::NodeAuthorizer;
@@ -27,6 +31,10 @@ pub struct Decision {
     pub allowed: bool,
     /// The binding that allows the request, or the reason of a denial, such as a missing role. Often empty.
     pub reason: String,
+    /// True if a webhook has forbidden the request, so that later authorizers were not asked.
+    pub denied: bool,
+    /// The failure of a webhook, or empty.
+    pub error: String,
 }
 
 /// Authorizes requests by the current roles, bindings and pods. No lock is held for longer than one decision.
@@ -34,12 +42,13 @@ pub struct Decision {
 pub struct Authorizer {
     policy: RwLock<Policy>,
     nodes: Option<NodeAuthorizer>,
+    chain: RwLock<Option<Arc<[Link]>>>,
 }
 
 impl Authorizer {
     /// An authorizer with this policy and without a Node authorizer: RBAC alone decides about nodes.
     pub fn new(policy: Policy) -> Self {
-        Self { policy: RwLock::new(policy), nodes: None }
+        Self { policy: RwLock::new(policy), ..Self::default() }
     }
 
     /// Adds a Node authorizer.
@@ -47,44 +56,56 @@ impl Authorizer {
         Self { nodes: Some(nodes), ..self }
     }
 
-    /// True if the cached state allows the request.
-    pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
+    /// True if the cached state allows the request. Private, because it ignores webhooks.
+    fn allows(&self, attributes: &Attributes<'_>) -> bool {
         attributes.user.in_group(MASTERS)
             || matches!(self.authorize_node(attributes), Some(Ok(())))
             || self.policy.read().grant(attributes).is_some()
     }
 
-    /// The decision by the cached state, with its reason.
+    /// The decision by the cached state, with its reason. It ignores webhooks.
     pub fn authorize(&self, attributes: &Attributes<'_>) -> Decision {
         if attributes.user.in_group(MASTERS) {
-            return Decision { allowed: true, reason: String::new() };
+            return Decision { allowed: true, reason: String::new(), ..Decision::default() };
         }
         let denial = match self.authorize_node(attributes) {
-            Some(Ok(())) => return Decision { allowed: true, reason: String::new() },
+            Some(Ok(())) => return Decision { allowed: true, reason: String::new(), ..Decision::default() },
             Some(Err(denial)) if !denial.reason.is_empty() => format!("node: {}", denial.reason),
             _ => String::new(),
         };
         let policy = self.policy.read();
         if let Some(grant) = policy.grant(attributes) {
-            return Decision { allowed: true, reason: format!("RBAC: allowed by {grant}") };
+            return Decision { allowed: true, reason: format!("RBAC: allowed by {grant}"), ..Decision::default() };
         }
         let missing_roles = policy.missing_roles(attributes.user, attributes.namespace);
         let reasons: Vec<String> = [denial, missing_roles].into_iter().filter(|reason| !reason.is_empty()).collect();
-        Decision { allowed: false, reason: reasons.join("\n") }
+        Decision { allowed: false, reason: reasons.join("\n"), ..Decision::default() }
     }
 
-    /// Authorizes a request. A kubelet can learn of a new pod before the pod cache of this server does, so its requests are
-    /// denied only after the cache has caught up.
+    /// Authorizes a request by all authorizers.
     pub async fn decide(&self, attributes: &Attributes<'_>) -> Decision {
-        let decision = self.authorize(attributes);
-        if !decision.allowed
-            && let Some(nodes) = &self.nodes
-            && matches!(self.authorize_node(attributes), Some(Err(denial)) if denial.is_unrelated)
-        {
-            nodes.catch_up(attributes).await;
-            return self.authorize(attributes);
+        let chain = self.chain.read().clone();
+        if let Some(chain) = chain.filter(|_| !attributes.user.in_group(MASTERS)) {
+            return self.decide_by(&chain, attributes).boxed().await;
         }
-        decision
+        let decision = self.authorize(attributes);
+        if !decision.allowed && self.catch_up(attributes).await { self.authorize(attributes) } else { decision }
+    }
+
+    /// As [`Self::decide`], but without the reason, which costs more than the decision.
+    pub async fn permits(&self, attributes: &Attributes<'_>) -> bool {
+        let has_chain = self.chain.read().is_some();
+        if has_chain { self.decide(attributes).boxed().await.allowed } else { self.allows(attributes) }
+    }
+
+    /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache
+    /// has caught up. Returns true if the request is such a one.
+    async fn catch_up(&self, attributes: &Attributes<'_>) -> bool {
+        let is_unrelated = matches!(self.authorize_node(attributes), Some(Err(denial)) if denial.is_unrelated);
+        if is_unrelated && let Some(nodes) = &self.nodes {
+            nodes.catch_up(attributes).await;
+        }
+        is_unrelated
     }
 
     /// The decision of the Node authorizer; `None` if the user is not a node.

@@ -5,6 +5,7 @@
 //! uid. An object whose `deletionTimestamp` passed more than [`LEEWAY_SECONDS`] ago counts as deleted, even if finalizers or
 //! containers delay its removal. Signatures are verified once ([`TOKENS_REMEMBERED_MAX`]), the objects for every request.
 
+use crate::auth::external::Authentication;
 use crate::auth::keys::{KeyError, SigningKey};
 use crate::auth::user::UserInfo;
 use async_trait::async_trait;
@@ -168,6 +169,7 @@ pub struct Tokens {
     objects: Arc<dyn Objects>,
     /// Tokens with a valid signature, by their SHA-256 hash.
     remembered: Mutex<HashMap<[u8; 32], Arc<Remembered>>>,
+    external: Mutex<Arc<Authentication>>,
 }
 
 #[derive(Debug)]
@@ -180,7 +182,16 @@ impl Tokens {
     /// Accepts tokens for any of these audiences or, if there are none, for the issuer.
     pub fn new(issuer: String, audiences: Vec<String>, key: SigningKey, objects: Arc<dyn Objects>) -> Self {
         let audiences = if audiences.is_empty() { vec![issuer.clone()] } else { audiences };
-        Self { issuer, audiences, key, objects, remembered: Mutex::default() }
+        Self { issuer, audiences, key, objects, remembered: Mutex::default(), external: Mutex::default() }
+    }
+
+    /// The verification of tokens of other issuers.
+    pub(crate) fn external(&self) -> Arc<Authentication> {
+        Arc::clone(&self.external.lock())
+    }
+
+    pub(crate) fn set_external(&self, external: Authentication) {
+        *self.external.lock() = Arc::new(external);
     }
 
     /// The default audiences of new tokens.
@@ -225,6 +236,17 @@ impl Tokens {
     /// # Errors
     /// See [`TokenError`].
     pub async fn verify(&self, token: &str, audiences: &[String]) -> Result<Verified, TokenError> {
+        match self.verify_own(token, audiences).await {
+            Err(own @ (TokenError::Foreign | TokenError::Invalid(_))) => {
+                let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
+                let outcome = Box::pin(self.external().verify(token, wanted, &self.audiences)).await;
+                outcome.map_err(|error| if error == TokenError::Foreign { own } else { error })
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn verify_own(&self, token: &str, audiences: &[String]) -> Result<Verified, TokenError> {
         if let Some(parts) = bootstrap::parse(token) {
             return self.verify_bootstrap(parts, audiences).await;
         }

@@ -63,6 +63,7 @@ impl Authenticator {
                 Err(error) => error.to_string(),
             },
             (None, Err(error)) => error.to_string(),
+            (None, Ok(_)) if !self.tokens.external().admits_anonymous(info.path()) => "no credentials".to_owned(),
             (None, Ok(_)) if !info.is_resource() && authorize::is_public(info.path()) => {
                 return Ok(Arc::new(UserInfo::anonymous()));
             }

@@ -14,9 +14,9 @@ pub fn is_public(path: &str) -> bool {
     below("/livez") || below("/readyz") || below("/healthz") || matches!(path, "/version" | "/version/")
 }
 
-/// True if the cached policy and pods allow a request to a resource.
-pub fn allows(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> bool {
-    authorizer.allows(&Attributes::of_request(user, info))
+/// True if the authorizers allow a request to a resource.
+pub async fn allows(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> bool {
+    authorizer.permits(&Attributes::of_request(user, info)).await
 }
 
 /// Authorizes the request.
@@ -33,7 +33,7 @@ pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), S
         return Ok(());
     }
     // Only the audit log needs the reason of a permission, which costs more than the decision.
-    if cx.audit.is_none() && authorizer.allows(&attributes) {
+    if cx.audit.is_none() && authorizer.permits(&attributes).await {
         metrics::authorization(true);
         return Ok(());
     }
@@ -42,6 +42,9 @@ pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), S
     annotate(cx, decision.allowed, &decision.reason);
     if decision.allowed {
         return Ok(());
+    }
+    if !decision.error.is_empty() {
+        return Err(Status::internal_error(decision.error));
     }
     Err(Status::not_authorized(&attributes.for_status(), &decision.reason))
 }

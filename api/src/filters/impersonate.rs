@@ -3,13 +3,17 @@
 //! The user needs the verb `impersonate` on every part of that identity: name, uid, each group and each extra value. This
 //! holds for the group `system:masters` too. The headers are removed, so that no handler sees them.
 
+mod constrained;
+
 use crate::auth::UserInfo;
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
+use crate::filters::request_info::RequestInfo;
 use crate::http::query;
 use ::http::header::{HeaderMap, HeaderName, HeaderValue};
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
+use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,15 +31,24 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 ///
 /// # Errors
 /// 403 with kube-apiserver's message for the first part that `user` may not impersonate; 400 if the headers name no user.
-pub fn apply(authorizer: &Authorizer, user: Arc<UserInfo>, headers: &mut HeaderMap) -> Result<Arc<UserInfo>, Status> {
+pub async fn apply(
+    authorizer: &Authorizer,
+    user: Arc<UserInfo>,
+    info: &RequestInfo,
+    headers: &mut HeaderMap,
+) -> Result<Arc<UserInfo>, Status> {
     if !headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
         return Ok(user);
     }
-    let wanted = Identity::take(headers)?;
+    let mut wanted = Identity::take(headers)?;
     if wanted.name.is_empty() {
         return Ok(user);
     }
-    wanted.check(authorizer, &user)?;
+    if let Err(status) = wanted.check(authorizer, &user, "impersonate", "").boxed().await
+        && !wanted.is_granted_for(authorizer, &user, info).boxed().await
+    {
+        return Err(status);
+    }
     Ok(Arc::new(wanted.user()))
 }
 
@@ -119,29 +132,24 @@ impl Identity {
         (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
     }
 
-    /// Checks that the user may impersonate every part.
-    fn check(&self, authorizer: &Authorizer, user: &UserInfo) -> Result<(), Status> {
-        let allowed = |attributes: Attributes<'_>| {
-            if authorizer.allows(&attributes) {
-                return Ok(());
-            }
-            let reason = authorizer.authorize(&attributes).reason;
-            Err(Status::not_authorized(&attributes.for_status(), &reason))
-        };
-        let on = |group, resource, name| Attributes::on_object(user, "impersonate", group, resource, name);
-        match self.account() {
-            Some((namespace, name)) => allowed(on("", "serviceaccounts", name).in_namespace(namespace))?,
-            None => allowed(on("", "users", &self.name))?,
-        }
-        if !self.uid.is_empty() {
-            allowed(on(AUTHENTICATION, "uids", &self.uid))?;
-        }
-        for group in &self.groups {
-            allowed(on("", "groups", group))?;
-        }
+    /// Checks that the user has the verb on every part. Users, service accounts and groups are resources of `api_group`.
+    async fn check(&self, authorizer: &Authorizer, user: &UserInfo, verb: &str, api_group: &str) -> Result<(), Status> {
+        let on = |group, resource, name| Attributes::on_object(user, verb, group, resource, name);
+        let mut parts = vec![match self.account() {
+            Some((namespace, name)) => on(api_group, "serviceaccounts", name).in_namespace(namespace),
+            None => on(api_group, "users", &self.name),
+        }];
+        parts.extend((!self.uid.is_empty()).then(|| on(AUTHENTICATION, "uids", &self.uid)));
+        parts.extend(self.groups.iter().map(|group| on(api_group, "groups", group)));
         for (key, values) in &self.extra {
-            for value in values {
-                allowed(Attributes { subresource: key, ..on(AUTHENTICATION, "userextras", value) })?;
+            parts.extend(
+                values.iter().map(|value| Attributes { subresource: key, ..on(AUTHENTICATION, "userextras", value) }),
+            );
+        }
+        for part in &parts {
+            let decision = authorizer.decide(part).await;
+            if !decision.allowed {
+                return Err(Status::not_authorized(&part.for_status(), &decision.reason));
             }
         }
         Ok(())
@@ -182,20 +190,28 @@ mod tests {
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"], "resourceNames": ["dev"]},
             {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]},
             {"verbs": ["impersonate"], "apiGroups": ["authentication.k8s.io"], "resources": ["userextras/scopes"]},
+            {"verbs": ["impersonate:user-info", "impersonate:associated-node"], "apiGroups": ["*"], "resources": ["*"]},
+            {"verbs": ["impersonate-on:user-info:list", "impersonate-on:associated-node:list"], "apiGroups": [""],
+                "resources": ["pods"]},
         ]});
         let binding =
-            json!({"roleRef": {"kind": "ClusterRole", "name": "i"}, "subjects": [{"kind": "User", "name": "op"}]});
+            json!({"roleRef": {"kind": "ClusterRole", "name": "i"}, "subjects": [{"kind": "Group", "name": "ops"}]});
         policy.set_role("", "i", serde_json::from_value(role).expect("a role"));
         policy.set_binding("", "i", serde_json::from_value(binding).expect("a binding"));
         Authorizer::new(policy)
     }
 
     fn impersonate(user: UserInfo, sent: &[(&'static str, &'static str)]) -> Result<Arc<UserInfo>, Status> {
+        request("/api/v1/secrets", user, sent)
+    }
+
+    fn request(path: &str, user: UserInfo, sent: &[(&'static str, &'static str)]) -> Result<Arc<UserInfo>, Status> {
+        let info = RequestInfo::new(&::http::Method::GET, &path.parse().unwrap()).unwrap();
         let mut headers = HeaderMap::new();
         for (name, value) in sent {
             headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
-        let outcome = apply(&authorizer(), Arc::new(user), &mut headers);
+        let outcome = apply(&authorizer(), Arc::new(user), &info, &mut headers).now_or_never().unwrap();
         assert!(headers.is_empty(), "the headers are removed");
         outcome
     }
@@ -215,6 +231,22 @@ mod tests {
             impersonate(op(), &[("impersonate-user", "jane"), ("impersonate-extra-scopes", "view")]).expect("granted");
         assert_eq!(extra.extra["scopes"], ["view"]);
         assert_eq!(impersonate(op(), &[]).expect("no headers").name, "op");
+    }
+
+    // proves: SE-09
+    #[test]
+    fn a_constrained_grant_holds_only_for_its_requests_and_identities() {
+        let (pods, joe) = ("/api/v1/pods", ("impersonate-user", "joe"));
+        assert_eq!(request(pods, op(), &[joe]).unwrap().name, "joe");
+        assert!(request("/api/v1/secrets", op(), &[joe]).is_err());
+        assert!(request(pods, op(), &[joe, ("impersonate-group", MASTERS)]).is_err());
+        let mut agent = UserInfo::new("system:serviceaccount:a:agent", ["ops"]);
+        agent.extra.insert(crate::auth::tokens::NODE_NAME.into(), vec!["n1".into()]);
+        assert_eq!(
+            request(pods, agent.clone(), &[("impersonate-user", "system:node:n1")]).unwrap().node_name(),
+            Some("n1")
+        );
+        assert!(request(pods, agent, &[("impersonate-user", "system:node:n2")]).is_err());
     }
 
     #[test]

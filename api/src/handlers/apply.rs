@@ -10,6 +10,7 @@ use api_machinery::meta;
 use api_machinery::schema::FieldValidation;
 use api_machinery::status::Status;
 use api_machinery::value::type_of;
+use futures::FutureExt;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
@@ -35,8 +36,11 @@ impl Call<'_> {
             "scale" => registry.apply_scale(kind, &cx, name, &config, force).await?,
             _ => {
                 let may_create = || {
-                    self.check_name(&config)?;
-                    self.may_create()
+                    async {
+                        self.check_name(&config)?;
+                        self.may_create().await
+                    }
+                    .boxed()
                 };
                 if self.form.is_some() {
                     self.shown.check_config(&cx, &config)?;

@@ -26,7 +26,7 @@ impl Call<'_> {
                 .await
             {
                 Err(status) if status.reason == reason::NOT_FOUND && self.kind.strategy.allow_create_on_update() => {
-                    self.may_create()?;
+                    self.may_create().await?;
                     self.registry().create(self.kind, &cx, wanted).await?
                 }
                 updated => updated?,
@@ -50,11 +50,11 @@ impl Call<'_> {
     }
 
     /// Checks that the user may create objects, for an update that creates one.
-    pub(super) fn may_create(&self) -> Result<(), Status> {
+    pub(super) async fn may_create(&self) -> Result<(), Status> {
         let info = &*self.shown.info;
         let attributes = Attributes::on_object(&self.cx.user, "create", &info.group, &info.resource, self.name())
             .in_namespace(self.namespace());
-        if self.registry().authorizer().allows(&attributes) {
+        if self.registry().authorizer().permits(&attributes).await {
             return Ok(());
         }
         Err(Status::not_authorized(&attributes.for_status(), ""))

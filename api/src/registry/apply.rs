@@ -8,6 +8,7 @@ use super::update::Part;
 use super::{Object, Registry, Written};
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
+use futures::future::BoxFuture;
 use serde_json::Value;
 use std::borrow::Cow;
 
@@ -27,7 +28,7 @@ impl Registry {
         name: &str,
         config: impl Fn(Option<&Value>) -> Cow<'c, Value> + Send + Sync,
         force: bool,
-        may_create: impl Fn() -> Result<(), Status> + Send + Sync,
+        may_create: impl Fn() -> BoxFuture<'c, Result<(), Status>> + Send + Sync,
     ) -> Result<Written, Status> {
         let part = if cx.subresource.is_some() { Part::Status } else { Part::Main };
         for _ in 0..ATTEMPTS_MAX {
@@ -47,7 +48,7 @@ impl Registry {
                     format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
                 return Err(Status::conflict(kind.resource(), name, why));
             }
-            may_create()?;
+            may_create().await?;
             meta::set_resource_version(&mut object, "");
             match self.create(kind, cx, object).await {
                 Err(status) if status.reason == reason::ALREADY_EXISTS => {}

@@ -355,14 +355,14 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Checks permissions that an update of a subresource needs besides that of the request, for some changes.
-    fn authorize_subresource_update(
+    fn authorize_subresource_update<'a>(
         &self,
-        _cx: &Cx<'_>,
-        _authorizer: &Authorizer,
-        _new: &Value,
-        _old: &Value,
-    ) -> ErrorList {
-        ErrorList::default()
+        _cx: &'a Cx<'a>,
+        _authorizer: &'a Authorizer,
+        _new: &'a Value,
+        _old: &'a Value,
+    ) -> futures::future::BoxFuture<'a, ErrorList> {
+        Box::pin(async { ErrorList::default() })
     }
 
     /// Grace period of this object for a deletion that requests `_requested` seconds. Pods use it.

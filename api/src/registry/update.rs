@@ -203,7 +203,7 @@ impl Registry {
             Part::Main => errors.append(strategy.validate_update(new, old)),
             Part::Status => {
                 errors.append(strategy.validate_subresource_update(cx, new, old));
-                errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old));
+                errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
             }
             Part::Exact => {}
         }

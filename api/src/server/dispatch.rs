@@ -168,7 +168,9 @@ impl App {
         }
         let (verb, is_long_running) = (info.verb(), info.is_long_running());
         let gzip = compress::wanted(request.headers());
-        let acting = impersonate::apply(&self.authorizer, Arc::clone(&user), request.headers_mut()).inspect_err(count);
+        let acting = impersonate::apply(&self.authorizer, Arc::clone(&user), &info, request.headers_mut())
+            .await
+            .inspect_err(count);
         let response = match acting {
             Ok(acting) => {
                 if let Some(audit) = audit.as_ref().filter(|_| !Arc::ptr_eq(&acting, &user)) {
@@ -261,7 +263,7 @@ impl App {
         let end = tokio::time::Instant::now() + limit;
         let (head, mut body) = request.into_parts();
         // Other requests are rejected without reading their body.
-        if self.handlers.serves(cx) && authorize::allows(&self.authorizer, &cx.user, &cx.info) {
+        if self.handlers.serves(cx) && authorize::allows(&self.authorizer, &cx.user, &cx.info).await {
             let Ok(buffered) = tokio::time::timeout_at(end, body_limit::buffer(body)).await else {
                 return Ok(deadline::exceeded());
             };

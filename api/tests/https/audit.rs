@@ -178,3 +178,35 @@ async fn the_options_of_a_deletion_cannot_name_another_target() {
     let target = json!({"resource": "configmaps", "namespace": "default", "apiVersion": "v1"});
     assert_eq!(audited.wait_for(MAPS, 2).await[1]["objectRef"], target);
 }
+
+// proves: EX-12, EX-20
+#[tokio::test]
+async fn policies_and_pod_security_annotate_events() {
+    let audited = Audited::start("[{level: Metadata, omitStages: [RequestReceived]}]", Mode::Blocking).await;
+    let mut admin = audited.server.admin().await;
+    let group = "/apis/admissionregistration.k8s.io/v1";
+    let rule = json!({"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["podtemplates"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}],
+        "auditAnnotations": [{"key": "user", "valueExpression": "request.userInfo.username"}]});
+    let binding = json!({"policyName": "p", "validationActions": ["Deny", "Audit"]});
+    let metadata = json!({"name": "p", "labels": {"pod-security.kubernetes.io/audit": "baseline"}});
+    for (path, spec) in [
+        ("/api/v1/namespaces".to_owned(), json!({})),
+        (format!("{group}/validatingadmissionpolicies"), policy),
+        (format!("{group}/validatingadmissionpolicybindings"), binding),
+    ] {
+        assert_eq!(admin.post(&path, json!({"metadata": metadata, "spec": spec})).await.code, 201);
+    }
+    let path = "/api/v1/namespaces/p/podtemplates?dryRun=All";
+    let spec = json!({"hostPID": true, "containers": [{"name": "c", "image": "i"}]});
+    let mut accepted = 0;
+    while admin.post(path, json!({"metadata": metadata, "template": {"spec": spec}})).await.code != 422 {
+        accepted += 1;
+        assert!(accepted < 10_000, "the policy has no effect");
+    }
+    let events = audited.wait_for(path, accepted + 1).await;
+    let annotation = |key: &str| events[accepted]["annotations"][key].as_str().unwrap_or_default();
+    assert_eq!(annotation("p/user"), "admin");
+    assert!(annotation("validation.policy.admission.k8s.io/validation_failure").contains("failed expression: false"));
+    assert!(annotation("pod-security.kubernetes.io/audit-violations").contains("hostPID=true"));
+}

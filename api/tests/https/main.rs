@@ -57,6 +57,7 @@ async fn configured(store: Arc<dyn store_client::Store>, change: impl FnOnce(&mu
         tls: TlsMaterial { cert_chain_pem: identity.cert_pem.into(), key_pem: identity.key_pem.into() },
         client_ca_pem: ca.pem.clone().into(),
         service_account_issuer: "https://kubernetes.default.svc".to_owned(),
+        access: Default::default(),
         service_account_audiences: Vec::new(),
         service_account_signing_key_pem: rcgen::KeyPair::generate().expect("a key").serialize_pem().into(),
         service_cidr: "10.96.0.0/16".parse().expect("a network"),

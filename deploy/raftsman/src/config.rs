@@ -1,5 +1,6 @@
 //! Settings of `raftsman server`: flags, and the same names in a TOML file; a flag wins over the file.
 
+mod access;
 mod audit;
 mod pods;
 
@@ -90,6 +91,48 @@ pub(crate) struct Settings {
     /// Encrypt Secrets in the store with a generated key, in DATA_DIR/pki/encryption.yaml
     #[arg(long, conflicts_with = "encryption_provider_config")]
     pub(crate) secrets_encryption: bool,
+    /// Issuers of tokens (OpenID Connect), as an AuthenticationConfiguration of kube-apiserver
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authentication_config: Option<PathBuf>,
+    /// URL of an OpenID Connect issuer whose tokens are accepted
+    #[arg(long, value_name = "URL")]
+    pub(crate) oidc_issuer_url: Option<String>,
+    /// Audience that its tokens must have
+    #[arg(long, value_name = "ID")]
+    pub(crate) oidc_client_id: Option<String>,
+    /// CA of the issuer [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) oidc_ca_file: Option<PathBuf>,
+    /// Claim with the name of the user [default: sub]
+    #[arg(long, value_name = "CLAIM")]
+    pub(crate) oidc_username_claim: Option<String>,
+    /// Prefix of these names; - for none [default: ISSUER#, or none for the claim email]
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) oidc_username_prefix: Option<String>,
+    /// Claim with the groups of the user
+    #[arg(long, value_name = "CLAIM")]
+    pub(crate) oidc_groups_claim: Option<String>,
+    /// Prefix of these groups
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) oidc_groups_prefix: Option<String>,
+    /// Kubeconfig of a webhook that reviews unknown tokens
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authentication_token_webhook_config_file: Option<PathBuf>,
+    /// Order of authorizers and webhooks, as an AuthorizationConfiguration of kube-apiserver
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authorization_config: Option<PathBuf>,
+    /// Kubeconfig of a webhook that reviews requests which RBAC does not allow
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authorization_webhook_config_file: Option<PathBuf>,
+    /// Admission plugins to run besides the default ones, comma-separated
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) enable_admission_plugins: Vec<String>,
+    /// Default admission plugins not to run, comma-separated
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) disable_admission_plugins: Vec<String>,
+    /// Settings of admission plugins, as an AdmissionConfiguration of kube-apiserver
+    #[arg(long, value_name = "FILE")]
+    pub(crate) admission_control_config_file: Option<PathBuf>,
     /// Policy that selects the requests to log, in the format of kube-apiserver
     #[arg(long, value_name = "FILE")]
     pub(crate) audit_policy_file: Option<PathBuf>,
@@ -222,6 +265,7 @@ pub(crate) struct Config {
     pub(crate) priority_and_fairness: bool,
     pub(crate) runtime_config: api::runtime_config::RuntimeConfig,
     pub(crate) encryption: EncryptionSettings,
+    pub(crate) access: access::AccessSettings,
     pub(crate) audit: Option<AuditSettings>,
     pub(crate) node: NodeConfig,
     pub(crate) pod_pools: Vec<controllers::node_ipam::Pool>,
@@ -306,6 +350,32 @@ impl Settings {
             encryption_provider_config_automatic_reload: self.encryption_provider_config_automatic_reload
                 || other.encryption_provider_config_automatic_reload,
             secrets_encryption: self.secrets_encryption || other.secrets_encryption,
+            authentication_config: self.authentication_config.or(other.authentication_config),
+            oidc_issuer_url: self.oidc_issuer_url.or(other.oidc_issuer_url),
+            oidc_client_id: self.oidc_client_id.or(other.oidc_client_id),
+            oidc_ca_file: self.oidc_ca_file.or(other.oidc_ca_file),
+            oidc_username_claim: self.oidc_username_claim.or(other.oidc_username_claim),
+            oidc_username_prefix: self.oidc_username_prefix.or(other.oidc_username_prefix),
+            oidc_groups_claim: self.oidc_groups_claim.or(other.oidc_groups_claim),
+            oidc_groups_prefix: self.oidc_groups_prefix.or(other.oidc_groups_prefix),
+            authentication_token_webhook_config_file: self
+                .authentication_token_webhook_config_file
+                .or(other.authentication_token_webhook_config_file),
+            authorization_config: self.authorization_config.or(other.authorization_config),
+            authorization_webhook_config_file: self
+                .authorization_webhook_config_file
+                .or(other.authorization_webhook_config_file),
+            enable_admission_plugins: if self.enable_admission_plugins.is_empty() {
+                other.enable_admission_plugins
+            } else {
+                self.enable_admission_plugins
+            },
+            disable_admission_plugins: if self.disable_admission_plugins.is_empty() {
+                other.disable_admission_plugins
+            } else {
+                self.disable_admission_plugins
+            },
+            admission_control_config_file: self.admission_control_config_file.or(other.admission_control_config_file),
             audit_policy_file: self.audit_policy_file.or(other.audit_policy_file),
             audit_log_path: self.audit_log_path.or(other.audit_log_path),
             audit_log_maxsize: self.audit_log_maxsize.or(other.audit_log_maxsize),
@@ -361,6 +431,7 @@ impl Settings {
     /// A value cannot be used; the error names the flag.
     pub(crate) fn resolve(self) -> Result<Config> {
         let settings_toml = self.to_toml()?;
+        let access = access::AccessSettings(Box::new(Self { token: None, ..self.clone() }));
         let audit = AuditSettings::resolve(&self)?;
         let peer_port = self.peer_port();
         let bind_address = self.bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -416,6 +487,7 @@ impl Settings {
             priority_and_fairness: self.enable_priority_and_fairness.unwrap_or(true),
             runtime_config: api::runtime_config::RuntimeConfig::parse(&self.runtime_config)
                 .context("--runtime-config")?,
+            access,
             audit,
             encryption: EncryptionSettings {
                 file: self.encryption_provider_config,

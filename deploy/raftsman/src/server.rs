@@ -180,6 +180,7 @@ fn api_config(
         storage: api_storage::Storage::encrypted(member.client(), continue_key, encryption),
         priority_and_fairness: config.priority_and_fairness,
         runtime_config: config.runtime_config.clone(),
+        access: config.access.read()?,
         audit: config.audit.as_ref().map(|audit| audit.read()).transpose()?,
         shutdown_delay: std::time::Duration::ZERO,
     })

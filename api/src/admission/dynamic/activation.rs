@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// After a longer evaluation, other requests get their turn.
 const TURN: Duration = Duration::from_millis(1);
+/// Longer errors are cut. They can quote any part of the object.
+const ERROR_CHARS_MAX: usize = 8192;
 
 /// The parts of a webhook or policy that all of its expressions share.
 #[derive(Debug)]
@@ -95,7 +97,9 @@ impl Activation<'_> {
         let result = program.eval_with(&self.values, &self.budget, self).and_then(|value| value.to_json(&self.budget));
         result.map_err(|error| match error {
             EvalError::Budget => error.to_string(),
-            _ => format!("expression '{}' resulted in error: {error}", expression.source),
+            _ => {
+                format!("expression '{}' resulted in error: {:.ERROR_CHARS_MAX$}", expression.source, error.to_string())
+            }
         })
     }
 
@@ -122,7 +126,7 @@ impl<'v, 'a: 'v> Host<'v> for Activation<'a> {
         let failed = |step, error| EvalError::Failed(format!("composited variable {name:?} fails to {step}: {error}"));
         let program = expression.program.as_ref().map_err(|error| failed("compile", error.clone()))?;
         let result = program.eval_with(&self.values, &self.budget, self).map_err(|error| match error {
-            EvalError::Failed(error) => failed("evaluate", error),
+            EvalError::Failed(error) => failed("evaluate", error.chars().take(ERROR_CHARS_MAX).collect()),
             limit => limit,
         });
         self.computed.borrow_mut().insert(name, result.clone());
@@ -163,5 +167,5 @@ async fn decide(view: &View<'_>, access: &Access) -> Decision {
         ..Attributes::on_object(user, &access.verb, &access.group, &access.resource, &access.name)
     };
     let decision = view.request.registry.authorizer().decide(&attributes).await;
-    Decision { is_allowed: decision.allowed, reason: decision.reason, error: String::new() }
+    Decision { is_allowed: decision.allowed, reason: decision.reason, error: decision.error }
 }

@@ -2,19 +2,20 @@
 
 use super::policy::{Binding, Policy};
 use super::webhook::Webhook;
+use crate::admission::Plugin;
 use api_storage::{StorageError, Stored};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The resources that [`Compiler::compile`] gets the objects of.
-pub(super) const RESOURCES: [&str; 6] = [
-    "mutatingwebhookconfigurations",
-    "validatingwebhookconfigurations",
-    "mutatingadmissionpolicies",
-    "mutatingadmissionpolicybindings",
-    "validatingadmissionpolicies",
-    "validatingadmissionpolicybindings",
+pub(super) const RESOURCES: [(&str, Plugin); 6] = [
+    ("mutatingwebhookconfigurations", Plugin::MutatingAdmissionWebhook),
+    ("validatingwebhookconfigurations", Plugin::ValidatingAdmissionWebhook),
+    ("mutatingadmissionpolicies", Plugin::MutatingAdmissionPolicy),
+    ("mutatingadmissionpolicybindings", Plugin::MutatingAdmissionPolicy),
+    ("validatingadmissionpolicies", Plugin::ValidatingAdmissionPolicy),
+    ("validatingadmissionpolicybindings", Plugin::ValidatingAdmissionPolicy),
 ];
 
 /// Each list is in the order of the names of the objects.

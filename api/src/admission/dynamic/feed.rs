@@ -30,8 +30,11 @@ impl Dynamic {
     /// An object cannot be read; the previous configuration stays in effect.
     pub(crate) async fn load(registry: &Registry) -> Result<(), Status> {
         let mut objects: [Vec<Arc<Stored>>; 6] = Default::default();
-        for (resource, objects) in RESOURCES.iter().zip(&mut objects) {
-            let Some(kind) = registry.kinds().stored(GROUP, resource) else { continue };
+        for ((resource, plugin), objects) in RESOURCES.iter().zip(&mut objects) {
+            let Some(kind) = registry.kinds().stored(GROUP, resource).filter(|_| registry.plugins().has(*plugin))
+            else {
+                continue;
+            };
             *objects = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?.items;
         }
         let this = registry.dynamic_admission();
@@ -43,7 +46,8 @@ impl Dynamic {
     /// Follows changes, and writes the status of policies, until `stop` is cancelled.
     pub(crate) async fn run(registry: Arc<Registry>, stop: CancellationToken) -> Result<(), Infallible> {
         let has_news = Notify::new();
-        let stores = RESOURCES.iter().filter_map(|resource| registry.kinds().stored(GROUP, resource)?.store().ok());
+        let stores =
+            RESOURCES.iter().filter_map(|(resource, _)| registry.kinds().stored(GROUP, resource)?.store().ok());
         let watches =
             join_all(stores.map(|store| follow(store, WatchOptions::default(), &has_news)).collect::<Vec<_>>());
         let reload = async {

@@ -6,7 +6,7 @@ use crate::http::RequestContext;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
 use api_machinery::status::Status;
-use api_storage::{ReadRevision, StorageError, Stored};
+use api_storage::Stored;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -83,15 +83,10 @@ impl<'a> Request<'a> {
 
     /// The Namespace of the object; `None` for a cluster-scoped one.
     pub(super) async fn namespace(&self) -> Result<Option<Arc<Stored>>, Status> {
-        let name = self.cx.namespace;
-        let Some(kind) = self.registry.kinds().stored("", "namespaces").filter(|_| !name.is_empty()) else {
-            return Ok(None);
-        };
-        let found = match kind.store()?.get(None, name, ReadRevision::Any).await {
-            Err(StorageError::NotFound { .. }) => kind.store()?.get(None, name, ReadRevision::Consistent).await,
-            found => found,
-        };
-        found.map(Some).map_err(|error| kind.status(&error, name))
+        match self.cx.namespace {
+            "" => Ok(None),
+            name => crate::admission::cluster_object(self.registry, "namespaces", name).await.map(Some),
+        }
     }
 
     /// The options of the operation. Those of a patch appear as the options of the update or create that it causes.

@@ -65,7 +65,7 @@ impl<'a> View<'a> {
 
     /// The type of the object; `None` for the options of a connection.
     pub(super) fn definition(&self) -> Option<(&'a Schema, &'a Definition)> {
-        let schema = if foreign_body(self.request).is_some() { Schema::built_in() } else { &self.kind.schema };
+        let schema: &Schema = if foreign_body(self.request).is_some() { Schema::built_in() } else { &self.kind.schema };
         let (group, version, kind) = self.body_kind(self.kind);
         Some((schema, schema.kind(group, version, kind)?))
     }

@@ -33,19 +33,19 @@ pub const GROUP: &str = "rbac.authorization.k8s.io";
 /// # Errors
 /// 403 with kube-apiserver's message if the user does not have all permissions of the role, or sets an aggregation rule
 /// without having every permission.
-pub fn check_role(
+pub async fn check_role(
     authorizer: &Authorizer,
     user: &UserInfo,
     namespace: &str,
     resource: &str,
     role: &Value,
 ) -> Result<(), Status> {
-    if may_escalate(authorizer, user, namespace, resource, name_of(role)) {
+    if may_escalate(authorizer, user, namespace, resource, name_of(role)).await {
         return Ok(());
     }
     let forbidden = |reason| Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason);
     confirm_no_escalation(authorizer, user, namespace, &rules_of(role)).map_err(forbidden)?;
-    check_aggregation(authorizer, user, namespace, resource, role)
+    check_aggregation(authorizer, user, namespace, resource, role).await
 }
 
 /// Checks the old or the new state of a role. If it has an aggregation rule, the user needs every permission: the rule can
@@ -53,7 +53,7 @@ pub fn check_role(
 ///
 /// # Errors
 /// 403 with kube-apiserver's message.
-pub fn check_aggregation(
+pub async fn check_aggregation(
     authorizer: &Authorizer,
     user: &UserInfo,
     namespace: &str,
@@ -62,7 +62,7 @@ pub fn check_aggregation(
 ) -> Result<(), Status> {
     let name = name_of(role);
     if value::items_at(role, &["aggregationRule", "clusterRoleSelectors"]).is_empty()
-        || may_escalate(authorizer, user, namespace, resource, name)
+        || may_escalate(authorizer, user, namespace, resource, name).await
     {
         return Ok(());
     }
@@ -77,9 +77,9 @@ fn name_of(object: &Value) -> &str {
 }
 
 /// True if the user may write any role.
-fn may_escalate(authorizer: &Authorizer, user: &UserInfo, namespace: &str, resource: &str, name: &str) -> bool {
+async fn may_escalate(authorizer: &Authorizer, user: &UserInfo, namespace: &str, resource: &str, name: &str) -> bool {
     let escalate = Attributes::on_object(user, "escalate", GROUP, resource, name).in_namespace(namespace);
-    user.in_group(MASTERS) || authorizer.allows(&escalate)
+    user.in_group(MASTERS) || authorizer.permits(&escalate).await
 }
 
 /// Checks a RoleBinding (`rolebindings`) or ClusterRoleBinding (`clusterrolebindings`, empty namespace).
@@ -87,7 +87,7 @@ fn may_escalate(authorizer: &Authorizer, user: &UserInfo, namespace: &str, resou
 /// # Errors
 /// 403 with kube-apiserver's message if the user may not bind the role and does not have all of its permissions; 404 if the
 /// role does not exist.
-pub fn check_binding(
+pub async fn check_binding(
     authorizer: &Authorizer,
     user: &UserInfo,
     namespace: &str,
@@ -99,7 +99,7 @@ pub fn check_binding(
     let role = RoleRef { api_group: text("apiGroup"), kind: text("kind"), name: text("name") };
     let roles = if role.kind == "Role" { "roles" } else { "clusterroles" };
     let bind = Attributes::on_object(user, "bind", GROUP, roles, &role.name).in_namespace(namespace);
-    if user.in_group(MASTERS) || authorizer.allows(&bind) {
+    if user.in_group(MASTERS) || authorizer.permits(&bind).await {
         return Ok(());
     }
     let rules = authorizer

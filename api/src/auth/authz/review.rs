@@ -53,10 +53,14 @@ pub async fn access(authorizer: &Authorizer, user: &UserInfo, spec: &Value) -> V
     };
     let decision = authorizer.decide(&attributes).await;
     let mut status = json!({ "allowed": decision.allowed });
+    if decision.denied {
+        status["denied"] = true.into();
+    }
     if !decision.reason.is_empty() {
         status["reason"] = decision.reason.into();
     }
     let unreadable: Vec<&str> = [
+        (decision.error.as_str(), !decision.error.is_empty()),
         (FIELD_SELECTOR, !is_readable(&on["fieldSelector"], |raw| FieldSelector::parse(raw).is_ok())),
         (LABEL_SELECTOR, !is_readable(&on["labelSelector"], |raw| LabelSelector::parse(raw).is_ok())),
     ]

@@ -143,7 +143,8 @@ fn users_cannot_write_roles_with_permissions_that_they_do_not_have() {
     let authorizer = authorizer();
     let jane = UserInfo::new("jane", ["dev"]);
     let wanted = |rules: Value| json!({"metadata": {"name": "r"}, "rules": rules});
-    let check = |user: &UserInfo, rules| check_role(&authorizer, user, "a", "roles", &wanted(rules));
+    let check =
+        |user: &UserInfo, rules| check_role(&authorizer, user, "a", "roles", &wanted(rules)).now_or_never().unwrap();
     let held = json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["x"]}]);
     assert_eq!(check(&jane, held), Ok(()));
     let refused = check(
@@ -181,16 +182,18 @@ fn an_aggregation_rule_requires_every_permission_also_to_remove_it() {
     let jane = UserInfo::new("jane", ["dev"]);
     let rule = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
     let role = json!({"metadata": {"name": "r"}, "rules": [], "aggregationRule": rule});
-    let refused =
-        check_aggregation(&authorizer, &jane, "", "clusterroles", &role).expect_err("jane is no administrator");
+    let refused = check_aggregation(&authorizer, &jane, "", "clusterroles", &role)
+        .now_or_never()
+        .unwrap()
+        .expect_err("jane is no administrator");
     let text = "clusterroles.rbac.authorization.k8s.io \"r\" is forbidden: must have cluster-admin privileges to use the \
                 aggregationRule";
     assert_eq!((refused.http_code(), &*refused.message), (403, text));
-    assert_eq!(check_role(&authorizer, &jane, "", "clusterroles", &role), Err(refused));
+    assert_eq!(check_role(&authorizer, &jane, "", "clusterroles", &role).now_or_never().unwrap(), Err(refused));
     let root = UserInfo::new("root", [MASTERS]);
-    assert_eq!(check_aggregation(&authorizer, &root, "", "clusterroles", &role), Ok(()));
+    assert_eq!(check_aggregation(&authorizer, &root, "", "clusterroles", &role).now_or_never().unwrap(), Ok(()));
     let ordinary = json!({"metadata": {"name": "r"}, "rules": []});
-    assert_eq!(check_aggregation(&authorizer, &jane, "", "clusterroles", &ordinary), Ok(()));
+    assert_eq!(check_aggregation(&authorizer, &jane, "", "clusterroles", &ordinary).now_or_never().unwrap(), Ok(()));
 }
 
 #[test]
@@ -201,8 +204,10 @@ fn a_small_role_with_billions_of_permissions_is_rejected() {
     let role = json!({"metadata": {"name": "r"}, "rules": [
         {"verbs": names, "apiGroups": names, "resources": names, "resourceNames": names},
     ]});
-    let refused =
-        check_role(&authorizer, &jane, "a", "roles", &role).expect_err("jane does not have these permissions");
+    let refused = check_role(&authorizer, &jane, "a", "roles", &role)
+        .now_or_never()
+        .unwrap()
+        .expect_err("jane does not have these permissions");
     assert!(refused.message.contains("permissions not currently held"), "{}", &refused.message[..200]);
 }
 
@@ -213,7 +218,7 @@ fn binding_a_role_requires_its_permissions_or_the_verb_bind() {
     let jane = UserInfo::new("jane", ["dev"]);
     let check = |role: &str| {
         let binding = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": role}});
-        check_binding(&authorizer, &jane, "a", "rolebindings", &binding)
+        check_binding(&authorizer, &jane, "a", "rolebindings", &binding).now_or_never().unwrap()
     };
     assert_eq!(check("view"), Ok(()));
     assert_eq!(check("all").expect_err("not held").http_code(), 403);
@@ -279,7 +284,7 @@ fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
     assert!(authorizer.allows(&asked(&jane, "delete", "a@pods/n99999")));
     assert!(!authorizer.allows(&asked(&jane, "delete", "a@pods/other")));
     let wanted = |rules: Value| json!({"metadata": {"name": "r"}, "rules": rules});
-    let check = |rules| check_role(&authorizer, &jane, "a", "roles", &wanted(rules)).is_ok();
+    let check = |rules| check_role(&authorizer, &jane, "a", "roles", &wanted(rules)).now_or_never().unwrap().is_ok();
     assert!(check(named("delete")));
     assert!(!check(named("update")));
     let unknown = json!({"verbs": ["update"], "apiGroups": [""], "resources": ["pods"]});

@@ -16,7 +16,7 @@ fn request(organization: &str, signer: &str) -> Value {
         "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]}})
 }
 
-// proves: AM-37, AG-14, SE-18
+// proves: AM-37, AG-14, SE-18, EX-23
 #[tokio::test]
 async fn approval_and_signing_need_permissions_for_the_signer() {
     let mut server = Server::start().await;
@@ -56,7 +56,7 @@ async fn approval_and_signing_need_permissions_for_the_signer() {
     assert_eq!(server.patch(&status, "merge-patch", &patch).await.code, 422);
 }
 
-// proves: AG-06, AG-13
+// proves: AG-06, AG-13, EX-22
 #[tokio::test]
 async fn objects_get_the_settings_of_their_class() {
     let server = Server::start().await;

@@ -105,7 +105,7 @@ impl<S: Strategy> ParamAccess<S> {
     async fn check(&self, cx: &Cx<'_>, registry: &Registry, object: &Value) -> Result<(), Status> {
         let spec = &object["spec"];
         let (field, problem) = match self.policies {
-            None if has(spec, "paramKind") => ("paramKind", policy_problem(cx, registry, &spec["paramKind"])),
+            None if has(spec, "paramKind") => ("paramKind", policy_problem(cx, registry, &spec["paramKind"]).await),
             Some(policies) if has(spec, "paramRef") => {
                 ("paramRef", binding_problem(cx, registry, policies, spec).await)
             }
@@ -119,10 +119,10 @@ impl<S: Strategy> ParamAccess<S> {
     }
 }
 
-fn policy_problem(cx: &Cx<'_>, registry: &Registry, kind: &Value) -> Option<String> {
+async fn policy_problem(cx: &Cx<'_>, registry: &Registry, kind: &Value) -> Option<String> {
     let (group, resource) = resource_of(registry, kind);
     let attributes = Attributes::on_object(cx.user, "get", &group, &resource, "*").in_namespace("*");
-    (!registry.authorizer().allows(&attributes)).then(|| {
+    (!registry.authorizer().permits(&attributes).await).then(|| {
         format!(
             "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
             shown(cx.user),
@@ -146,7 +146,7 @@ async fn binding_problem(cx: &Cx<'_>, registry: &Registry, policies: &str, spec:
     let verb = if text(reference, "name").is_empty() { "list" } else { "get" };
     let attributes = Attributes::on_object(cx.user, verb, &group, &resource, text(reference, "name"))
         .in_namespace(text(reference, "namespace"));
-    if registry.authorizer().allows(&attributes) {
+    if registry.authorizer().permits(&attributes).await {
         return None;
     }
     let user = shown(cx.user);

@@ -3,7 +3,6 @@
 
 use super::GROUP;
 use super::escalation::NoEscalation;
-use crate::auth::authz::escalation;
 use crate::registry::strategy::{ALL_VERBS, Column, Hooks, KindInfo, NameRule, Strategy};
 use crate::resources::cells;
 use crate::resources::check;
@@ -39,13 +38,13 @@ const fn info(kind: &'static str, resource: &'static str, singular: &'static str
 /// Grants a role of the namespace or a cluster role within a namespace.
 pub static ROLE_BINDING: Binding = Binding {
     info: &info("RoleBinding", "rolebindings", "rolebinding", true),
-    hooks: NoEscalation { resource: "rolebindings", check: escalation::check_binding },
+    hooks: NoEscalation { resource: "rolebindings" },
 };
 
 /// Grants a cluster role in the whole cluster.
 pub static CLUSTER_ROLE_BINDING: Binding = Binding {
     info: &info("ClusterRoleBinding", "clusterrolebindings", "clusterrolebinding", false),
-    hooks: NoEscalation { resource: "clusterrolebindings", check: escalation::check_binding },
+    hooks: NoEscalation { resource: "clusterrolebindings" },
 };
 
 impl Strategy for Binding {

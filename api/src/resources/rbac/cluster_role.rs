@@ -1,6 +1,5 @@
 //! ClusterRole: permissions for the whole cluster.
 
-use crate::auth::authz::escalation;
 use crate::registry::strategy::{ALL_VERBS, Hooks, KindInfo, NameRule, Strategy};
 use crate::resources::check;
 use crate::resources::rbac::GROUP;
@@ -47,7 +46,7 @@ impl Strategy for ClusterRole {
     }
 
     fn hooks(&self) -> Option<&dyn Hooks> {
-        Some(&NoEscalation { resource: "clusterroles", check: escalation::check_role })
+        Some(&NoEscalation { resource: "clusterroles" })
     }
 
     fn allow_create_on_update(&self) -> bool {

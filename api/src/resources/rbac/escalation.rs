@@ -1,8 +1,6 @@
 //! Prevents privilege escalation: users can only grant permissions that they have. All roles and bindings share this hook.
 
-use crate::auth::UserInfo;
-use crate::auth::authz::Authorizer;
-use crate::auth::authz::escalation::check_aggregation;
+use crate::auth::authz::escalation::{check_aggregation, check_binding, check_role};
 use crate::registry::Registry;
 use crate::registry::strategy::{Cx, Hooks, Reservation};
 use crate::resources::value::{keep, same};
@@ -14,13 +12,15 @@ use serde_json::Value;
 pub(super) struct NoEscalation {
     /// Plural name of the kind.
     pub(super) resource: &'static str,
-    /// Returns an error if the user may not write the object; a function of `auth::authz::escalation`.
-    pub(super) check: fn(&Authorizer, &UserInfo, &str, &str, &Value) -> Result<(), Status>,
 }
 
 impl NoEscalation {
-    fn check(&self, cx: &Cx<'_>, registry: &Registry, object: &Value) -> Result<Reservation, Status> {
-        (self.check)(registry.authorizer(), cx.user, cx.namespace, self.resource, object)?;
+    async fn check(&self, cx: &Cx<'_>, registry: &Registry, object: &Value) -> Result<Reservation, Status> {
+        if self.resource.ends_with("bindings") {
+            check_binding(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await?;
+        } else {
+            check_role(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await?;
+        }
         Ok(Reservation::new())
     }
 }
@@ -28,7 +28,7 @@ impl NoEscalation {
 #[async_trait]
 impl Hooks for NoEscalation {
     async fn begin_create(&self, cx: &Cx<'_>, registry: &Registry, new: &mut Value) -> Result<Reservation, Status> {
-        self.check(cx, registry, new)
+        self.check(cx, registry, new).await
     }
 
     async fn begin_update(
@@ -41,8 +41,8 @@ impl Hooks for NoEscalation {
         if only_for_collection(new, old) {
             return Ok(Reservation::new());
         }
-        self.check(cx, registry, new)?;
-        check_aggregation(registry.authorizer(), cx.user, cx.namespace, self.resource, old)?;
+        self.check(cx, registry, new).await?;
+        check_aggregation(registry.authorizer(), cx.user, cx.namespace, self.resource, old).await?;
         Ok(Reservation::new())
     }
 }

@@ -1,6 +1,5 @@
 //! Role: permissions in a namespace.
 
-use crate::auth::authz::escalation;
 use crate::registry::strategy::{ALL_VERBS, Hooks, KindInfo, NameRule, Strategy};
 use crate::resources::rbac::GROUP;
 use crate::resources::rbac::escalation::NoEscalation;
@@ -42,7 +41,7 @@ impl Strategy for Role {
     }
 
     fn hooks(&self) -> Option<&dyn Hooks> {
-        Some(&NoEscalation { resource: "roles", check: escalation::check_role })
+        Some(&NoEscalation { resource: "roles" })
     }
 
     fn allow_create_on_update(&self) -> bool {

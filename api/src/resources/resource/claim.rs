@@ -72,14 +72,14 @@ impl Strategy for ResourceClaim {
         status::validate(new, old)
     }
 
-    fn authorize_subresource_update(
+    fn authorize_subresource_update<'a>(
         &self,
-        cx: &Cx<'_>,
-        authorizer: &Authorizer,
-        new: &Value,
-        old: &Value,
-    ) -> ErrorList {
-        status::authorize(cx, authorizer, new, old)
+        cx: &'a Cx<'a>,
+        authorizer: &'a Authorizer,
+        new: &'a Value,
+        old: &'a Value,
+    ) -> futures::future::BoxFuture<'a, ErrorList> {
+        Box::pin(status::authorize(cx, authorizer, new, old))
     }
 
     fn hooks(&self) -> Option<&dyn Hooks> {

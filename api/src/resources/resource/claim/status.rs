@@ -153,15 +153,15 @@ fn validate_device(device: &Value, allocated: &BTreeSet<[&str; 4]>, path: &Path,
 
 /// Checks that the user may allocate devices, and may report about devices of each driver whose reports change. A driver on
 /// the node of the devices needs another permission than one on any node.
-pub(super) fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value, old: &Value) -> ErrorList {
+pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value, old: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let (after, before) = (&new["status"], &old["status"]);
-    let allows = |verb: &str, subresource, namespace, name| {
+    let access = |verb, subresource, namespace, name| {
         let attributes = Attributes::on_object(cx.user, verb, GROUP, "resourceclaims", name).in_namespace(namespace);
-        authorizer.allows(&Attributes { subresource, ..attributes })
+        Attributes { subresource, ..attributes }
     };
     let is_bound = ["allocation", "reservedFor"].iter().any(|key| !same(&after[*key], &before[*key]));
-    if is_bound && !allows("update", "binding", "", "") {
+    if is_bound && !authorizer.permits(&access("update", "binding", "", "")).await {
         let text = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
                     verb=\"update\" permission";
         errors.push(Error::forbidden(&Path::of(&["status", "allocation"]), text));
@@ -174,7 +174,11 @@ pub(super) fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value, old: 
         false => &["arbitrary-node:update"],
     };
     for driver in changed_drivers(after, before) {
-        if !verbs.iter().any(|verb| allows(verb, "driver", cx.namespace, driver)) {
+        let mut is_allowed = false;
+        for &verb in verbs {
+            is_allowed = is_allowed || authorizer.permits(&access(verb, "driver", cx.namespace, driver)).await;
+        }
+        if !is_allowed {
             let text = format!(
                 "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission",
                 verbs.join(" ")

@@ -1,0 +1,147 @@
+//! Authentication and authorization by other servers: issuers of JSON Web Tokens (OpenID Connect), and webhooks.
+//!
+//! The files have the formats of kube-apiserver. They are read again every minute; while one is invalid, the previous
+//! configuration stays in effect. Certificates and tokens of the cluster itself never depend on these servers.
+
+mod authentication;
+mod authorization;
+mod cache;
+mod jwt;
+mod remote;
+
+use crate::auth::authz::Authorizer;
+use crate::auth::tokens::Tokens;
+use api_machinery::cel::{self, Budget, Program, Type, Val};
+use api_machinery::codec::{self, Format};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use authentication::Authentication;
+pub(crate) use authorization::{Link, Opinion};
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The sources of the configuration.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// An AuthenticationConfiguration.
+    pub authentication_config: Option<PathBuf>,
+    /// A further item of its list `jwt`.
+    pub oidc: Option<Value>,
+    /// A kubeconfig for the server that reviews other tokens.
+    pub token_webhook: Option<PathBuf>,
+    /// An AuthorizationConfiguration.
+    pub authorization_config: Option<PathBuf>,
+    /// Instead of it, a kubeconfig for the server that reviews requests which the Node authorizer and RBAC do not allow.
+    pub authorization_webhook: Option<PathBuf>,
+}
+
+/// Puts the settings into effect.
+pub(crate) struct External {
+    settings: Settings,
+    tokens: Arc<Tokens>,
+    authorizer: Arc<Authorizer>,
+    files: Files,
+}
+
+impl External {
+    /// # Errors
+    /// A message that names the invalid file.
+    pub(crate) fn load(settings: Settings, tokens: Arc<Tokens>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
+        let mut this = Self { settings, tokens, authorizer, files: Files::default() };
+        this.reload().map(|()| this)
+    }
+
+    fn reload(&mut self) -> Result<(), String> {
+        let mut files = Files::default();
+        let authentication = Authentication::read(&self.settings, self.tokens.issuer(), &mut files)?;
+        let chain = authorization::read(&self.settings, &mut files)?;
+        self.tokens.set_external(authentication);
+        self.authorizer.set_chain(chain);
+        self.files = files;
+        Ok(())
+    }
+
+    /// Fetches the keys of issuers and follows changes of the files, until `stop` is cancelled.
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
+        loop {
+            let authentication = self.tokens.external();
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                never = authentication.follow_keys() => match never {},
+                () = self.files.changed() => {}
+            }
+            match self.reload() {
+                Ok(()) => tracing::info!("reloaded the configuration of authentication and authorization"),
+                Err(error) => tracing::error!(
+                    error,
+                    "failed to reload authentication and authorization; keeping the old settings"
+                ),
+            }
+        }
+    }
+}
+
+/// The files that a configuration was read from, with their contents.
+#[derive(Default)]
+struct Files(Vec<(PathBuf, Vec<u8>)>);
+
+impl Files {
+    fn read(&mut self, path: &Path) -> Result<Vec<u8>, String> {
+        let bytes = std::fs::read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+        self.0.push((path.to_owned(), bytes.clone()));
+        Ok(bytes)
+    }
+
+    fn yaml(&mut self, path: &Path) -> Result<Value, String> {
+        let decoded =
+            codec::decode(Format::Yaml, &self.read(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        decoded.duplicates.first().map_or(Ok(decoded.value), |error| Err(format!("{}: {error}", path.display())))
+    }
+
+    fn config<T: DeserializeOwned>(&mut self, path: &Path, kind: &str) -> Result<T, String> {
+        crate::config::typed(self.yaml(path)?, "apiserver.config.k8s.io", kind)
+            .map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    async fn changed(&self) {
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            for (path, bytes) in &self.0 {
+                if tokio::fs::read(path).await.ok().as_ref() != Some(bytes) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// A CEL expression with one variable.
+#[derive(Debug)]
+struct Expression(Program);
+
+impl Expression {
+    fn new(source: &str, variable: &str, of: Type) -> Result<Self, String> {
+        Program::compile(source, &[(variable, of)]).map(Self)
+    }
+
+    fn eval(&self, input: &Value) -> Result<Value, String> {
+        let budget = Budget::new(cel::CONDITIONS_COST_MAX);
+        self.0
+            .eval(&[Val::json(input)], &budget)
+            .and_then(|value| value.to_json(&budget))
+            .map_err(|error| error.to_string())
+    }
+
+    fn holds(&self, input: &Value) -> Result<bool, String> {
+        self.eval(input)?.as_bool().ok_or_else(|| "the expression must return a boolean".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests;

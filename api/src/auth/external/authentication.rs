@@ -1,0 +1,153 @@
+//! Verifies tokens that the cluster has not issued: by their issuer's keys, or else by a webhook.
+
+use super::cache::Cache;
+use super::jwt::{self, Issuer, Token};
+use super::remote::Remote;
+use super::{Files, Settings};
+use crate::auth::UserInfo;
+use crate::auth::tokens::{TokenError, Verified};
+use futures::future::join_all;
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longer tokens are rejected without a look at them.
+const TOKEN_BYTES_MAX: usize = 64 << 10;
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a response of the webhook is used; the default of kube-apiserver.
+const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Default)]
+pub(crate) struct Authentication {
+    /// By URL.
+    issuers: HashMap<String, Issuer>,
+    webhook: Option<Webhook>,
+    anonymous: Option<Anonymous>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Config {
+    jwt: Vec<jwt::Config>,
+    anonymous: Option<Anonymous>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Anonymous {
+    enabled: bool,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Condition {
+    path: String,
+}
+
+impl Authentication {
+    pub(super) fn read(settings: &Settings, own_issuer: &str, files: &mut Files) -> Result<Self, String> {
+        let config =
+            settings.authentication_config.as_ref().map(|path| files.config(path, "AuthenticationConfiguration"));
+        let Config { mut jwt, anonymous } = config.transpose()?.unwrap_or_default();
+        jwt.extend(
+            settings
+                .oidc
+                .clone()
+                .map(serde_json::from_value::<jwt::Config>)
+                .transpose()
+                .map_err(|error| error.to_string())?,
+        );
+        let mut issuers = HashMap::new();
+        for config in jwt {
+            let url = config.issuer.url.clone();
+            let issuer = Issuer::new(config).map_err(|error| format!("issuer {url:?}: {error}"))?;
+            if url == own_issuer || issuers.insert(url.clone(), issuer).is_some() {
+                return Err(format!("issuer {url:?} is repeated, or is the issuer of service account tokens"));
+            }
+        }
+        let remote = settings.token_webhook.as_ref().map(|path| Remote::read(path, files)).transpose()?;
+        let webhook = remote.map(|remote| Webhook { remote, accepted: Cache::new(), rejected: Cache::new() });
+        Ok(Self { issuers, webhook, anonymous })
+    }
+
+    /// False if the configuration closes a public path to clients without credentials.
+    pub(crate) fn admits_anonymous(&self, path: &str) -> bool {
+        self.anonymous.as_ref().is_none_or(|Anonymous { enabled, conditions }| {
+            *enabled && (conditions.is_empty() || conditions.iter().any(|condition| condition.path == path))
+        })
+    }
+
+    /// Verifies a token for the `wanted` audiences. It is valid for those of this server, unless the webhook names others.
+    pub(crate) async fn verify(&self, token: &str, wanted: &[String], own: &[String]) -> Result<Verified, TokenError> {
+        let mut outcome = Err(TokenError::Foreign);
+        if token.len() > TOKEN_BYTES_MAX {
+            return outcome;
+        }
+        if !self.issuers.is_empty()
+            && let Some(token) = Token::parse(token)
+            && let Some(issuer) = self.issuers.get(token.issuer())
+        {
+            let user = issuer.verify(&token).await.map_err(TokenError::Invalid);
+            outcome = user.map(|user| Verified { user: Arc::new(user), audiences: Vec::new() });
+        }
+        if let (Err(_), Some(webhook)) = (&outcome, &self.webhook) {
+            outcome = webhook.review(token, wanted).await.map_err(TokenError::Invalid)?.map_or(outcome, Ok);
+        }
+        let Verified { user, audiences } = outcome?;
+        let actual = if audiences.is_empty() { own } else { &audiences };
+        let audiences: Vec<String> = wanted.iter().filter(|one| actual.contains(one)).cloned().collect();
+        if audiences.is_empty() {
+            return Err(TokenError::Audience { actual: actual.to_vec(), wanted: wanted.to_vec() });
+        }
+        Ok(Verified { user, audiences })
+    }
+
+    pub(super) async fn follow_keys(&self) -> Infallible {
+        join_all(self.issuers.values().map(|issuer| issuer.keys.follow()).collect::<Vec<_>>()).await;
+        std::future::pending().await
+    }
+}
+
+#[derive(Debug)]
+struct Webhook {
+    remote: Remote,
+    accepted: Cache<Verified>,
+    /// Separate, so that guessed tokens cannot displace valid ones.
+    rejected: Cache<()>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ReviewedUser {
+    username: String,
+    uid: String,
+    groups: Option<Vec<String>>,
+    extra: Option<BTreeMap<String, Vec<String>>>,
+}
+
+impl Webhook {
+    async fn review(&self, token: &str, audiences: &[String]) -> Result<Option<Verified>, String> {
+        let spec = json!({"token": token, "audiences": audiences});
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec}).to_string();
+        let known = self.accepted.get(&review);
+        if known.is_some() || self.rejected.get(&review).is_some() {
+            return Ok(known);
+        }
+        let status = self.remote.review(&review, WEBHOOK_TIMEOUT).await;
+        let status = status.inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
+        let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
+        if status["authenticated"] != true || user.username.is_empty() {
+            self.rejected.put(&review, (), WEBHOOK_CACHE_TIME);
+            return Ok(None);
+        }
+        let named = UserInfo::new(user.username, user.groups.unwrap_or_default());
+        let user = Arc::new(UserInfo { uid: user.uid, extra: user.extra.unwrap_or_default(), ..named });
+        let verified = Verified { user, audiences: jwt::texts(&status["audiences"])? };
+        self.accepted.put(&review, verified.clone(), WEBHOOK_CACHE_TIME);
+        Ok(Some(verified))
+    }
+}

@@ -1,0 +1,221 @@
+//! The order of the authorizers, and those that are webhooks.
+
+use super::cache::Cache;
+use super::remote::Remote;
+use super::{Expression, Files, Settings};
+use crate::auth::authz::Attributes;
+use api_machinery::cel::Type;
+use api_machinery::selector::FieldSelector;
+use api_machinery::value::str_or_empty;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// Longer reasons are cut, because they are cached.
+const REASON_CHARS_MAX: usize = 1024;
+
+/// An authorizer. The first one with an opinion decides.
+#[derive(Debug)]
+pub(crate) enum Link {
+    Node,
+    Rbac,
+    Webhook(Box<Webhook>),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Opinion {
+    /// `None` leaves the decision to the next authorizer.
+    pub allows: Option<bool>,
+    pub reason: String,
+    /// Empty unless the authorizer has failed.
+    pub error: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct Webhook {
+    remote: Remote,
+    conditions: Vec<Expression>,
+    version: String,
+    timeout: Duration,
+    /// Times for which responses are used.
+    allowed_time: Duration,
+    other_time: Duration,
+    denies_on_failure: bool,
+    cache: Cache<Opinion>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Config {
+    authorizers: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    r#type: String,
+    name: String,
+    webhook: Option<WebhookConfig>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct WebhookConfig {
+    timeout: String,
+    #[serde(rename = "authorizedTTL")]
+    authorized_ttl: Option<String>,
+    #[serde(rename = "unauthorizedTTL")]
+    unauthorized_ttl: Option<String>,
+    cache_authorized_requests: Option<bool>,
+    cache_unauthorized_requests: Option<bool>,
+    subject_access_review_version: String,
+    match_condition_subject_access_review_version: String,
+    failure_policy: String,
+    connection_info: Connection,
+    match_conditions: Vec<Value>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Connection {
+    r#type: String,
+    kube_config_file: PathBuf,
+}
+
+/// The authorizers in their order; `None` for the default.
+pub(super) fn read(settings: &Settings, files: &mut Files) -> Result<Option<Vec<Link>>, String> {
+    match (&settings.authorization_config, &settings.authorization_webhook) {
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => {
+            Err("a webhook for authorization must be in the AuthorizationConfiguration if there is one".into())
+        }
+        (Some(path), None) => {
+            let config = files.config(path, "AuthorizationConfiguration")?;
+            chain(config, files).map(Some).map_err(|error| format!("{}: {error}", path.display()))
+        }
+        (None, Some(path)) => {
+            let config = WebhookConfig {
+                timeout: "30s".into(),
+                subject_access_review_version: "v1".into(),
+                failure_policy: "NoOpinion".into(),
+                connection_info: Connection { r#type: "KubeConfigFile".into(), kube_config_file: path.clone() },
+                ..WebhookConfig::default()
+            };
+            Ok(Some(vec![Link::Node, Link::Rbac, Link::Webhook(Webhook::new(config, files)?.into())]))
+        }
+    }
+}
+
+fn chain(config: Config, files: &mut Files) -> Result<Vec<Link>, String> {
+    let count = |wanted| config.authorizers.iter().filter(|entry| entry.r#type == wanted).count();
+    if ["Node", "RBAC"].map(count) != [1, 1] {
+        return Err("Node and RBAC must each occur once, because node agents and controllers need them".into());
+    }
+    let link = |Entry { r#type, name, webhook }| match (&*r#type, webhook) {
+        ("Node", None) => Ok(Link::Node),
+        ("RBAC", None) => Ok(Link::Rbac),
+        ("Webhook", Some(config)) => Webhook::new(config, files)
+            .map(|webhook| Link::Webhook(webhook.into()))
+            .map_err(|error| format!("{name}: {error}")),
+        _ => Err(format!("{name}: the type must be Node, RBAC, or Webhook with the field `webhook`")),
+    };
+    config.authorizers.into_iter().map(link).collect()
+}
+
+impl Webhook {
+    fn new(config: WebhookConfig, files: &mut Files) -> Result<Self, String> {
+        let duration =
+            |text: &str| api_machinery::duration::parse(text).ok_or_else(|| format!("invalid duration {text:?}"));
+        let cache_time = |is_cached, time: &Option<String>, default| match is_cached {
+            Some(false) => Ok(Duration::ZERO),
+            _ => duration(time.as_deref().unwrap_or(default)),
+        };
+        let timeout = duration(&config.timeout).unwrap_or_default();
+        let checks = [
+            (!timeout.is_zero() && timeout <= TIMEOUT_MAX, "timeout must be above 0s and at most 30s"),
+            (
+                matches!(&*config.subject_access_review_version, "v1" | "v1beta1"),
+                "subjectAccessReviewVersion must be v1 or v1beta1",
+            ),
+            (
+                matches!(&*config.match_condition_subject_access_review_version, "" | "v1"),
+                "matchConditionSubjectAccessReviewVersion must be v1",
+            ),
+            (matches!(&*config.failure_policy, "NoOpinion" | "Deny"), "failurePolicy must be NoOpinion or Deny"),
+            (config.connection_info.r#type == "KubeConfigFile", "connectionInfo.type must be KubeConfigFile"),
+        ];
+        if let Some((_, error)) = checks.into_iter().find(|(holds, _)| !holds) {
+            return Err(error.into());
+        }
+        let fields = ["user", "uid", "groups", "extra", "resourceAttributes", "nonResourceAttributes"]
+            .map(|name| (name, Type::Dyn));
+        let condition =
+            |one: &Value| Expression::new(str_or_empty(one, &["expression"]), "request", Type::object(&fields));
+        Ok(Self {
+            remote: Remote::read(&config.connection_info.kube_config_file, files)?,
+            conditions: config.match_conditions.iter().map(condition).collect::<Result<_, _>>()?,
+            version: format!("authorization.k8s.io/{}", config.subject_access_review_version),
+            timeout,
+            allowed_time: cache_time(config.cache_authorized_requests, &config.authorized_ttl, "5m")?,
+            other_time: cache_time(config.cache_unauthorized_requests, &config.unauthorized_ttl, "30s")?,
+            denies_on_failure: config.failure_policy == "Deny",
+            cache: Cache::new(),
+        })
+    }
+
+    pub(crate) async fn authorize(&self, attributes: &Attributes<'_>) -> Opinion {
+        self.ask(spec(attributes)).await.unwrap_or_else(|error| {
+            tracing::warn!(error, "failed to call an authorization webhook");
+            Opinion { allows: self.denies_on_failure.then_some(false), reason: String::new(), error }
+        })
+    }
+
+    async fn ask(&self, mut spec: Value) -> Result<Opinion, String> {
+        let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(&spec)).collect();
+        if conditions.contains(&Ok(false)) {
+            return Ok(Opinion::default());
+        }
+        conditions.into_iter().try_for_each(|holds| holds.map(drop))?;
+        if self.version.ends_with("v1beta1") {
+            spec["group"] = api_machinery::value::remove(&mut spec, &["groups"]).into();
+        }
+        let review = json!({"apiVersion": self.version, "kind": "SubjectAccessReview", "spec": spec}).to_string();
+        if let Some(known) = self.cache.get(&review) {
+            return Ok(known);
+        }
+        let status = self.remote.review(&review, self.timeout).await?;
+        let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
+        let reason = str_or_empty(&status, &["reason"]).chars().take(REASON_CHARS_MAX).collect();
+        let opinion = Opinion { allows, reason, error: String::new() };
+        self.cache.put(
+            &review,
+            opinion.clone(),
+            if allows == Some(true) { self.allowed_time } else { self.other_time },
+        );
+        Ok(opinion)
+    }
+}
+
+/// The spec of a SubjectAccessReview. It has no label selector, so the webhook decides about all labels.
+fn spec(attributes: &Attributes<'_>) -> Value {
+    let Attributes { user, verb, group, version, resource, subresource, name, namespace, path, field_selector } =
+        *attributes;
+    let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+    if !attributes.is_resource() {
+        spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
+        return spec;
+    }
+    spec["resourceAttributes"] = json!({"verb": verb, "group": group, "version": version, "resource": resource,
+        "subresource": subresource, "name": name, "namespace": namespace});
+    // Other verbs ignore the selector.
+    if matches!(verb, "list" | "watch" | "deletecollection")
+        && let Ok(selector) = FieldSelector::parse(field_selector)
+        && !selector.is_everything()
+    {
+        let requirements = selector.requirements().iter().map(|one| json!({"key": one.field, "operator": if one.negated { "NotIn" } else { "In" }, "values": [one.value]}));
+        spec["resourceAttributes"]["fieldSelector"]["requirements"] = requirements.collect();
+    }
+    spec
+}

@@ -1,0 +1,148 @@
+//! Verifies the JSON Web Tokens of one issuer, and maps their claims to a user.
+
+mod config;
+mod keys;
+
+use super::Expression;
+use crate::auth::UserInfo;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
+
+pub(super) use config::Config;
+
+/// A token is accepted this long before its `nbf`, because clocks differ.
+const LEEWAY_SECONDS: f64 = 60.0;
+
+/// A token that has not been verified.
+pub(super) struct Token<'t> {
+    header: Value,
+    claims: Value,
+    signed: &'t str,
+    signature: &'t str,
+}
+
+impl<'t> Token<'t> {
+    pub(super) fn parse(token: &'t str) -> Option<Self> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let decode = |part| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        Some(Self { header: decode(header)?, claims: decode(claims)?, signed, signature })
+    }
+
+    pub(super) fn issuer(&self) -> &str {
+        self.claims["iss"].as_str().unwrap_or_default()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Issuer {
+    pub keys: keys::Keys,
+    audiences: Vec<String>,
+    /// Claims with the values that they must have.
+    required: Vec<(String, String)>,
+    /// Expressions with the messages for their failure.
+    claim_rules: Vec<(Expression, String)>,
+    user_rules: Vec<(Expression, String)>,
+    username: Mapping,
+    groups: Mapping,
+    uid: Mapping,
+    extra: Vec<(String, Mapping)>,
+}
+
+/// The source of an attribute of the user.
+#[derive(Debug)]
+enum Mapping {
+    None,
+    Claim { name: String, prefix: String },
+    Expression(Expression),
+}
+
+impl Issuer {
+    pub(super) async fn verify(&self, token: &Token<'_>) -> Result<UserInfo, String> {
+        self.keys.verify(token).await?;
+        self.check_claims(&token.claims, jiff::Timestamp::now().as_second() as f64)?;
+        self.user(&token.claims)
+    }
+
+    fn check_claims(&self, claims: &Value, now_seconds: f64) -> Result<(), String> {
+        let is_by_email = matches!(&self.username, Mapping::Claim { name, .. } if name == "email");
+        let checks = [
+            (claims["exp"].as_f64().is_some_and(|end| now_seconds < end), "token is expired"),
+            (
+                claims
+                    .get("nbf")
+                    .is_none_or(|start| start.as_f64().is_some_and(|start| start <= now_seconds + LEEWAY_SECONDS)),
+                "token is not valid yet",
+            ),
+            (texts(&claims["aud"])?.iter().any(|one| self.audiences.contains(one)), "token is for another audience"),
+            (!is_by_email || claims.get("email_verified").is_none_or(|flag| *flag == true), "email not verified"),
+            (self.required.iter().all(|(name, value)| claims[name] == *value), "required claim does not match"),
+        ];
+        match checks.iter().find(|(holds, _)| !holds) {
+            Some((_, error)) => Err(format!("oidc: {error}")),
+            None => check_rules(&self.claim_rules, claims),
+        }
+    }
+
+    fn user(&self, claims: &Value) -> Result<UserInfo, String> {
+        let mut user =
+            UserInfo { name: self.username.one(claims)?, groups: self.groups.all(claims)?, ..UserInfo::default() };
+        if !matches!(self.uid, Mapping::None) {
+            user.uid = self.uid.one(claims)?;
+        }
+        for (key, mapping) in &self.extra {
+            user.extra.insert(key.clone(), mapping.all(claims)?);
+        }
+        user.extra.retain(|_, values| !values.is_empty());
+        if let Some(id) = claims["jti"].as_str() {
+            user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![format!("JTI={id}")]);
+        }
+        let UserInfo { name, uid, groups, extra } = user;
+        check_rules(&self.user_rules, &json!({"username": name, "uid": uid, "groups": groups, "extra": extra}))?;
+        Ok(UserInfo { uid, extra, ..UserInfo::new(name, groups) })
+    }
+}
+
+impl Mapping {
+    /// The value and its prefix.
+    fn read(&self, claims: &Value) -> Result<(Value, &str), String> {
+        match self {
+            Self::None => Ok((Value::Null, "")),
+            Self::Claim { name, prefix } => Ok((claims[name].clone(), prefix)),
+            Self::Expression(expression) => Ok((expression.eval(claims)?, "")),
+        }
+    }
+
+    fn one(&self, claims: &Value) -> Result<String, String> {
+        match self.read(claims)? {
+            (Value::String(text), prefix) if !text.is_empty() => Ok(format!("{prefix}{text}")),
+            _ => Err("oidc: username and uid must be strings that are not empty".to_owned()),
+        }
+    }
+
+    fn all(&self, claims: &Value) -> Result<Vec<String>, String> {
+        let (value, prefix) = self.read(claims)?;
+        Ok(texts(&value)?.iter().filter(|text| !text.is_empty()).map(|text| format!("{prefix}{text}")).collect())
+    }
+}
+
+fn check_rules(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
+    for (rule, message) in rules {
+        if !rule.holds(input)? {
+            return Err(format!("oidc: validation expression failed: {message}"));
+        }
+    }
+    Ok(())
+}
+
+/// Reads null, a string, or a list of strings.
+pub(super) fn texts(value: &Value) -> Result<Vec<String>, String> {
+    let items = match value {
+        Value::Null => &[][..],
+        Value::Array(items) => items,
+        one => std::slice::from_ref(one),
+    };
+    let texts: Option<_> = items.iter().map(|item| item.as_str().map(str::to_owned)).collect();
+    texts.ok_or_else(|| "expected a string or a list of strings".to_owned())
+}

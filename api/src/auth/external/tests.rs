@@ -1,0 +1,187 @@
+use super::*;
+use crate::auth::UserInfo;
+use crate::auth::authz::Attributes;
+use crate::auth::authz::escalation::check_role;
+use crate::auth::keys::SigningKey;
+use crate::auth::objects::LiveObjects;
+use crate::outbound::testing::Server;
+use crate::registry::Kinds;
+use api_storage::{ContinueKey, Storage};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
+use serde_json::json;
+use tempfile::TempDir;
+
+fn key() -> SigningKey {
+    SigningKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap()
+}
+
+fn load(settings: Settings) -> Result<External, String> {
+    let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+    let objects = Arc::new(LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap());
+    External::load(settings, Arc::new(Tokens::new("https://own".into(), Vec::new(), key(), objects)), Arc::default())
+}
+
+fn write(folder: &TempDir, kind: &str, mut content: Value) -> Option<PathBuf> {
+    (content["apiVersion"], content["kind"]) = (json!("apiserver.config.k8s.io/v1"), json!(kind));
+    let path = folder.path().join(kind);
+    std::fs::write(&path, content.to_string()).unwrap();
+    Some(path)
+}
+
+fn kubeconfig(folder: &TempDir, server: &Server, path: &str) -> Option<PathBuf> {
+    std::fs::write(folder.path().join("ca.pem"), &server.ca_pem).unwrap();
+    let config = json!({"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "b"}}],
+        "clusters": [{"name": "b", "cluster": {"server": server.url(path), "certificate-authority": "ca.pem"}}]});
+    write(folder, "Config", config)
+}
+
+fn issuer(url: &str, ca_pem: &str) -> Value {
+    json!({"issuer": {"url": url, "audiences": ["cluster"], "certificateAuthority": ca_pem},
+        "claimValidationRules": [{"claim": "tenant", "requiredValue": "t"}],
+        "claimMappings": {"username": {"claim": "email", "prefix": "oidc:"},
+            "groups": {"expression": "claims.roles.split(',')"},
+            "extra": [{"key": "example.com/tenant", "valueExpression": "claims.tenant"}]},
+        "userValidationRules": [{"expression": "!user.groups.exists(g, g.startsWith('system:'))", "message": "reserved"}]})
+}
+
+// proves: SE-06
+#[tokio::test]
+async fn only_valid_tokens_of_an_issuer_are_accepted_also_after_it_replaces_its_key() {
+    let (document, folder) = (Arc::new(Mutex::new(Value::Null)), TempDir::new().unwrap());
+    let served = Arc::clone(&document);
+    let server = Server::start(move |_, _| served.lock().clone()).await;
+    let (url, old, new) = (server.url(""), key(), key());
+    let publish = |key: &SigningKey| {
+        *document.lock() = json!({"issuer": url, "jwks_uri": server.url("/keys"), "keys": [key.jwk()]})
+    };
+    publish(&old);
+    let authentication_config =
+        write(&folder, "AuthenticationConfiguration", json!({"jwt": [issuer(&url, &server.ca_pem)]}));
+    let external = load(Settings { authentication_config, ..Settings::default() }).unwrap();
+    let (tokens, mut task) = (Arc::clone(&external.tokens), tokio::task::JoinSet::new());
+    task.spawn(external.run(CancellationToken::new()));
+
+    let claims =
+        json!({"iss": url, "aud": "cluster", "exp": 1u64 << 40, "email": "a@b", "tenant": "t", "roles": "x,y"});
+    let token = old.sign(&claims).unwrap();
+    let user = tokens.verify(&token, &[]).await.unwrap().user;
+    assert_eq!((&*user.name, user.groups.join(" ")), ("oidc:a@b", "x y system:authenticated".to_owned()));
+    assert_eq!(user.extra["example.com/tenant"], ["t"]);
+    assert!(tokens.verify(&token, &["vault".into()]).await.is_err());
+    let error = async |token: String| tokens.verify(&token, &[]).await.unwrap_err().to_string();
+    for (claim, value, wanted) in [
+        ("exp", json!(1), "expired"),
+        ("exp", json!(null), "expired"),
+        ("nbf", json!(1u64 << 39), "not valid yet"),
+        ("aud", json!(["other"]), "audience"),
+        ("tenant", json!("u"), "required claim"),
+        ("email", json!(""), "not empty"),
+        ("email_verified", json!(false), "not verified"),
+        ("roles", json!("system:masters"), "reserved"),
+        ("iss", json!("https://other"), "token"),
+    ] {
+        let mut claims = claims.clone();
+        claims[claim] = value;
+        assert!(error(old.sign(&claims).unwrap()).await.contains(wanted), "{claims}");
+    }
+    for algorithm in ["none", "HS256"] {
+        let [header, claims] =
+            [&json!({"alg": algorithm}), &claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+        assert!(error(format!("{header}.{claims}.")).await.contains("unsupported signature algorithm"));
+    }
+
+    publish(&new);
+    // The first attempt can wait for a fetch that began before the change.
+    let renewed = new.sign(&claims).unwrap();
+    assert!(tokens.verify(&renewed, &[]).await.or(tokens.verify(&renewed, &[]).await).is_ok());
+    assert!(error(token).await.contains("failed to verify signature"));
+}
+
+#[tokio::test]
+async fn unsafe_issuers_are_rejected() {
+    for (place, value, error) in [
+        ("/issuer/url", json!("http://a"), "must be https"),
+        ("/issuer/url", json!("https://own"), "service account tokens"),
+        ("/issuer/audiences", json!([]), "audiences"),
+        ("/claimMappings/username", json!({"claim": "sub"}), "prefix"),
+        ("/claimMappings/username", json!({"expression": "claims.email"}), "email_verified"),
+        ("/claimMappings/extra/0/key", json!("authentication.kubernetes.io/node-name"), "extra key"),
+        ("/claimValidationRules/0", json!({"claim": "a", "required": "b"}), "unknown field"),
+    ] {
+        let mut config = issuer("https://a", "");
+        *config.pointer_mut(place).unwrap() = value;
+        assert!(load(Settings { oidc: Some(config), ..Settings::default() }).err().unwrap().contains(error), "{error}");
+    }
+}
+
+// proves: SE-07
+#[tokio::test]
+async fn a_webhook_reviews_each_unknown_token_once() {
+    let server = Server::start(|_, review| {
+        let token = &review["spec"]["token"];
+        json!({"status": {"authenticated": token != "bad", "user": {"username": "jane", "groups": ["dev"]},
+            "audiences": (token == "vault").then_some(["vault"])}})
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    for _ in 0..2 {
+        assert_eq!(*tokens.verify("good", &[]).await.unwrap().user, UserInfo::new("jane", ["dev"]));
+        assert!(tokens.verify("bad", &[]).await.is_err() && tokens.verify("vault", &[]).await.is_err());
+    }
+    assert_eq!(server.take().len(), 3);
+}
+
+// proves: SE-12
+#[tokio::test]
+async fn the_first_authorizer_with_an_opinion_decides() {
+    let server = Server::start(|_, review| {
+        let name = &review["spec"]["resourceAttributes"]["name"];
+        json!({"status": {"allowed": name == "open", "denied": name == "closed"}})
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let webhook = json!({"timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",
+        "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": kubeconfig(&folder, &server, "/")},
+        "matchConditions": [{"expression": "request.resourceAttributes.verb != 'watch'"}]});
+    let config = json!({"authorizers": [{"type": "Webhook", "name": "w", "webhook": webhook},
+        {"type": "Node", "name": "n"}, {"type": "RBAC", "name": "r"}]});
+    let mut external = load(Settings {
+        authorization_config: write(&folder, "AuthorizationConfiguration", config),
+        ..Settings::default()
+    })
+    .unwrap();
+    let authorizer = Arc::clone(&external.authorizer);
+    authorizer.update(|policy| {
+        let role = json!({"rules": [{"verbs": ["get", "watch", "escalate"], "apiGroups": ["*"], "resources": ["*"]}]});
+        let binding =
+            json!({"roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "Group", "name": "dev"}]});
+        policy.set_role("", "r", serde_json::from_value(role).unwrap());
+        policy.set_binding("", "r", serde_json::from_value(binding).unwrap());
+    });
+    let permits = async |group: &str, verb: &str, name: &str| {
+        authorizer.permits(&Attributes::on_object(&UserInfo::new("u", [group]), verb, "", "pods", name)).await
+    };
+    assert!(permits("other", "get", "open").await && !permits("other", "get", "any").await);
+    assert!(permits("dev", "get", "any").await && !permits("dev", "get", "closed").await);
+    assert_eq!(server.take().len(), 4);
+    assert!(permits("dev", "watch", "closed").await && permits("system:masters", "get", "closed").await);
+    assert!(permits("other", "get", "open").await && server.take().is_empty());
+    for (name, is_allowed) in [("any", true), ("closed", false)] {
+        let role =
+            json!({"metadata": {"name": name}, "rules": [{"verbs": ["*"], "apiGroups": [""], "resources": ["*"]}]});
+        assert_eq!(
+            check_role(&authorizer, &UserInfo::new("u", ["dev"]), "a", "roles", &role).await.is_ok(),
+            is_allowed
+        );
+    }
+
+    kubeconfig(&folder, &server, "/fail");
+    external.reload().unwrap();
+    assert!(!permits("dev", "get", "any").await);
+    write(&folder, "AuthorizationConfiguration", json!({"authorizers": []}));
+    assert!(external.reload().is_err() && !permits("dev", "get", "any").await);
+}

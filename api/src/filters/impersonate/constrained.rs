@@ -1,0 +1,60 @@
+//! Constrained impersonation (KEP-5284): a user may act as another one only for some requests.
+//!
+//! It takes two permissions: the verb `impersonate:MODE` on the identity, and `impersonate-on:MODE:VERB` on the target of the
+//! request.
+
+use super::{AUTHENTICATION, Identity};
+use crate::auth::UserInfo;
+use crate::auth::authz::{Attributes, Authorizer};
+use crate::auth::tokens::NODE_NAME;
+use crate::auth::user::{MASTERS, NODES};
+use crate::filters::request_info::RequestInfo;
+
+impl Identity {
+    /// True if a mode allows the user to send this request with the identity. A node then gets its group.
+    pub(super) async fn is_granted_for(
+        &mut self,
+        authorizer: &Authorizer,
+        user: &UserInfo,
+        info: &RequestInfo,
+    ) -> bool {
+        for mode in self.modes(user) {
+            let (action, verb) =
+                (format!("impersonate-on:{mode}:{}", info.verb().as_str()), format!("impersonate:{mode}"));
+            if !authorizer.permits(&Attributes { verb: &action, ..Attributes::of_request(user, info) }).await {
+                continue;
+            }
+            let Some(node) = self.node() else {
+                return self.check(authorizer, user, &verb, AUTHENTICATION).await.is_ok();
+            };
+            let name = if *mode == "associated-node" { "*" } else { node };
+            if authorizer.permits(&Attributes::on_object(user, &verb, AUTHENTICATION, "nodes", name)).await {
+                self.groups = vec![NODES.to_owned()];
+                return true;
+            }
+        }
+        false
+    }
+
+    fn node(&self) -> Option<&str> {
+        self.name.strip_prefix("system:node:")
+    }
+
+    /// The modes that can apply to this identity.
+    fn modes(&self, user: &UserInfo) -> &'static [&'static str] {
+        let has_only_name = self.uid.is_empty() && self.groups.is_empty() && self.extra.is_empty();
+        let is_ordinary = self.groups.iter().all(|group| !group.is_empty() && group != MASTERS)
+            && self.extra.iter().all(|(key, values)| key.contains('/') && !values.contains(&String::new()));
+        let runs_on = |node: &str| {
+            user.name.starts_with("system:serviceaccount:")
+                && user.extra.get(NODE_NAME).is_some_and(|own| *own == [node])
+        };
+        match (self.node(), self.account()) {
+            (None, None) if is_ordinary => &["user-info"],
+            _ if !has_only_name => &[],
+            (Some(node), _) if runs_on(node) => &["associated-node", "arbitrary-node"],
+            (Some(_), _) => &["arbitrary-node"],
+            (None, _) => &["serviceaccount"],
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Built-in admission plugins, their selection and their settings.
+
+use super::webhooks::PODS;
+use super::*;
+use crate::admission::Plugins;
+use api_machinery::value::set;
+
+fn plugins(enable: &str, disable: &str, settings: Value) -> Result<Plugins, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config =
+        json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": settings});
+    std::fs::write(file.path(), config.to_string()).unwrap();
+    let names = |list: &str| list.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+    Plugins::new(&names(enable), &names(disable), Some(file.path()))
+}
+
+async fn server_with(enable: &str, disable: &str, settings: Value) -> Server {
+    Server::with(|registry| registry.with_plugins(plugins(enable, disable, settings).unwrap().into())).await
+}
+
+fn pod_with(field: &str, value: Value) -> Value {
+    let mut pod = pod("p");
+    set(&mut pod, &["spec", field], value);
+    pod
+}
+
+// proves: EX-15
+#[tokio::test]
+async fn objects_need_an_active_namespace() {
+    let server = Server::start().await;
+    server.post("/api/v1/namespaces/n/configmaps", &map("a")).await.expect(404);
+    server.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    server.post("/api/v1/namespaces/n/configmaps", &map("a")).await.expect(201);
+    server.delete("/api/v1/namespaces/n").await.expect(200);
+    // A consistent list waits for the cache that admission reads.
+    server.get("/api/v1/namespaces").await.expect(200);
+    let rejected = server.post("/api/v1/namespaces/n/configmaps", &map("b")).await.expect(403);
+    assert_eq!(rejected["details"]["causes"][0]["reason"], "NamespaceTerminating");
+    server.delete("/api/v1/namespaces/n/configmaps/a").await.expect(200);
+    server.delete("/api/v1/namespaces/kube-system").await.expect(403);
+}
+
+// proves: EX-19
+#[tokio::test]
+async fn pods_get_a_priority_and_tolerate_the_taint_of_new_nodes_for_a_while() {
+    let server = Server::start().await;
+    server.post(PODS, &pod_with("priority", json!(5))).await.expect(403);
+    let pod = server.post(PODS, &pod_with("priorityClassName", json!("system-node-critical"))).await.expect(201);
+    let node = server.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    assert_eq!(pod["spec"]["priority"], 2_000_001_000);
+    assert_eq!(pod["spec"]["tolerations"][0]["tolerationSeconds"], 300);
+    assert_eq!(node["spec"]["taints"], json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]));
+}
+
+#[tokio::test]
+async fn an_update_cannot_make_a_second_priority_class_the_default() {
+    let (server, classes) = (Server::start().await, "/apis/scheduling.k8s.io/v1/priorityclasses");
+    for (name, is_default) in [("a", true), ("b", false)] {
+        server
+            .post(classes, &json!({"metadata": {"name": name}, "value": 1, "globalDefault": is_default}))
+            .await
+            .expect(201);
+    }
+    server.get(classes).await.expect(200);
+    server.patch(&format!("{classes}/b"), "merge-patch", &json!({"globalDefault": true})).await.expect(403);
+}
+
+// proves: EX-22
+#[tokio::test]
+async fn a_pod_cannot_grow_beyond_its_node() {
+    let server = Server::start().await;
+    server
+        .post("/api/v1/nodes", &json!({"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "2"}}}))
+        .await
+        .expect(201);
+    let spec = |cpu: &str| json!({"nodeName": "n", "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu}}}]});
+    server.post(PODS, &json!({"metadata": {"name": "p"}, "spec": spec("1")})).await.expect(201);
+    let resize = async |cpu: &str| {
+        server.patch(&format!("{PODS}/p/resize"), "strategic-merge-patch", &json!({"spec": spec(cpu)})).await
+    };
+    resize("2").await.expect(200);
+    assert!(resize("3").await.refusal().2.ends_with("cpu, requested: 3000, allocatable: 2000"));
+}
+
+// proves: EX-25
+#[tokio::test]
+async fn further_plugins_can_be_enabled() {
+    let names = "AlwaysPullImages ExtendedResourceToleration PodNodeSelector LimitPodHardAntiAffinityTopology \
+                 DenyServiceExternalIPs OwnerReferencesPermissionEnforcement";
+    let selectors = json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=a"}});
+    let mut server = server_with(
+        names,
+        "DefaultTolerationSeconds",
+        json!([{"name": "PodNodeSelector", "configuration": selectors}]),
+    )
+    .await;
+    server.post(PODS, &pod_with("nodeSelector", json!({"pool": "b"}))).await.expect(403);
+    let apart =
+        json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}});
+    server.post(PODS, &pod_with("affinity", apart)).await.expect(403);
+    let containers = json!([{"name": "c", "image": "i:1", "resources": {"limits": {"example.com/gpu": "1"}}}]);
+    let spec = server.post(PODS, &pod_with("containers", containers)).await.expect(201)["spec"].take();
+    assert_eq!(spec["containers"][0]["imagePullPolicy"], "Always");
+    assert_eq!(spec["tolerations"], json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}]));
+    assert_eq!(spec["nodeSelector"], json!({"pool": "a"}));
+    let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 1}], "externalIPs": ["192.0.2.1"]}});
+    server.post("/api/v1/namespaces/default/services", &service).await.expect(403);
+
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    let owned = |uid: &str, blocks: bool| {
+        json!({"metadata": {"name": "m", "ownerReferences": [
+        {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "blockOwnerDeletion": blocks}]}})
+    };
+    server.post(MAPS, &owned("1", true)).await.expect(403);
+    server.post(MAPS, &owned("1", false)).await.expect(201);
+    server.put(&format!("{MAPS}/m"), &owned("2", false)).await.expect(403);
+}
+
+// proves: EX-26
+#[tokio::test]
+async fn a_file_sets_the_default_standard_and_its_exemptions() {
+    let settings = |level: &str| {
+        json!([{"name": "PodSecurity", "configuration": {
+        "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
+        "defaults": {"enforce": level}, "exemptions": {"namespaces": ["kube-system"]}}}])
+    };
+    let server = server_with("NodeRestriction", "ServiceAccount", settings("baseline")).await;
+    let privileged = pod_with("hostPID", json!(true));
+    assert!(server.post(PODS, &privileged).await.refusal().2.contains("baseline:latest"));
+    let created = server.post("/api/v1/namespaces/kube-system/pods", &privileged).await.expect(201);
+    assert!(created["spec"]["serviceAccountName"].is_null());
+    for (enable, disable, level) in [
+        ("Unknown", "", "baseline"),
+        ("EventRateLimit", "", "baseline"),
+        ("", "NodeRestriction", "baseline"),
+        ("", "", "strict"),
+    ] {
+        assert!(plugins(enable, disable, settings(level)).is_err(), "{enable} {disable} {level}");
+    }
+}

@@ -1,0 +1,58 @@
+//! Settings of authentication, authorization and admission, with the flags of kube-apiserver.
+
+use super::Settings;
+use anyhow::{Context, Result, anyhow, ensure};
+use api::admission::Plugins;
+use api::auth::external;
+use api::config::Access;
+use serde_json::{Value, json};
+
+#[derive(Clone, Debug)]
+pub(crate) struct AccessSettings(pub(super) Box<Settings>);
+
+impl AccessSettings {
+    /// Reads the files of admission and the CA of the issuer. The API server reads the other files, and follows their changes.
+    pub(crate) fn read(&self) -> Result<Access> {
+        let settings = &*self.0;
+        let file = settings.admission_control_config_file.as_deref();
+        let plugins = Plugins::new(&settings.enable_admission_plugins, &settings.disable_admission_plugins, file);
+        let external = external::Settings {
+            authentication_config: settings.authentication_config.clone(),
+            oidc: oidc(settings)?,
+            token_webhook: settings.authentication_token_webhook_config_file.clone(),
+            authorization_config: settings.authorization_config.clone(),
+            authorization_webhook: settings.authorization_webhook_config_file.clone(),
+        };
+        Ok(Access { plugins: plugins.map_err(|error| anyhow!(error))?.into(), external })
+    }
+}
+
+/// The flags `--oidc-*` as an item of `jwt` in an AuthenticationConfiguration.
+fn oidc(settings: &Settings) -> Result<Option<Value>> {
+    ensure!(
+        settings.oidc_issuer_url.is_some() == settings.oidc_client_id.is_some(),
+        "--oidc-issuer-url and --oidc-client-id need each other"
+    );
+    let Some(url) = &settings.oidc_issuer_url else { return Ok(None) };
+    let ca = settings
+        .oidc_ca_file
+        .as_ref()
+        .map(std::fs::read_to_string)
+        .transpose()
+        .context("failed to read --oidc-ca-file")?;
+    let claim = settings.oidc_username_claim.as_deref().unwrap_or("sub");
+    let prefix = match settings.oidc_username_prefix.as_deref().unwrap_or_default() {
+        "" if claim != "email" => format!("{url}#"),
+        "-" => String::new(),
+        prefix => prefix.to_owned(),
+    };
+    let mut config = json!({
+        "issuer": {"url": url, "audiences": [settings.oidc_client_id], "certificateAuthority": ca.unwrap_or_default()},
+        "claimMappings": {"username": {"claim": claim, "prefix": prefix}},
+    });
+    if let Some(claim) = &settings.oidc_groups_claim {
+        config["claimMappings"]["groups"] =
+            json!({"claim": claim, "prefix": settings.oidc_groups_prefix.as_deref().unwrap_or_default()});
+    }
+    Ok(Some(config))
+}
