@@ -4,6 +4,7 @@
 //! that found a bug to the tests of the decoder.
 
 mod bodies;
+mod expressions;
 mod parameters;
 mod patches;
 
@@ -25,6 +26,7 @@ pub const TARGETS: &[Target] = &[
     bodies::YAML,
     bodies::PROTOBUF,
     patches::PATCHES,
+    expressions::CEL,
     parameters::SELECTORS,
     parameters::CONTINUE_TOKENS,
 ];
