@@ -46,7 +46,7 @@ pub(crate) async fn admit_body(registry: &Registry, kind: &Kind, cx: &Cx<'_>, bo
 ///
 /// # Errors
 /// The error of the first webhook or policy that rejects the request.
-pub async fn connect(registry: &Registry, kind: &Kind, cx: &Cx<'_>, options: Value) -> Result<(), Status> {
+pub(crate) async fn connect(registry: &Registry, kind: &Kind, cx: &Cx<'_>, options: Value) -> Result<(), Status> {
     let Some(request) = Request::new(registry, kind, cx, Operation::Connect) else { return Ok(()) };
     request.mutate(&mut options.clone()).await?;
     request.validate(&options).await

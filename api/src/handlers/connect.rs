@@ -4,6 +4,7 @@
 
 use super::Call;
 use super::kubelets::{AskError, Endpoint, RESPONSE_TIMEOUT, error_text};
+use crate::admission::dynamic;
 use crate::auth::authz::Attributes;
 use crate::http::query::escape;
 use crate::http::{Body, Query, RequestBody, upgrade};
@@ -13,6 +14,7 @@ use api_machinery::value;
 use api_streams::channels::{self, Streams};
 use api_streams::client::Reply;
 use api_streams::{headers, spdy, websocket};
+use serde_json::{Value, json};
 
 const PORT_FORWARD: &str = "portforward.k8s.io";
 /// The WebSocket subprotocol that carries SPDY with [`PORT_FORWARD`].
@@ -40,6 +42,13 @@ impl Call<'_> {
         if decision.allowed { Ok(()) } else { Err(Status::not_authorized(&attributes.for_status(), &decision.reason)) }
     }
 
+    /// Passes the options of a connection through webhooks and policies, without the fields that Go omits.
+    pub(super) async fn admit_connection(&self, kind: &str, mut options: Value) -> Result<(), Status> {
+        value::map_mut(&mut options, &[]).retain(|_, option| *option != false && *option != "" && *option != json!([]));
+        api_machinery::meta::set_gvk(&mut options, "v1", kind);
+        dynamic::connect(self.registry(), self.kind, &self.registry_cx(false), options).await
+    }
+
     async fn command(&self) -> Result<Response<Body>, Status> {
         self.authorize_create().await?;
         let (action, query) = (self.cx.info.subresource(), self.query());
@@ -47,6 +56,10 @@ impl Call<'_> {
             ["stdin", "stdout", "stderr", "tty"].map(|name| query.flag(name) == Some(true));
         let streams = Streams { stdin, stdout, stderr, tty };
         let command: Vec<&str> = query.all("command").filter(|_| action == "exec").collect();
+        let kind = if action == "exec" { "PodExecOptions" } else { "PodAttachOptions" };
+        let options = json!({"stdin": stdin, "stdout": stdout, "stderr": stderr, "tty": tty, "command": command,
+            "container": query.text("container")});
+        self.admit_connection(kind, options).await?;
         let (container, node) = self.container_and_node().await?;
         let kubelet = self.kubelet_for_upgrade(&node).await?;
         let path =
@@ -71,6 +84,7 @@ impl Call<'_> {
     async fn port_forward(&self) -> Result<Response<Body>, Status> {
         self.authorize_create().await?;
         let ports = ports(self.query())?;
+        self.admit_connection("PodPortForwardOptions", json!({"ports": ports})).await?;
         let node = value::str_or_empty(&self.read_core("pods", self.name()).await?, &["spec", "nodeName"]).to_owned();
         let kubelet = self.kubelet_for_upgrade(&node).await?;
         let query: Vec<String> = ports.iter().map(|port| format!("port={port}")).collect();

@@ -27,6 +27,8 @@ impl Call<'_> {
         }
         let (prefix, path) = info.split_after_subresource();
         let is_upgrade = headers::upgrade(&self.head.headers).is_some();
+        self.admit_connection(&format!("{}ProxyOptions", self.kind.info.kind), serde_json::json!({"path": path}))
+            .await?;
         let target = self.proxy_target().await?;
         if target.protocol == Protocol::Kubelet {
             self.check_kubelet_request(path, is_upgrade).await?;

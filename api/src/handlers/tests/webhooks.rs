@@ -198,3 +198,20 @@ async fn a_service_is_called_at_its_endpoint() {
     slices.catch_up().await.unwrap();
     server.post(MAPS, &map("m")).await.expect(403);
 }
+
+#[tokio::test]
+async fn a_webhook_can_deny_connections() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.hooks("validating", &[hook(&backend, "deny", "pods/*")]).await;
+    for (path, options) in [
+        ("attach?stdin=true&container=c", json!({"kind": "PodAttachOptions", "stdin": true, "container": "c"})),
+        ("exec?command=sh", json!({"kind": "PodExecOptions", "command": ["sh"]})),
+        ("portforward?ports=80", json!({"kind": "PodPortForwardOptions", "ports": [80]})),
+        ("proxy/a", json!({"kind": "PodProxyOptions", "path": "/a"})),
+    ] {
+        server.get(&format!("{PODS}/p/{path}")).await.expect(403);
+        let request = backend.take()[0].body["request"].take();
+        assert_eq!(request["operation"], "CONNECT");
+        assert_eq!(request["object"], with(options, json!({"apiVersion": "v1"})));
+    }
+}
