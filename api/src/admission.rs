@@ -175,6 +175,9 @@ pub async fn update(
         ("certificates.k8s.io", "certificatesigningrequests", Part::Status) => {
             certificates::update_request(registry, kind, cx, new, old).await?;
         }
+        ("scheduling.k8s.io", "priorityclasses", Part::Main) if has(Plugin::Priority) => {
+            priority::check_class(registry, kind, new).await?;
+        }
         ("certificates.k8s.io", "clustertrustbundles", _) => {
             certificates::trust_bundle(registry, kind, cx, new, Some(old)).await?;
         }

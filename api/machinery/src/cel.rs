@@ -2,8 +2,6 @@
 //!
 //! [`Program::compile`] parses an expression and checks its types. [`Program::eval`] evaluates it directly on JSON values.
 //! Time and memory of an evaluation are proportional to its cost, which a [`Budget`] limits.
-//!
-//! Not here: estimates of the cost before an evaluation.
 
 mod ast;
 mod checker;

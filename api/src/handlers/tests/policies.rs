@@ -130,3 +130,14 @@ async fn a_running_server_follows_policies_and_reports_wrong_types() {
     assert_eq!(warning["fieldRef"], "spec.validations[1].expression");
     assert!(warning["warning"].as_str().unwrap().contains("no matching overload for '_>_' applied to '(int, string)'"));
 }
+
+#[tokio::test]
+async fn large_classes_in_a_computed_pattern_have_their_cost() {
+    let server = Server::start().await;
+    for class in [r"\pL", r"(?i)[a-\x{2000}]"] {
+        let expression = format!("'a'.matches(lists.range(1000).map(i, r'{class}{{0}}').join())");
+        let spec = json!({"validations": [{"expression": expression}]});
+        server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+        assert!(server.try_deployment().await.refusal().2.ends_with("cost limit exceeded"));
+    }
+}

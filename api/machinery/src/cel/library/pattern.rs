@@ -11,6 +11,9 @@ pub(in crate::cel) const COMPILED_BYTES_MAX: usize = 2 << 20;
 const USUAL_BYTES_MAX: usize = 16 << 10;
 /// Memory of the states that a search caches. A search that needs more is slower.
 const CACHE_BYTES_MAX: usize = 256 << 10;
+/// Classes with thousands of characters in one expression; more are rejected. They are expanded before any other limit applies.
+const LARGE_CLASSES_MAX: usize = 64;
+const LARGE_CLASS_COST: usize = 5000;
 
 pub(super) const TABLE: Table = &[
     ("string.matches(string) bool; matches(string, string) bool", |a| {
@@ -36,7 +39,7 @@ fn regex<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Regex>> {
         return Ok(Cow::Borrowed(constant));
     }
     for bytes_max in [USUAL_BYTES_MAX, COMPILED_BYTES_MAX] {
-        a.meter.units(pattern.len() * 10 + bytes_max / 100)?;
+        a.meter.units(pattern.len() * 10 + large_classes(pattern) * LARGE_CLASS_COST + bytes_max / 100)?;
         match compile(pattern, bytes_max) {
             Ok(regex) => return Ok(Cow::Owned(regex)),
             Err(regex::Error::CompiledTooBig(_)) => {}
@@ -47,7 +50,19 @@ fn regex<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Regex>> {
 }
 
 pub(in crate::cel) fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, regex::Error> {
+    if large_classes(pattern) > LARGE_CLASSES_MAX {
+        return Err(regex::Error::CompiledTooBig(bytes_max));
+    }
     RegexBuilder::new(&translate(pattern)).octal(true).size_limit(bytes_max).dfa_size_limit(CACHE_BYTES_MAX).build()
+}
+
+/// Counts Unicode classes and, if a flag can make the expression ignore case, ranges that reach beyond ASCII.
+fn large_classes(pattern: &str) -> usize {
+    let count = |marks: &[&str]| marks.iter().map(|mark| pattern.matches(*mark).count()).sum::<usize>();
+    let has_flags = count(&["(?"]) > count(&["(?:", "(?P"]);
+    let ranges = count(&[r"\x{", r"\u", r"\U", r"\D", r"\S", r"\W", "[:^"])
+        + pattern.split('-').skip(1).filter(|rest| !rest.is_ascii()).count();
+    count(&[r"\p", r"\P"]) + if has_flags { ranges } else { 0 }
 }
 
 /// Translates to the syntax of the crate `regex`. In Go, `\d` and its like match only ASCII, classes do not nest, and a brace
