@@ -160,7 +160,7 @@ mod tests {
     use crate::raft::types::LogId;
     use futures::StreamExt;
     use std::time::Duration;
-    use store_types::etcdserverpb::PutRequest;
+    use store_types::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use store_types::{Command, Operation};
 
     /// A client gets the response to its write before the write is announced, and can open a watch in between.
@@ -179,5 +179,36 @@ mod tests {
         state.hub().announce(applied.changes);
         let event = tokio::time::timeout(Duration::from_secs(60), watch.next()).await;
         assert_eq!(event.expect("the request is forgotten"), Some(WatchEvent::Progress { revision: 2 }));
+    }
+
+    #[tokio::test]
+    async fn previous_values_count_towards_the_size_of_a_step() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let put = |key: &'static str| {
+            Operation::Put(PutRequest { key: key.into(), value: vec![0; 1 << 20].into(), ..Default::default() })
+        };
+        let delete =
+            |key: &'static str| Operation::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() });
+        let keys = ["a", "b", "c"];
+        // The last writes displace the deletions from the history in memory.
+        let operations = keys.map(put).into_iter().chain(keys.map(delete)).chain(["z"; 40].map(put));
+        for (index, operation) in (1..).zip(operations) {
+            let applied = state.apply(LogId::new_term_index(1, index), &[Command { time_unix_ms: 0, operation }]);
+            state.hub().announce(applied.unwrap().changes);
+        }
+        let request = WatchCreateRequest {
+            key: "a".into(),
+            range_end: "d".into(),
+            start_revision: 5,
+            prev_kv: true,
+            ..Default::default()
+        };
+        let (mut watcher, _) = Watcher::open(&state, &request, 0, &Arc::default());
+        for revision in 5..8 {
+            let Ok(Step::Selected(selected)) = watcher.step().await else { panic!("no changes at {revision}") };
+            assert_eq!(selected.iter().map(|one| one.changes.revision()).collect::<Vec<_>>(), [revision]);
+        }
     }
 }

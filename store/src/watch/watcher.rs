@@ -196,8 +196,12 @@ impl Watcher {
     async fn step_in_backend(&mut self, upto: i64) -> io::Result<Step> {
         let (state, from, range, filters) =
             (Arc::clone(&self.state), self.next, self.subscription.range().clone(), self.filters);
-        let read = crate::blocking::run(move || read_older(&state, from, upto, &range, filters)).await;
-        let (selected, next) = match read.map_err(|_| io::Error::other("shutting down"))?? {
+        let with_previous = self.with_previous;
+        let read = crate::blocking::run(move || match read_older(&state, from, upto, &range, filters)? {
+            Older::Read { selected, next } if with_previous => load_previous(&state, selected, next),
+            older => Ok(older),
+        });
+        let (selected, next) = match read.await.map_err(|_| io::Error::other("shutting down"))?? {
             Older::Read { selected, next } => (selected, next),
             Older::Compacted(compacted) => {
                 self.canceled = true;
@@ -218,6 +222,23 @@ impl Drop for Watcher {
 enum Older {
     Read { selected: Vec<Selected>, next: i64 },
     Compacted(i64),
+}
+
+/// Loads previous values, and ends the step when they reach its limit. The row of a deletion is small, but its previous value can be large.
+fn load_previous(state: &State, mut selected: Vec<Selected>, mut next: i64) -> io::Result<Older> {
+    let generation = state.generation();
+    let (mut count, mut bytes) = (0, 0);
+    for Selected { changes, .. } in &selected {
+        if bytes >= STEP_BYTES_MAX {
+            next = changes.revision();
+            break;
+        }
+        let previous = changes.events_with_previous(&*generation)?.iter().filter_map(|event| event.prev_kv.as_ref());
+        bytes += previous.map(|kv| kv.value.len()).sum::<usize>();
+        count += 1;
+    }
+    selected.truncate(count);
+    Ok(Older::Read { selected, next })
 }
 
 /// Reads whole revisions from `from` up to `upto` from the backend, as many as make one step.
