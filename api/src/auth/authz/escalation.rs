@@ -5,7 +5,7 @@
 
 use crate::auth::UserInfo;
 use crate::auth::authz::policy::{Listed, RoleRef};
-use crate::auth::authz::rule::{Rule, compact, quote_list};
+use crate::auth::authz::rule::{ITEM_BYTES, Rule, compact, quote_list};
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::MASTERS;
 use api_machinery::gotext::quote;
@@ -136,7 +136,7 @@ fn confirm_no_escalation(
     let mut left = PERMISSIONS_MAX;
     let mut missing = Vec::new();
     for rule in rules.iter().filter(|rule| !covered(rule)) {
-        match left.checked_sub(rule.breakdown_len()) {
+        match left.checked_sub(rule.breakdown_len().saturating_mul(1 + rule.permission_bytes() / ITEM_BYTES)) {
             Some(rest) => {
                 left = rest;
                 missing.extend(rule.breakdown().into_iter().filter(|wanted| !covered(wanted)));

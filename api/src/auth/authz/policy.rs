@@ -1,6 +1,7 @@
 //! All roles and bindings in memory, with an index from users and groups to their roles.
 
 use crate::auth::UserInfo;
+use crate::auth::authz::rule::ITEM_BYTES;
 use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
 use serde::Deserialize;
@@ -210,7 +211,7 @@ impl Policy {
         let roles =
             self.held(user, namespace).filter_map(|(scope, held)| self.rules_of(&held.bound.binding.role_ref, scope));
         for rule in roles.flat_map(|rules| rules.iter()) {
-            let Some(rest) = left.checked_sub(1 + rule.text_count()) else {
+            let Some(rest) = left.checked_sub(1 + rule.text_count() + rule.text_bytes() / ITEM_BYTES) else {
                 listed.is_complete = false;
                 break;
             };
@@ -253,7 +254,10 @@ impl Policy {
         let cluster = self.scopes.get("").map(of).into_iter().flatten().map(|held| ("", held));
         let local = if namespace.is_empty() { None } else { self.scopes.get(namespace) };
         let local = local.map(of).into_iter().flatten().map(move |held| (namespace, held));
-        cluster.chain(local).take(BINDINGS_CHECKED_MAX)
+        cluster.chain(local).scan(BINDINGS_CHECKED_MAX, |left, (scope, held)| {
+            *left = left.checked_sub(1 + held.bound.binding.role_ref.name.len() / ITEM_BYTES)?;
+            Some((scope, held))
+        })
     }
 }
 

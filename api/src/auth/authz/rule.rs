@@ -7,6 +7,9 @@ use std::collections::HashMap;
 
 const ALL: &str = "*";
 
+/// In limits on the number of texts, permissions and bindings, each this many bytes count as one more.
+pub(super) const ITEM_BYTES: usize = 256;
+
 /// Longer lists are sorted when they are read, so that they can be searched quickly. A user who may write roles in one namespace
 /// can store lists of hundreds of thousands of names, and every request in that namespace is compared with them.
 const SCANNED_MAX: usize = 64;
@@ -100,8 +103,21 @@ impl Rule {
 
     /// The number of texts in all lists.
     pub fn text_count(&self) -> usize {
-        let lists = [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls];
-        lists.into_iter().map(Vec::len).sum()
+        self.lists().into_iter().map(Vec::len).sum()
+    }
+
+    /// The length of all texts together.
+    pub fn text_bytes(&self) -> usize {
+        self.lists().into_iter().flatten().map(String::len).sum()
+    }
+
+    /// An upper bound for the length of the texts of each rule that [`Self::breakdown`] returns.
+    pub fn permission_bytes(&self) -> usize {
+        self.lists().into_iter().filter_map(|list| list.iter().map(String::len).max()).sum()
+    }
+
+    fn lists(&self) -> [&Vec<String>; 5] {
+        [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls]
     }
 
     /// The number of rules that [`Self::breakdown`] returns.
@@ -189,7 +205,11 @@ fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
     if list.len() <= SCANNED_MAX {
         return list.iter().any(|own| resource_matches(own, resource, subresource));
     }
-    let with_subresource = |resource: &str| has(list, &format!("{resource}/{subresource}"));
+    let with_subresource = |resource: &str| {
+        // Not joined to one string: in an access review the names can have megabytes.
+        let wanted = || resource.bytes().chain([b'/']).chain(subresource.bytes());
+        list.binary_search_by(|own| own.bytes().cmp(wanted())).is_ok()
+    };
     has(list, ALL)
         || match subresource {
             "" => has(list, resource),

@@ -305,3 +305,27 @@ fn an_error_names_few_missing_roles() {
     let reason = authorizer.authorize(&asked(&jane, "delete", "a@pods/x")).reason;
     assert_eq!(reason.matches("not found").count(), 32);
 }
+
+#[test]
+fn long_names_count_towards_the_limits_of_rbac() {
+    let (authorizer, long) = (authorizer(), "n".repeat(1 << 20));
+    let group = || json!([{"kind": "Group", "name": "g"}]);
+    authorizer.update(|policy| {
+        policy.set_role("a", "long", role(json!([{"verbs": ["get"], "resourceNames": [long]}])));
+        policy.set_binding("a", "long", binding("Role", "long", group()));
+        policy.set_role("b", &long, role(json!([{"verbs": ["get"]}])));
+        policy.set_binding("b", "long", binding("Role", &long, group()));
+    });
+    let user = UserInfo::new("joe", ["g"; 100]);
+    assert!(!authorizer.rules_for(&user, "a").is_complete, "100 MiB of rules");
+    assert!(authorizer.rules_for(&user, "b").rules.len() < 10, "100 MiB of role names");
+
+    let resources: Vec<String> = (0..20).map(|number| format!("r{number}")).collect();
+    let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": resources, "resourceNames": [long]});
+    let wanted = json!({"metadata": {"name": "r"}, "rules": [rule]});
+    let error = check_role(&authorizer, &user, "c", "roles", &wanted);
+    assert!(
+        error.now_or_never().unwrap().unwrap_err().message.contains(r#"Resources:["r0" "r1""#),
+        "the rule is not broken down"
+    );
+}
