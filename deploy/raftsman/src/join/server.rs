@@ -76,6 +76,8 @@ struct Invitation {
     expires: Instant,
     /// Name and peer URL of the server that uses it. Only this one may use it again, if it did not get the response.
     used_by: Option<(String, String)>,
+    /// True if that server has become a member. If it is removed later, the token does not admit it again.
+    has_admitted: bool,
 }
 
 /// A request that is not granted.
@@ -124,7 +126,12 @@ impl Admission {
             invitations.is_open = true;
         }
         let expires = Instant::now() + ttl;
-        invitations.valid.push(Invitation { secret_hash: hash(&token.secret), expires, used_by: None });
+        invitations.valid.push(Invitation {
+            secret_hash: hash(&token.secret),
+            expires,
+            used_by: None,
+            has_admitted: false,
+        });
         Ok((format!("https://{}", self.settings.join_address), token))
     }
 
@@ -231,6 +238,9 @@ impl Admission {
         if invitation.used_by.as_ref().is_some_and(|used_by| *used_by != server) {
             return Err(Rejection(StatusCode::FORBIDDEN, "another server has used this token".to_owned()));
         }
+        if invitation.has_admitted && !self.members.peer_urls().iter().any(|(name, _)| *name == request.name) {
+            return Err(Rejection(StatusCode::FORBIDDEN, "the server that used this token was removed".to_owned()));
+        }
         let rejected = |error: anyhow::Error| Rejection(StatusCode::CONFLICT, format!("{error:#}"));
         // Before the member is added: this request ends if the client disconnects, and the store may add the member all the same.
         let unused = invitation.used_by.replace(server.clone()).is_none();
@@ -241,6 +251,7 @@ impl Admission {
             }
             return Err(rejected(error));
         }
+        invitation.has_admitted = true;
         tracing::info!(server = request.name, url = request.peer_url, "a new server joins");
         self.response().map_err(rejected)
     }

@@ -108,3 +108,17 @@ async fn the_port_is_open_only_while_a_token_is_valid() {
     assert!(is_open());
     member.shut_down().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_server_cannot_use_its_token_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let (admission, member, _supervisor) = admission(&path("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(60)).await.unwrap();
+    join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
+    let id = member.overview().members().await.iter().find(|member| member.name == "b").unwrap().id;
+    member.members().remove(id).await.unwrap();
+    let error = join(&path("again"), &url, &token.to_string(), "b").await.unwrap_err();
+    assert!(format!("{error:#}").contains("was removed"), "{error:#}");
+    member.shut_down().await;
+}

@@ -34,7 +34,7 @@ pub(crate) struct Keys {
     file: Option<PathBuf>,
     is_reloaded: bool,
     /// Content of the file when it was read last.
-    content: Mutex<String>,
+    content: Mutex<Option<String>>,
 }
 
 impl Keys {
@@ -75,12 +75,12 @@ impl Keys {
         let Some(file) = &self.file else { return Ok(false) };
         let found = files::read_private(file)?;
         let mut content = self.content.lock().unwrap_or_else(PoisonError::into_inner);
-        if found == *content {
+        if content.as_ref() == Some(&found) {
             return Ok(false);
         }
         let config = EncryptionConfig::parse(found.as_bytes()).with_context(|| file.display().to_string())?;
         self.encryption.replace(config);
-        *content = found;
+        *content = Some(found);
         Ok(true)
     }
 
@@ -281,5 +281,13 @@ mod tests {
             (fixed.refresh().unwrap(), reloaded.refresh().unwrap(), reloaded.refresh().unwrap()),
             (false, true, false)
         );
+    }
+
+    #[tokio::test]
+    async fn an_empty_file_does_not_switch_encryption_off() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("keys.yaml");
+        files::write_private(&file, b"").unwrap();
+        assert!(open(folder.path(), &format!("encryption-provider-config = {file:?}"), 1).await.is_err());
     }
 }
