@@ -25,6 +25,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const NAME: &str = "horizontal-pod-autoscaler";
+const SCALE_ATTEMPTS_MAX: usize = 5;
 const WORKERS: usize = 5;
 /// Time between two syncs (kube-controller-manager: `--horizontal-pod-autoscaler-sync-period`). It is also the limit for reading
 /// all metrics of an autoscaler, and the time for which discovery is cached.
@@ -107,7 +108,7 @@ impl Controller {
         let (spec, name) = (&report.autoscaler.spec, escape(&report.autoscaler.spec.scale_target_ref.name));
         let kind = find_kind(kinds, &spec.scale_target_ref)?;
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &key.namespace, kind);
-        let mut scale = api.get_scale(&name).await.map_err(|error| error_message(&error))?;
+        let scale = api.get_scale(&name).await.map_err(|error| error_message(&error))?;
         report.set(ABLE, true, ("SucceededGetScale", "the HPA controller was able to get the target's current scale"));
         let (current, minimum) = (replicas(&scale), spec.min_replicas.unwrap_or(1));
         let was_scaled_to_zero = report.stored(AT_ZERO, "True").is_some();
@@ -128,11 +129,8 @@ impl Controller {
             self.decide(key, current, &highest, report)
         };
         if desired != current {
-            scale.spec = Some(ScaleSpec { replicas: Some(desired) });
             let event = format!("New size: {desired}; reason: {reason}");
-            if let Err(error) =
-                api.replace_scale(&name, &PostParams::default(), &scale).await.map_err(|error| error_message(&error))
-            {
+            if let Err(error) = rescale(&api, &name, scale, desired).await.map_err(|error| error_message(&error)) {
                 report.event(Level::Warning, "FailedRescale", &format!("{event}; error: {error}"));
                 let message = format!("the HPA controller was unable to update the target scale: {error}");
                 report.set(ABLE, false, ("FailedUpdateScale", &message));
@@ -233,6 +231,23 @@ impl Controller {
                 format!("pods by selector {selector} are controlled by multiple HPAs: [{key} {other}]"),
             )),
             None => Ok(pods),
+        }
+    }
+}
+
+/// Writes the number of replicas. A conflict is mostly a change of the target's status, which does not affect the decision.
+async fn rescale(api: &Api<DynamicObject>, name: &str, mut scale: Scale, desired: i32) -> Result<(), kube::Error> {
+    let (current, mut attempts) = (replicas(&scale), 0);
+    loop {
+        scale.spec = Some(ScaleSpec { replicas: Some(desired) });
+        let conflict = match api.replace_scale(name, &PostParams::default(), &scale).await {
+            Err(kube::Error::Api(status)) if status.code == 409 => status,
+            outcome => return outcome.map(drop),
+        };
+        attempts += 1;
+        scale = api.get_scale(name).await?;
+        if replicas(&scale) != current || attempts == SCALE_ATTEMPTS_MAX {
+            return Err(kube::Error::Api(conflict));
         }
     }
 }

@@ -30,8 +30,17 @@ async fn until<K>(api: &Api<K>, name: &str, wanted: impl Fn(Option<&K>) -> bool)
 where
     K: kube::Resource + Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let wait = await_condition(api.clone(), name, |object: Option<&K>| wanted(object));
-    tokio::time::timeout(TIMEOUT, wait).await.with_context(|| format!("timed out waiting for {name}"))?.context("watch")
+    let wait = async {
+        loop {
+            match await_condition(api.clone(), name, |object: Option<&K>| wanted(object)).await {
+                Ok(object) => return object,
+                // The client ends a watch that is silent for some time.
+                Err(error) => eprintln!("failed to watch {name}: {error}; retrying"),
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, wait).await.with_context(|| format!("timed out waiting for {name}"))
 }
 
 async fn create<K>(api: &Api<K>, object: Value) -> Result<K>
