@@ -32,7 +32,7 @@ use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
 /// Types of the pod conditions that controllers and scheduler read.
-const POD_CONDITIONS: [&str; 3] = ["DisruptionTarget", "PodScheduled", "Ready"];
+const POD_CONDITIONS: [&str; 4] = ["DisruptionTarget", "PodResizePending", "PodScheduled", "Ready"];
 
 /// A kind that informers keep.
 pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static {
@@ -118,7 +118,11 @@ impl Cached for Pod {
         self.spec.iter_mut().for_each(trim_spec);
         let mut owners = self.metadata.owner_references.iter().flatten();
         let is_of_job = owners.any(|owner| owner.kind == "Job" && owner.controller == Some(true));
-        self.status.iter_mut().for_each(|status| trim_status(status, is_of_job));
+        let Some(status) = &mut self.status else { return };
+        // They differ from the requests only after a resize.
+        let allocated = status.allocated_resources.take().filter(|_| self.metadata.generation > Some(1));
+        trim_status(status, is_of_job);
+        status.allocated_resources = allocated;
     }
 
     fn node(&self) -> Option<&str> {

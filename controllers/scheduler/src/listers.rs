@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use std::sync::Arc;
 
@@ -49,6 +50,10 @@ listers! {
     csi_drivers: CSIDriver,
     capacities: CSIStorageCapacity,
     attachments: VolumeAttachment,
+    resource_claims: ResourceClaim,
+    resource_slices: ResourceSlice,
+    device_classes: DeviceClass,
+    taint_rules: DeviceTaintRule,
 }
 
 type Handler = Arc<dyn Fn(&ClusterEvent) + Send + Sync>;
@@ -56,6 +61,10 @@ type Handler = Arc<dyn Fn(&ClusterEvent) + Send + Sync>;
 impl Listers {
     /// Reports the changes that may help waiting pods, except for those of nodes and pods.
     pub(crate) fn on_event(&self, handler: &Handler) {
+        forward(&self.resource_claims, handler, |_| ClusterEvent::Devices);
+        forward(&self.resource_slices, handler, |_| ClusterEvent::Devices);
+        forward(&self.device_classes, handler, |_| ClusterEvent::Devices);
+        forward(&self.taint_rules, handler, |_| ClusterEvent::Devices);
         forward(&self.claims, handler, |delta| ClusterEvent::Storage(Some(Key::of(delta.object().as_ref()))));
         forward(&self.volumes, handler, |_| ClusterEvent::Storage(None));
         forward(&self.classes, handler, |_| ClusterEvent::Storage(None));

@@ -39,9 +39,9 @@ impl Resources {
         let mut resources = Self::default();
         for (name, amount) in list.into_iter().flatten() {
             let amount = amount.0.parse().unwrap_or(Quantity::ZERO);
-            let value = amount.value().min(AMOUNT_MAX);
+            let value = amount.value().clamp(0, AMOUNT_MAX);
             match name.as_str() {
-                "cpu" => resources.milli_cpu = amount.milli_value().min(AMOUNT_MAX),
+                "cpu" => resources.milli_cpu = amount.milli_value().clamp(0, AMOUNT_MAX),
                 "memory" => resources.memory_bytes = value,
                 "ephemeral-storage" => resources.ephemeral_storage_bytes = value,
                 "pods" => {}
@@ -119,7 +119,7 @@ impl PodInfo {
     pub fn new(pod: Arc<Pod>) -> Self {
         let empty = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&empty);
-        let requests = total(spec, container_requests);
+        let requests = during_resize(&pod, total(spec, container_requests));
         let scored = total(spec, |container| {
             let mut requests = container_requests(container);
             if !has_request(container, "cpu") {
@@ -140,9 +140,10 @@ impl PodInfo {
         self.pod.spec.as_ref().unwrap_or(&EMPTY)
     }
 
-    /// True if spec and labels are the same, so that a decision about the pod would not change.
+    /// True if spec, labels and generated claims are the same, so that a decision about the pod would not change.
     pub fn has_same_requirements(&self, other: &Self) -> bool {
-        self.pod.spec == other.pod.spec && self.pod.metadata.labels == other.pod.metadata.labels
+        let [own, others] = [self, other].map(|one| one.pod.status.as_ref()?.resource_claim_statuses.as_ref());
+        own == others && self.pod.spec == other.pod.spec && self.pod.metadata.labels == other.pod.metadata.labels
     }
 
     /// Priority of the pod. Higher ones are scheduled first.
@@ -200,6 +201,19 @@ impl PodInfo {
 
 pub(crate) fn nominated_node(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// A pod keeps its resources until the kubelet has accepted a resize. One that the node can never satisfy does not count.
+fn during_resize(pod: &Pod, requests: Resources) -> Resources {
+    let Some(status) = pod.status.as_ref().filter(|status| status.allocated_resources.is_some()) else {
+        return requests;
+    };
+    let mut allocated = Resources::read(status.allocated_resources.as_ref());
+    let mut conditions = status.conditions.iter().flatten();
+    if !conditions.any(|one| one.type_ == "PodResizePending" && one.reason.as_deref() == Some("Infeasible")) {
+        allocated.raise_to(&requests);
+    }
+    allocated
 }
 
 /// Total requests of a pod: its containers run together, ordinary init containers one after another before them, and

@@ -69,6 +69,7 @@ pub(crate) fn pod(text: &str) -> Arc<PodInfo> {
                 object["status"] =
                     json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": value}]});
             }
+            "status" => object["status"] = serde_json::from_str(value).unwrap(),
             "gate" => spec["schedulingGates"] = json!([{"name": value}]),
             "node" => spec["nodeName"] = json!(value),
             "select" => {

@@ -1,6 +1,7 @@
 //! Tests of whole scheduling cycles, of the queue and of the cache.
 
 mod config;
+mod devices;
 mod points;
 mod preemption;
 mod topology;
@@ -10,6 +11,7 @@ use crate::framework::{ClusterEvent, Hint};
 use crate::queue::SchedulingQueue;
 use crate::snapshot::Snapshot;
 use crate::testing::{Bench, cluster, node, pod, queue};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -334,4 +336,13 @@ fn requests_count_init_containers_and_sidecars() {
     );
     assert_eq!(pod("p cpu=2 memory=1Gi").requests.memory_bytes, 1 << 30);
     assert_eq!((pod("p").scored.milli_cpu, pod("p").requests.milli_cpu), (100, 0));
+}
+
+#[test]
+fn a_pending_resize_counts_with_the_larger_request_unless_it_is_infeasible() {
+    for (requested, reason, expected) in [(1, "Deferred", 2000), (3, "Deferred", 3000), (99, "Infeasible", 2000)] {
+        let condition = json!({"type": "PodResizePending", "reason": reason});
+        let status = json!({"allocatedResources": {"cpu": "2"}, "conditions": [condition]});
+        assert_eq!(pod(&format!("p cpu={requested} status={status}")).requests.milli_cpu, expected);
+    }
 }

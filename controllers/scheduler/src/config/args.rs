@@ -50,6 +50,8 @@ impl Args {
             "PodTopologySpread" => self.spread = decode(value, TYPE_FIELDS)?,
             "DefaultPreemption" => self.preemption = decode(value, TYPE_FIELDS)?,
             "VolumeBinding" => self.volumes = decode(value, TYPE_FIELDS)?,
+            // Its arguments are timeouts, but the search for devices is limited by steps.
+            "DynamicResources" => {}
             name => return Err(format!("{name:?} is not a plugin with arguments")),
         }
         Ok(())

@@ -34,6 +34,9 @@ pub(super) const PLUGINS: &[Entry] = &[
     entry("InterPodAffinity", 2, &[Filter, Score], |args, shared| {
         Arc::new(inter_pod_affinity::InterPodAffinity { listers: shared.listers(), args: args.pod_affinity.clone() })
     }),
+    entry("DynamicResources", 2, &[Filter, PostFilter, Score, Reserve, PreBind], |_, shared| {
+        Arc::new(dynamic_resources::DynamicResources(Arc::clone(&shared.devices)))
+    }),
     entry("DefaultPreemption", 0, &[PostFilter], |args, shared| {
         Arc::new(default_preemption::DefaultPreemption { listers: shared.listers(), args: args.preemption.clone() })
     }),
@@ -69,12 +72,14 @@ pub(super) struct Shared {
     client: Client,
     listers: Arc<Listers>,
     volumes: Arc<volume_binding::Shared>,
+    devices: Arc<dynamic_resources::Reservations>,
 }
 
 impl Shared {
     pub(super) fn new(client: &Client, listers: &Arc<Listers>) -> Self {
+        let devices = Arc::new(dynamic_resources::Reservations::new(client.clone(), Arc::clone(listers)));
         let volumes = Arc::new(volume_binding::Shared::new(client.clone(), Arc::clone(listers)));
-        Self { client: client.clone(), listers: Arc::clone(listers), volumes }
+        Self { client: client.clone(), listers: Arc::clone(listers), volumes, devices }
     }
 
     fn listers(&self) -> Arc<Listers> {

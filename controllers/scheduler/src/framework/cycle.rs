@@ -2,7 +2,9 @@
 
 use super::{ExtensionPoint, PluginRejection, Profile};
 use crate::node_view::NodeView;
-use crate::plugins::{inter_pod_affinity, node_volume_limits, pod_topology_spread, volume_binding, volume_zone};
+use crate::plugins::{
+    dynamic_resources, inter_pod_affinity, node_volume_limits, pod_topology_spread, volume_binding, volume_zone,
+};
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use crate::topology::Counts;
@@ -62,5 +64,6 @@ pub struct CycleState {
     /// VolumeRestrictions: other users of the pod's claims with the mode `ReadWriteOncePod`.
     pub claim_users: Option<Arc<Counts>>,
     pub csi_volumes: BTreeSet<node_volume_limits::CsiVolume>,
+    pub devices: Option<dynamic_resources::State>,
     pub zones: Vec<volume_zone::Requirement>,
 }

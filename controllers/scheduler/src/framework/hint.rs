@@ -22,6 +22,8 @@ pub enum ClusterEvent {
     PodGone(Arc<PodInfo>),
     /// A claim has changed, or, without a key, another object that concerns volumes.
     Storage(Option<Key>),
+    /// A ResourceClaim, ResourceSlice, DeviceClass or DeviceTaintRule has changed.
+    Devices,
     /// The waiting pod itself changed.
     Updated,
 }
@@ -51,6 +53,7 @@ impl ClusterEvent {
             Self::PodGone(_) => "AssignedPodDelete",
             Self::Storage(Some(_)) => "PersistentVolumeClaimUpdate",
             Self::Storage(None) => "PersistentVolumeUpdate",
+            Self::Devices => "ResourceClaimUpdate",
             Self::Updated => "PodUpdate",
         }
     }

@@ -34,9 +34,6 @@ fn unsupported(pod: &PodInfo) -> Option<&'static str> {
     if pod.terms.len() + pod.spread_constraints().len() > TERMS_MAX {
         return Some("more than 100 pod affinity terms and spread constraints");
     }
-    if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
-        return Some("dynamic resources (spec.resourceClaims)");
-    }
     if spec.scheduling_group.is_some() {
         return Some("gang scheduling (spec.schedulingGroup)");
     }

@@ -1,0 +1,187 @@
+//! DynamicResources: selects nodes on which the ResourceClaims of a pod have or can get their devices, and writes the
+//! allocations before the pod is bound.
+//!
+//! Not implemented: shares of a device's capacity, derived attributes, and extended resources through device classes. Devices with
+//! binding conditions are not allocated.
+
+mod inventory;
+mod request;
+mod reservations;
+mod search;
+mod selector;
+
+pub use reservations::Reservations;
+
+use super::normalize;
+use crate::framework::{
+    ClusterEvent, Cycle, CycleState, Failure, Hint, Plugin, Rejection, Remedy, Step, Unschedulable,
+};
+use crate::node_view::NodeView;
+use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
+use api_client::Key;
+use api_client::devices::{ClaimName, allocation, claims_of_pod, consumers, is_reserved_for};
+use inventory::{Usage, selects_node};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim};
+use parking_lot::Mutex;
+use request::Request;
+use search::{Limits, Solution};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// Limit of the API for `status.reservedFor`.
+const CONSUMERS_MAX: usize = 256;
+const UNAVAILABLE: &str = "resourceclaim not available on the node";
+
+pub struct DynamicResources(pub Arc<Reservations>);
+
+/// The claims of a pod, and the state of the devices at the start of its cycle.
+#[derive(Debug, Default)]
+pub struct State {
+    allocated: Vec<Arc<ResourceClaim>>,
+    pending: Vec<Arc<ResourceClaim>>,
+    /// The requests of all pending claims, each as a list of alternatives.
+    requests: Vec<Vec<Request>>,
+    usage: Usage,
+    rules: Vec<Arc<DeviceTaintRule>>,
+    limits: Limits,
+    /// [`Solution::rank`] by position of the node. Preemption does not change it.
+    ranks: Mutex<HashMap<usize, Result<i64, Rejection>>>,
+}
+
+impl Plugin for DynamicResources {
+    fn name(&self) -> &'static str {
+        "DynamicResources"
+    }
+
+    fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
+        state.devices = self.read(pod).map_err(Rejection::unresolvable)?;
+        Ok(())
+    }
+
+    fn needs_filter(&self, state: &CycleState, _: &PodInfo) -> bool {
+        state.devices.is_some()
+    }
+
+    fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        self.rank(state, node).map(drop)
+    }
+
+    /// Releases the devices of an unused claim that keeps the pod from other nodes.
+    fn post_filter(&self, cycle: &Cycle, rejected: &Unschedulable) -> (String, Remedy) {
+        let Some(state) = &cycle.state.devices else { return (String::new(), Remedy::None) };
+        let mut local =
+            state.allocated.iter().filter(|claim| allocation(claim).is_some_and(|one| one.node_selector.is_some()));
+        let unused = local.find(|claim| consumers(claim).iter().all(|consumer| consumer.uid == cycle.pod.uid()));
+        match unused.filter(|_| rejected.reasons.contains_key(UNAVAILABLE)) {
+            Some(claim) => {
+                ("deallocation of ResourceClaim completed".to_owned(), Remedy::Repair(self.0.deallocate(claim)))
+            }
+            None => ("still not schedulable".to_owned(), Remedy::None),
+        }
+    }
+
+    fn pre_score(&self, state: &mut CycleState, _: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {
+        state.devices.is_some()
+    }
+
+    fn score(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> i64 {
+        self.rank(state, node).unwrap_or(0)
+    }
+
+    fn normalize(&self, scores: &mut [i64]) {
+        normalize(scores, true);
+    }
+
+    fn reserve(&self, pod: &PodInfo, node: &str) -> Result<(), Rejection> {
+        let Some(state) = self.read(pod).map_err(Rejection::unresolvable)? else { return Ok(()) };
+        let node = self.0.listers.nodes.index().get(&Key::new("", node));
+        let node = node.ok_or_else(|| Rejection::unresolvable("the selected node no longer exists"))?;
+        let allocations = self.solve(&state, &node)?.allocations;
+        self.0.reserve(pod, &state.allocated, state.pending.into_iter().zip(allocations));
+        Ok(())
+    }
+
+    fn unreserve(&self, pod: &PodInfo, _: &str) {
+        self.0.unreserve(pod);
+    }
+
+    fn pre_bind<'a>(&'a self, pod: &'a PodInfo, _: &'a str) -> Step<'a> {
+        Box::pin(async {
+            self.0.write(pod).await.map_err(|error| Failure::new(format!("failed to reserve a resourceclaim: {error}")))
+        })
+    }
+
+    fn hint(&self, _: &PodInfo, event: &ClusterEvent) -> Hint {
+        Hint::queue_if(match event {
+            ClusterEvent::Devices | ClusterEvent::Updated => true,
+            ClusterEvent::PodGone(gone) => gone.spec().resource_claims.is_some(),
+            event => event.changes_node_labels(),
+        })
+    }
+}
+
+impl DynamicResources {
+    /// `None` for a pod without claims. The error is the reason why the pod cannot run on any node yet.
+    fn read(&self, pod: &PodInfo) -> Result<Option<State>, String> {
+        if pod.spec().resource_claims.is_none() {
+            return Ok(None);
+        }
+        // Before the informer is read, so that an allocation that moves from here to there is not missed.
+        let (listers, assumed) = (&self.0.listers, self.0.assumed());
+        let mut state = State { rules: listers.taint_rules.index().list(), ..State::default() };
+        for (key, claim) in self.claims(pod)? {
+            if consumers(&claim).len() >= CONSUMERS_MAX && !is_reserved_for(&claim, &pod.pod) {
+                return Err("resourceclaim in use".to_owned());
+            } else if allocation(&claim).is_some() {
+                state.allocated.push(claim);
+            } else if assumed.contains_key(&key) {
+                return Err(format!("resource claim {key} is in the process of being allocated"));
+            } else {
+                request::read(&claim, state.pending.len(), listers.device_classes.index(), &mut state.requests)?;
+                state.pending.push(claim);
+            }
+        }
+        if !state.pending.is_empty() {
+            let claims = listers.resource_claims.index().list();
+            state.usage = Usage::of(claims.iter().filter_map(|claim| allocation(claim)).chain(assumed.values()));
+        }
+        Ok(Some(state))
+    }
+
+    fn claims(&self, pod: &PodInfo) -> Result<BTreeMap<Key, Arc<ResourceClaim>>, String> {
+        let (mut claims, own) = (BTreeMap::new(), Key::of(pod.pod.as_ref()));
+        for (_, name) in claims_of_pod(&pod.pod).filter(|(_, name)| *name != ClaimName::NotNeeded) {
+            let key = Key::new(
+                pod.namespace(),
+                name.get().ok_or_else(|| format!("pod \"{own}\": ResourceClaim not created yet"))?,
+            );
+            let claim = self.0.listers.resource_claims.index().get(&key);
+            let claim = claim.ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?;
+            if claim.metadata.deletion_timestamp.is_some() {
+                return Err(format!("resourceclaim {:?} is being deleted", key.name));
+            }
+            if !name.accepts(&claim, &pod.pod) {
+                return Err(format!("ResourceClaim {key} was not created for pod {own} (pod is not owner)"));
+            }
+            claims.insert(key, claim);
+        }
+        Ok(claims)
+    }
+
+    fn rank(&self, state: &CycleState, view: &NodeView) -> Result<i64, Rejection> {
+        let (Some(state), Some(node)) = (&state.devices, &view.info.node) else { return Ok(0) };
+        state.ranks.lock().entry(view.position).or_insert_with(|| Ok(self.solve(state, node)?.rank)).clone()
+    }
+
+    fn solve(&self, state: &State, node: &Node) -> Result<Solution, Rejection> {
+        let mut selectors = state.allocated.iter().filter_map(|claim| allocation(claim)?.node_selector.as_ref());
+        if !selectors.all(|selector| selects_node(selector, node)) {
+            return Err(Rejection::unresolvable(UNAVAILABLE));
+        }
+        let (index, name) = (self.0.listers.resource_slices.index(), node.metadata.name.as_deref().unwrap_or_default());
+        let slices = [index.on_node(name), index.on_node("")].concat();
+        search::solve(state, &inventory::of_node(&slices, node, &state.usage), name).map_err(Rejection::unresolvable)
+    }
+}

@@ -1,0 +1,97 @@
+//! Requests and subrequests of claims in one form, with their classes and compiled selectors.
+
+use super::selector::Selector;
+use api_client::{Index, Key};
+use k8s_openapi::api::resource::v1::{
+    DeviceClass, DeviceSubRequest, DeviceToleration, ExactDeviceRequest, ResourceClaim,
+};
+use std::sync::Arc;
+
+/// Requests in all claims of a pod. This limits the depth of the search.
+const REQUESTS_MAX: usize = 64;
+/// Size of the selectors of a pod at which no further request is compiled.
+const SELECTOR_BYTES_MAX: usize = 256 * 1024;
+
+#[derive(Debug)]
+pub(super) struct Request {
+    /// Position among the pending claims.
+    pub(super) claim: usize,
+    /// `REQUEST` or `REQUEST/SUBREQUEST`.
+    pub(super) name: String,
+    pub(super) class: Arc<DeviceClass>,
+    pub(super) selectors: Vec<Selector>,
+    /// `None` for all matching devices.
+    pub(super) count: Option<usize>,
+    /// True if the devices are only administered, and stay available to others.
+    pub(super) is_admin: bool,
+    pub(super) tolerations: Option<Vec<DeviceToleration>>,
+}
+
+/// Adds the requests of a claim, each as a list of alternatives. The error is a message.
+pub(super) fn read(
+    claim: &ResourceClaim,
+    position: usize,
+    classes: &Index<DeviceClass>,
+    requests: &mut Vec<Vec<Request>>,
+) -> Result<(), String> {
+    for request in
+        claim.spec.iter().flat_map(|spec| &spec.devices).flat_map(|devices| devices.requests.iter().flatten())
+    {
+        if requests.len() == REQUESTS_MAX {
+            return Err(format!("the claims of the pod have more than {REQUESTS_MAX} requests"));
+        }
+        let selectors = requests.iter().flatten().flat_map(|request| &request.selectors);
+        if selectors.map(|selector| selector.bytes).sum::<usize>() > SELECTOR_BYTES_MAX {
+            return Err(format!("the selectors of the pod's claims have more than {SELECTOR_BYTES_MAX} bytes"));
+        }
+        let subrequests = request
+            .first_available
+            .iter()
+            .flatten()
+            .map(|one| (format!("{}/{}", request.name, one.name), as_exact(one.clone())));
+        let all = request.exactly.iter().map(|exact| (request.name.clone(), exact.clone())).chain(subrequests);
+        let all = all.map(|(name, exact)| {
+            Request::new(position, &name, exact, classes).map_err(|error| format!("request {name}: {error}"))
+        });
+        requests.push(all.collect::<Result<_, _>>()?);
+    }
+    Ok(())
+}
+
+impl Request {
+    /// True if a constraint or configuration with this list of requests applies.
+    pub(super) fn is_among(&self, names: Option<&[String]>) -> bool {
+        let (names, parent) = (names.unwrap_or_default(), self.name.split('/').next());
+        names.is_empty() || names.iter().any(|name| *name == self.name || Some(name.as_str()) == parent)
+    }
+
+    fn new(claim: usize, name: &str, exact: ExactDeviceRequest, classes: &Index<DeviceClass>) -> Result<Self, String> {
+        if exact.capacity.is_some() || exact.derived_attributes.is_some() {
+            return Err("this scheduler does not support capacity and derivedAttributes yet".to_owned());
+        }
+        let class = classes.get(&Key::new("", &exact.device_class_name));
+        let class = class.ok_or_else(|| format!("device class {} does not exist", exact.device_class_name))?;
+        let selectors = class.spec.iter().flat_map(|spec| &spec.selectors).chain(&exact.selectors).flatten();
+        let selectors = selectors
+            .flat_map(|one| &one.cel)
+            .map(|cel| Selector::compile(&cel.expression))
+            .collect::<Result<_, _>>()?;
+        let count = usize::try_from(exact.count.unwrap_or(1)).unwrap_or(usize::MAX);
+        let count = (exact.allocation_mode.as_deref() != Some("All")).then_some(count);
+        let (is_admin, tolerations) = (exact.admin_access == Some(true), exact.tolerations);
+        Ok(Self { claim, name: name.to_owned(), class, selectors, count, is_admin, tolerations })
+    }
+}
+
+fn as_exact(request: DeviceSubRequest) -> ExactDeviceRequest {
+    ExactDeviceRequest {
+        admin_access: None,
+        allocation_mode: request.allocation_mode,
+        capacity: request.capacity,
+        count: request.count,
+        derived_attributes: request.derived_attributes,
+        device_class_name: request.device_class_name,
+        selectors: request.selectors,
+        tolerations: request.tolerations,
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps allocations from the decision until the informer shows them, and writes them into the claims.
+
+use crate::framework::{Failure, Step};
+use crate::listers::Listers;
+use crate::pod_info::PodInfo;
+use api_client::Key;
+use api_client::devices::{FINALIZER, allocation, consumer, is_reserved_for};
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
+use kube::api::PostParams;
+use kube::{Api, Client, ResourceExt};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Writes of one claim for one pod. Pods that share a claim are bound at the same time, and their writes conflict.
+const ATTEMPTS_MAX: usize = 8;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+/// A claim as the decision saw it, and the allocation that it has or gets.
+type Planned = (Arc<ResourceClaim>, AllocationResult);
+
+/// State that all profiles share.
+pub struct Reservations {
+    client: Client,
+    pub(super) listers: Arc<Listers>,
+    /// Claims that are not written yet, by uid of the pod.
+    planned: Mutex<HashMap<String, Vec<Planned>>>,
+    /// Responses to the writes, until the informer shows them.
+    written: Mutex<Vec<ResourceClaim>>,
+}
+
+impl Reservations {
+    pub fn new(client: Client, listers: Arc<Listers>) -> Self {
+        Self { client, listers, planned: Mutex::default(), written: Mutex::default() }
+    }
+
+    /// The allocations that the informer may not show yet.
+    pub(super) fn assumed(&self) -> HashMap<Key, AllocationResult> {
+        let (planned, mut written) = (self.planned.lock(), self.written.lock());
+        let version = |claim: &ResourceClaim| claim.metadata.resource_version.as_ref()?.parse::<u64>().ok();
+        let shown = |claim: &ResourceClaim| self.listers.resource_claims.index().get(&Key::of(claim));
+        written.retain(|claim| shown(claim).is_some_and(|shown| version(&shown) < version(claim)));
+        let planned =
+            planned.values().flatten().map(|(claim, allocation)| (Key::of(claim.as_ref()), allocation.clone()));
+        planned.chain(written.iter().filter_map(|claim| Some((Key::of(claim), allocation(claim)?.clone())))).collect()
+    }
+
+    pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Planned>) {
+        let allocated = allocated.iter().filter_map(|claim| Some((Arc::clone(claim), allocation(claim)?.clone())));
+        self.planned.lock().insert(pod.uid().to_owned(), allocated.chain(new).collect());
+    }
+
+    /// Claims that were written stay reserved for the next attempt. Their controller releases them after the end of the pod.
+    pub(super) fn unreserve(&self, pod: &PodInfo) {
+        self.planned.lock().remove(pod.uid());
+    }
+
+    pub(super) async fn write(&self, pod: &PodInfo) -> Result<(), Error> {
+        let Some(planned) = self.planned.lock().get(pod.uid()).cloned() else { return Ok(()) };
+        for one in &planned {
+            // Boxed, because this future is part of the binding of every pod.
+            let written = Box::pin(self.write_claim(pod, one)).await?;
+            self.written.lock().push(written);
+        }
+        self.unreserve(pod);
+        Ok(())
+    }
+
+    pub(super) fn deallocate(&self, claim: &ResourceClaim) -> Step<'static> {
+        let (api, claim) = (self.api(claim), ResourceClaim { status: Some(Default::default()), ..claim.clone() });
+        Box::pin(async move {
+            let written = api.replace_status(&claim.name_any(), &PostParams::default(), &claim).await;
+            written.map(drop).map_err(|error| Failure::new(format!("failed to deallocate a resourceclaim: {error}")))
+        })
+    }
+
+    async fn write_claim(&self, pod: &PodInfo, (seen, wanted): &Planned) -> Result<ResourceClaim, Error> {
+        let (api, name, parameters) = (self.api(seen), seen.name_any(), PostParams::default());
+        for _ in 0..ATTEMPTS_MAX {
+            let mut claim = api.get(&name).await?;
+            if claim.uid() != seen.uid()
+                || claim.metadata.deletion_timestamp.is_some()
+                || allocation(&claim) != allocation(seen)
+            {
+                return Err(format!("{name} was deleted, allocated or released in the meantime").into());
+            }
+            if allocation(&claim).is_none() && !claim.finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
+                claim.finalizers_mut().push(FINALIZER.to_owned());
+                claim = api.replace(&name, &parameters, &claim).await?;
+            }
+            if is_reserved_for(&claim, &pod.pod) {
+                return Ok(claim);
+            }
+            let status = claim.status.get_or_insert_default();
+            status.allocation = Some(wanted.clone());
+            status.reserved_for.get_or_insert_default().push(consumer(&pod.pod));
+            match api.replace_status(&name, &parameters, &claim).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+        Err(format!("other clients keep changing {name}").into())
+    }
+
+    fn api(&self, claim: &ResourceClaim) -> Api<ResourceClaim> {
+        Api::namespaced(self.client.clone(), claim.metadata.namespace.as_deref().unwrap_or_default())
+    }
+}

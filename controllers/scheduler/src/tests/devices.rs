@@ -1,0 +1,93 @@
+//! Tests of the allocation of devices.
+
+use crate::testing::{Bench, node, object, pod};
+use serde_json::{Value, json};
+
+const POD: &str = r#"p spec={"resourceClaims":[{"name":"x","resourceClaimName":"first"}]}"#;
+
+/// The nodes a and b with their devices, and the equal claims `first` and `second`.
+fn bench(devices: [Value; 2], claim: &Value) -> Bench {
+    let bench = Bench::new(&["a", "b"], &["r cpu=1 node=b"]);
+    bench.listers.device_classes.apply(object(json!({"metadata": {"name": "gpu"}})));
+    for ((name, claim_name), devices) in [("a", "first"), ("b", "second")].into_iter().zip(devices) {
+        bench.listers.nodes.apply(node(name).as_ref().clone());
+        let spec = json!({"driver": "d.io", "nodeName": name, "pool": {"name": name, "resourceSliceCount": 1}, "devices": devices,
+            "sharedCounters": [{"name": "card", "counters": {"cores": {"value": "2"}}}]});
+        bench.listers.resource_slices.apply(object(json!({"metadata": {"name": name}, "spec": spec})));
+        let claim = json!({"metadata": {"name": claim_name, "namespace": "a"}, "spec": {"devices": claim}});
+        bench.listers.resource_claims.apply(object(claim));
+    }
+    bench
+}
+
+fn request(name: &str, mut fields: Value) -> Value {
+    fields["deviceClassName"] = json!("gpu");
+    json!({"name": name, "exactly": fields})
+}
+
+fn select(expression: &str) -> Value {
+    json!({"selectors": [{"cel": {"expression": expression}}]})
+}
+
+/// Devices with these values of the attribute `bus`, and as many GiB of memory.
+fn devices(buses: &[i64]) -> Value {
+    let device = |(name, bus): (usize, _)| json!({"name": name.to_string(), "attributes": {"bus": {"int": bus}}, "capacity": {"memory": {"value": format!("{bus}Gi")}}});
+    buses.iter().enumerate().map(device).collect()
+}
+
+// proves: SC-13
+#[test]
+fn selectors_counts_and_constraints_select_nodes() {
+    let one = |fields| json!({"requests": [request("r", fields)]});
+    let pair = |kind: &str, name: &str| json!({"requests": [request("r", json!({"count": 2}))], "constraints": [{kind: name}]});
+    for (claim, feasible) in [
+        (one(json!({"count": 3})), "b"),
+        (one(json!({"count": i64::MAX})), ""),
+        (one(select("device.attributes['d.io'].bus == 2")), "a"),
+        (one(select("device.capacity['d.io'].memory.compareTo(quantity('3G')) > 0")), "b"),
+        (one(select("device.driver == 'd.io' && !has(device.attributes['other.io'].bus)")), "a b"),
+        (pair("matchAttribute", "d.io/bus"), "b"),
+        (pair("distinctAttribute", "d.io/bus"), "a b"),
+        (pair("matchAttribute", "d.io/none"), ""),
+        // The first request must leave the first device to the second one.
+        (
+            json!({"requests": [request("r", json!({})), request("s", select("device.attributes['d.io'].bus == 1"))]}),
+            "a b",
+        ),
+    ] {
+        assert_eq!(bench([devices(&[1, 2]), devices(&[1, 3, 3])], &claim).feasible(POD), feasible, "{claim}");
+    }
+    let alternatives = [2, 1].map(|count| json!({"name": count.to_string(), "deviceClassName": "gpu", "count": count}));
+    let mut bench =
+        bench([devices(&[1]), devices(&[1, 1])], &json!({"requests": [{"name": "r", "firstAvailable": alternatives}]}));
+    assert_eq!([bench.feasible(POD), bench.schedule(POD)], ["a b", "b"]);
+}
+
+// proves: SC-13
+#[test]
+fn reserved_tainted_and_overlapping_devices_are_unavailable() {
+    let part = |name, cores| json!({"name": name, "consumesCounters": [{"counterSet": "card", "counters": {"cores": {"value": cores}}}]});
+    let tainted = json!([{"name": "t", "taints": [{"key": "k", "effect": "NoSchedule"}]}]);
+    for (on_a, fields, left) in [
+        (devices(&[1]), json!({}), ""),
+        (devices(&[1]), json!({"tolerations": [{"key": "k"}]}), "b"),
+        (devices(&[1]), json!({"adminAccess": true}), "a"),
+        (devices(&[1, 1]), json!({"allocationMode": "All"}), ""),
+        (json!([part("half", "1"), part("whole", "2")]), json!({}), ""),
+        (json!([part("half", "1"), part("other", "1")]), json!({}), "a"),
+    ] {
+        let mut bench = bench([on_a.clone(), tainted.clone()], &json!({"requests": [request("r", fields.clone())]}));
+        bench.profiles[0].reserve(&pod(POD), "a").unwrap();
+        let second = POD.replace("first", "second");
+        assert_eq!(bench.feasible(&second), left, "{on_a} {fields}");
+        bench.profiles[0].unreserve(&pod(POD), "a");
+        assert!(bench.feasible(&second).starts_with('a'));
+    }
+}
+
+#[test]
+fn a_search_with_too_many_combinations_ends() {
+    let claim = json!({"requests": [request("r", json!({"count": 16})), request("s", json!({"count": 16}))]});
+    let message = bench([devices(&[1; 31]), devices(&[])], &claim).schedule(POD);
+    assert!(message.contains("1 cannot allocate all claims, 1 timed out trying to allocate devices"), "{message}");
+}
