@@ -5,6 +5,7 @@
 //! subjects of default roles and bindings are added again unless their autoupdate annotation is `false`, as in
 //! kube-apiserver. Several servers may do this at the same time.
 
+pub(crate) mod api_services;
 mod client_ca;
 mod flow_control;
 pub mod hooks;

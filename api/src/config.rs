@@ -30,6 +30,8 @@ pub struct Config {
     pub node_port_range: RangeInclusive<u16>,
     /// Client certificate for requests to kubelets, such as for logs.
     pub kubelet_client: KubeletClient,
+    /// Identity towards extension API servers. Without one, they take all requests for anonymous.
+    pub front_proxy: Option<FrontProxy>,
     /// Host name of this machine; identifies this server among the API servers.
     pub hostname: String,
     /// Address of this server for clients on other machines; added to the endpoints of the `kubernetes` service.
@@ -70,6 +72,21 @@ pub struct KubeletClient {
     pub key_pem: Vec<u8>,
     /// Certificates of the CA that signs the kubelets' serving certificates, PEM.
     pub ca_pem: Vec<u8>,
+}
+
+/// Client certificate with which the server forwards requests to extension API servers.
+#[derive(Clone, PartialEq, Eq)]
+pub struct FrontProxy {
+    /// Client certificate chain with the common name [`Self::NAME`], PEM.
+    pub cert_pem: Vec<u8>,
+    /// Private key, PEM.
+    pub key_pem: Vec<u8>,
+    /// Certificates of its CA, PEM. It must not be the CA of other clients, because its certificates can speak for any user.
+    pub ca_pem: Vec<u8>,
+}
+
+impl FrontProxy {
+    pub const NAME: &str = "front-proxy-client";
 }
 
 impl std::fmt::Debug for KubeletClient {

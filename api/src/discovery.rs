@@ -7,6 +7,7 @@
 mod aggregated;
 mod legacy;
 
+use crate::aggregation::{Extension, Extensions};
 use crate::handlers::negotiate::{self, Encoding};
 use crate::http::{Body, respond};
 use crate::registry::Info;
@@ -19,7 +20,8 @@ use api_machinery::status::Status;
 use base64::Engine;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
 /// A document and its ETag.
@@ -49,23 +51,46 @@ const PATHS: &[&str] = &[
 ];
 
 /// A group and its versions, in the order of preference.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Group<'a> {
     /// Name; empty for the core group.
     pub name: &'a str,
     /// Versions and their kinds.
     pub versions: Vec<(&'a str, Vec<&'a Info>)>,
+    /// The versions that other servers serve. They have no kinds in `versions`.
+    extensions: Vec<&'a Extension>,
+}
+
+impl Group<'_> {
+    fn extension(&self, version: &str) -> Option<&Extension> {
+        self.extensions.iter().copied().find(|extension| extension.version == version)
+    }
+
+    fn priorities(&self, version: &str) -> (i64, i64) {
+        self.extension(version)
+            .map_or_else(|| priorities(self.name, version), |one| (one.group_priority, one.version_priority))
+    }
 }
 
 impl Discovery {
     /// Generates the documents for these kinds. `health` lists the paths of health checks, `advertise` is the address
     /// of this server for external clients.
-    pub fn new(kinds: &Kinds, health: &[String], advertise: Option<SocketAddr>) -> Self {
-        Self::of(kinds.iter().map(|kind| &*kind.info), health, advertise)
+    pub(crate) fn new(
+        kinds: &Kinds,
+        extensions: &Extensions,
+        health: &[String],
+        advertise: Option<SocketAddr>,
+    ) -> Self {
+        Self::of(kinds.iter().map(|kind| &*kind.info), extensions, health, advertise)
     }
 
-    fn of<'a>(kinds: impl Iterator<Item = &'a Info>, health: &[String], advertise: Option<SocketAddr>) -> Self {
-        let groups = groups(kinds);
+    fn of<'a>(
+        kinds: impl Iterator<Item = &'a Info>,
+        extensions: &'a Extensions,
+        health: &[String],
+        advertise: Option<SocketAddr>,
+    ) -> Self {
+        let groups = groups(kinds, extensions);
         let json = HeaderValue::from_static("application/json");
         let mut legacy: HashMap<String, Document> = legacy::documents(&groups, advertise)
             .into_iter()
@@ -167,15 +192,29 @@ fn wants_aggregated(headers: &HeaderMap) -> bool {
     false
 }
 
-/// The groups of these kinds, sorted by name, their kinds sorted by resource.
-fn groups<'a>(kinds: impl Iterator<Item = &'a Info>) -> Vec<Group<'a>> {
-    let mut kinds: Vec<&Info> = kinds.collect();
-    kinds.sort_by_cached_key(|&info| (priority(&info.group), &info.group, preference(&info.version), &info.resource));
-    let group = |kinds: &[&'a Info]| {
-        let versions = kinds.chunk_by(|a, b| a.version == b.version);
-        Group { name: &kinds[0].group, versions: versions.map(|kinds| (&*kinds[0].version, kinds.to_vec())).collect() }
-    };
-    kinds.chunk_by(|a, b| a.group == b.group).map(group).collect()
+/// The groups and their versions in the order of preference, their kinds sorted by resource.
+fn groups<'a>(kinds: impl Iterator<Item = &'a Info>, extensions: &'a Extensions) -> Vec<Group<'a>> {
+    let mut kinds: Vec<&Info> = kinds.filter(|info| !extensions.hide(&info.group, &info.version)).collect();
+    kinds.sort_by_key(|&info| (&info.group, &info.version, &info.resource));
+    let mut by_name: BTreeMap<&str, Group> = BTreeMap::new();
+    for kinds in kinds.chunk_by(|a, b| a.group == b.group && a.version == b.version) {
+        by_name.entry(&kinds[0].group).or_default().versions.push((&kinds[0].version, kinds.to_vec()));
+    }
+    for extension in extensions.iter() {
+        let group = by_name.entry(&extension.group).or_default();
+        group.versions.push((&extension.version, Vec::new()));
+        group.extensions.push(extension);
+    }
+    let mut groups: Vec<Group> = by_name.into_iter().map(|(name, group)| Group { name, ..group }).collect();
+    for group in &mut groups {
+        let mut versions = std::mem::take(&mut group.versions);
+        versions.sort_by_cached_key(|&(version, _)| (Reverse(group.priorities(version).1), preference(version)));
+        group.versions = versions;
+    }
+    groups.sort_by_cached_key(|group| {
+        Reverse(group.versions.iter().map(|(version, _)| group.priorities(version).0).max())
+    });
+    groups
 }
 
 /// A key that sorts versions by preference: `v2`, `v1`, `v2beta1`, `v1beta2`, `v1beta1`, `v1alpha1`, then all other names.
@@ -187,36 +226,46 @@ pub(crate) fn preference(version: &str) -> impl Ord + use<'_> {
             [(0, "alpha"), (1, "beta")].into_iter().find_map(split).unwrap_or((2, (rest, "0")));
         Some((maturity, major.parse().ok()?, minor.parse().ok()?))
     };
-    (std::cmp::Reverse(numbers()), version)
+    (Reverse(numbers()), version)
 }
 
-/// Position of a group in kube-apiserver's order, which clients use as the order of preference.
-fn priority(group: &str) -> usize {
-    const ORDER: &[&str] = &[
-        "",
-        "apiregistration.k8s.io",
-        "apps",
-        "events.k8s.io",
-        "authentication.k8s.io",
-        "authorization.k8s.io",
-        "autoscaling",
-        "batch",
-        "certificates.k8s.io",
-        "networking.k8s.io",
-        "policy",
-        "rbac.authorization.k8s.io",
-        "storage.k8s.io",
-        "admissionregistration.k8s.io",
-        "apiextensions.k8s.io",
-        "scheduling.k8s.io",
-        "coordination.k8s.io",
-        "node.k8s.io",
-        "discovery.k8s.io",
-        "resource.k8s.io",
-        "flowcontrol.apiserver.k8s.io",
-        "storagemigration.k8s.io",
-    ];
-    ORDER.iter().position(|known| *known == group).unwrap_or(ORDER.len())
+/// The priorities of a local group and of its version, as in kube-apiserver's APIServices. Clients prefer higher ones.
+pub(crate) fn priorities(group: &str, version: &str) -> (i64, i64) {
+    let of_group = match group {
+        "" => 18_000,
+        "apiregistration.k8s.io" => 18_000,
+        "apps" => 17_800,
+        "events.k8s.io" => 17_750,
+        "authentication.k8s.io" => 17_700,
+        "authorization.k8s.io" => 17_600,
+        "autoscaling" => 17_500,
+        "batch" => 17_400,
+        "certificates.k8s.io" => 17_300,
+        "networking.k8s.io" => 17_200,
+        "policy" => 17_100,
+        "rbac.authorization.k8s.io" => 17_000,
+        "storage.k8s.io" => 16_800,
+        "admissionregistration.k8s.io" => 16_700,
+        "apiextensions.k8s.io" => 16_700,
+        "scheduling.k8s.io" => 16_600,
+        "coordination.k8s.io" => 16_500,
+        "node.k8s.io" => 16_300,
+        "discovery.k8s.io" => 16_200,
+        "resource.k8s.io" => 16_200,
+        "flowcontrol.apiserver.k8s.io" => 16_100,
+        "storagemigration.k8s.io" => 15_800,
+        "metrics.k8s.io" => 100,
+        // Custom resources.
+        _ => return (1000, 100),
+    };
+    let of_version = match (group, version) {
+        ("", _) => 1,
+        ("resource.k8s.io" | "flowcontrol.apiserver.k8s.io", "v1") => 21,
+        (_, "v1") => 15,
+        (_, "v2") => 30,
+        _ => 9,
+    };
+    (of_group, of_version)
 }
 
 /// The `storageVersionHash` of kube-apiserver: a digest of group, version and kind as stored.

@@ -12,6 +12,7 @@ mod create;
 mod delete;
 mod deletecollection;
 mod evict;
+mod extension;
 mod get;
 pub(crate) mod kubelets;
 mod list;
@@ -24,6 +25,7 @@ mod pieces;
 pub mod pretty;
 mod protobuf;
 mod proxy;
+mod resource_metrics;
 mod reviews;
 mod selectors;
 mod table;
@@ -58,6 +60,7 @@ pub struct Handlers {
     tokens: Arc<Tokens>,
     kubelets: Option<Kubelets>,
     forwarded: Forwarded,
+    summaries: resource_metrics::Summaries,
     /// Cancelled when the server shuts down, which ends watches.
     closing: CancellationToken,
 }
@@ -89,7 +92,14 @@ impl Handlers {
         kubelets: Option<Kubelets>,
         closing: CancellationToken,
     ) -> Self {
-        Self { registry, tokens, kubelets, forwarded: Forwarded::default(), closing }
+        Self {
+            registry,
+            tokens,
+            kubelets,
+            forwarded: Forwarded::default(),
+            summaries: resource_metrics::Summaries::new(),
+            closing,
+        }
     }
 
     pub fn registry(&self) -> &Arc<Registry> {
@@ -98,7 +108,7 @@ impl Handlers {
 
     /// True if a kind is served at the path, so that no other handler is responsible for it.
     pub fn serves(&self, cx: &RequestContext) -> bool {
-        cx.kind(&self.registry).is_some()
+        cx.kind(&self.registry).is_some() || self.extension(cx).is_some()
     }
 
     /// Responds to a request for a resource. It has been authenticated and authorized.
@@ -124,7 +134,7 @@ impl Handlers {
         let kind = form.and_then(|form| self.registry.kinds().stored(form.group, form.resource)).unwrap_or(shown);
         let has_objects = kind.info.stored || kind.strategy.computed().is_some();
         let is_stored = has_objects && (info.subresource().is_empty() || info.verb() != Verb::Create);
-        let output = if kind.custom().is_some() && info.subresource() != "scale" {
+        let output = if (kind.custom().is_some() && info.subresource() != "scale") || kind.info.is_metrics() {
             negotiate::output_of_custom(&head.headers)
         } else if is_stored {
             negotiate::output(&head.headers)
@@ -189,7 +199,7 @@ impl Call<'_> {
             _ => false,
         };
         let computed = self.kind.strategy.computed();
-        if !self.kind.info.stored && !on_collection && computed.is_none() {
+        if !self.kind.info.stored && !on_collection && computed.is_none() && !self.kind.info.is_metrics() {
             return Err(Status::unknown_resource());
         }
         if !verbs.contains(&verb.as_str()) || misplaced || self.head.method == Method::HEAD {
@@ -201,6 +211,7 @@ impl Call<'_> {
             return self.computed(computed).await;
         }
         match verb {
+            _ if self.kind.info.is_metrics() => self.resource_metrics().boxed().await,
             Verb::Get => self.get().await,
             Verb::List => self.list().await,
             Verb::Watch => self.watch().await,

@@ -5,6 +5,7 @@
 //! starts everything.
 
 pub mod admission;
+mod aggregation;
 pub mod audit;
 pub mod auth;
 pub mod bootstrap;

@@ -9,6 +9,7 @@ mod descriptions;
 mod operations;
 mod paths;
 
+use crate::aggregation::Extensions;
 use crate::filters::compress;
 use crate::http::{Body, Query, respond};
 use crate::registry::Info;
@@ -47,13 +48,14 @@ pub struct OpenApi {
 struct Group {
     /// `api/v1`, `apis/apps/v1`.
     path: String,
+    /// Empty if the document comes from an extension API server.
     kinds: Vec<Arc<Info>>,
     document: OnceLock<Document>,
 }
 
 /// A generated document.
-#[derive(Debug)]
-struct Document {
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Document {
     gzip: Bytes,
     etag: HeaderValue,
     hash: String,
@@ -61,8 +63,18 @@ struct Document {
 
 impl OpenApi {
     /// Documents for these kinds, generated on demand.
-    pub fn new(kinds: &Kinds) -> Self {
-        Self::of(Schema::built_in(), kinds.iter().map(|kind| Arc::clone(&kind.info)))
+    pub(crate) fn new(kinds: &Kinds, extensions: &Extensions) -> Self {
+        let local = kinds.iter().map(|kind| Arc::clone(&kind.info));
+        let mut all = Self::of(
+            Schema::built_in(),
+            local.filter(|info| !info.is_metrics() && !extensions.hide(&info.group, &info.version)),
+        );
+        all.groups.extend(extensions.iter().filter_map(|extension| {
+            let document = extension.findings.openapi.clone()?.into();
+            Some(Arc::new(Group { path: extension.path(), kinds: Vec::new(), document }))
+        }));
+        all.groups.sort_by(|a, b| a.path.cmp(&b.path));
+        all
     }
 
     fn of(schema: &Arc<Schema>, kinds: impl Iterator<Item = Arc<Info>>) -> Self {
@@ -89,7 +101,7 @@ impl OpenApi {
 
     /// Takes over the documents of the group versions whose kinds have not changed.
     pub(crate) fn reusing(mut self, previous: &Self) -> Self {
-        for group in &mut self.groups {
+        for group in self.groups.iter_mut().filter(|group| !group.kinds.is_empty()) {
             if let Ok(at) = previous.groups.binary_search_by(|old| old.path.cmp(&group.path))
                 && previous.groups[at].kinds.iter().map(Arc::as_ptr).eq(group.kinds.iter().map(Arc::as_ptr))
             {
@@ -140,11 +152,12 @@ impl OpenApi {
 
     fn v2(&self, headers: &HeaderMap) -> Response<Body> {
         let make = || {
-            let documents: Vec<serde_json::Value> = self
-                .groups
-                .iter()
-                .map(|group| paths::document(&self.schema, &group.path, &group.kinds, Dialect::V2))
-                .collect();
+            let (remote, local): (Vec<_>, Vec<_>) = self.groups.iter().partition(|group| group.kinds.is_empty());
+            let local = local.iter().map(|group| paths::document(&self.schema, &group.path, &group.kinds, Dialect::V2));
+            let remote =
+                remote.iter().filter_map(|group| serde_json::from_slice(&group.document.get()?.content()).ok());
+            // The first schema of a name is kept, so an extension cannot replace ObjectMeta.
+            let documents: Vec<serde_json::Value> = local.chain(remote).collect();
             openapi_v2::from_v3("Kubernetes", "1.37", &documents)
         };
         if accepts(headers, |media_type| openapi_v2::PROTOBUF_MEDIA_TYPES.contains(&media_type)) {
@@ -186,7 +199,7 @@ impl Group {
 }
 
 impl Document {
-    fn new(content: &[u8]) -> Self {
+    pub(crate) fn new(content: &[u8]) -> Self {
         let hash: String = Sha256::digest(content).iter().map(|byte| format!("{byte:02X}")).collect();
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         let gzip = encoder.write_all(content).and_then(|()| encoder.finish());

@@ -17,6 +17,7 @@
 
 pub mod admissionregistration;
 pub mod apiextensions;
+pub mod apiregistration;
 pub mod apps;
 pub mod authentication;
 pub mod authorization;
@@ -28,6 +29,7 @@ pub mod core;
 pub mod discovery;
 pub mod events;
 pub mod flowcontrol;
+pub mod metrics;
 pub mod networking;
 pub mod node;
 pub mod policy;
@@ -76,6 +78,7 @@ pub static TABLE: &[&dyn Strategy] = &[
     &admissionregistration::binding::VALIDATING,
     &admissionregistration::webhooks::VALIDATING,
     &apiextensions::CustomResourceDefinition,
+    &apiregistration::api_service::ApiService,
     &apps::controller_revision::ControllerRevision,
     &apps::daemon_set::DaemonSet,
     &apps::deployment::Deployment,
@@ -99,6 +102,10 @@ pub static TABLE: &[&dyn Strategy] = &[
     &events::event::Event,
     &flowcontrol::flow_schema::FlowSchema,
     &flowcontrol::priority_level::PriorityLevelConfiguration,
+    &metrics::NODES,
+    &metrics::PODS,
+    &metrics::BETA_NODES,
+    &metrics::BETA_PODS,
     &networking::ingress_class::IngressClass,
     &networking::ingress::Ingress,
     &networking::ip_address::IpAddress,

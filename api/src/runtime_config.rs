@@ -51,9 +51,12 @@ impl RuntimeConfig {
         }
     }
 
-    /// True if a built-in kind is switched on.
+    /// True if a built-in kind is switched on. The beta version of the metrics API is the one that most clients use.
     pub(crate) fn serves(&self, kind: &Info) -> bool {
-        keys(kind).iter().find_map(|key| self.0.get(key).copied()).unwrap_or(maturity(&kind.version) == "ga")
+        keys(kind)
+            .iter()
+            .find_map(|key| self.0.get(key).copied())
+            .unwrap_or(maturity(&kind.version) == "ga" || kind.is_metrics())
     }
 }
 

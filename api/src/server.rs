@@ -18,7 +18,7 @@ use crate::auth::x509::{Verifier, X509Error};
 use crate::bootstrap::hooks::{Hook, Hooks};
 use crate::bootstrap::identity::Identity;
 use crate::bootstrap::{self, ClientCa, Keeper};
-use crate::config::{AuditConfig, Config, KubeletClient};
+use crate::config::{AuditConfig, Config, FrontProxy, KubeletClient};
 use crate::fairness::Fairness;
 use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::Blocked;
@@ -30,7 +30,7 @@ use crate::http::accept::Acceptor;
 use crate::http::connections::Connections;
 use crate::http::tls::{self, ServerTls, TlsError, TlsMaterial};
 use crate::registry::{Registry, Settings};
-use crate::resources;
+use crate::{aggregation, resources};
 use api_machinery::status::Status;
 use api_storage::{Reencrypted, StorageError};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -42,7 +42,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -51,6 +51,7 @@ pub const DRAIN_SECONDS_MAX: u64 = 60;
 
 const ACCEPT: TaskKind = TaskKind { name: "api-accept", on_error: OnError::ShutDown };
 const SYSTEM_OBJECTS: TaskKind = TaskKind { name: "api-system-objects", on_error: OnError::Log };
+const AGGREGATOR: TaskKind = TaskKind { name: "api-aggregator", on_error: OnError::ShutDown };
 const POLICY: TaskKind = TaskKind { name: "api-policy", on_error: OnError::ShutDown };
 const FAIRNESS: TaskKind = TaskKind { name: "api-fairness", on_error: OnError::ShutDown };
 const EXTERNAL_AUTH: TaskKind = TaskKind { name: "api-external-auth", on_error: OnError::ShutDown };
@@ -70,6 +71,8 @@ pub enum StartError {
     Key(#[from] KeyError),
     #[error("failed to listen on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },
+    #[error("failed to read the APIServices: {0}")]
+    Aggregation(Status),
     #[error("failed to read the RBAC policy: {0}")]
     Policy(#[from] feed::FeedError),
     /// Namespaces, roles or other objects that every cluster has could not be written.
@@ -95,6 +98,8 @@ pub struct Handle {
     app: Arc<App>,
     tls: Arc<ServerTls>,
     client_ca: Arc<ClientCa>,
+    front_proxy: watch::Sender<Option<FrontProxy>>,
+    front_proxy_ca: Arc<ClientCa>,
     kubelets: Kubelets,
     addresses: Arc<[SocketAddr]>,
     tasks: TaskTracker,
@@ -120,6 +125,8 @@ pub fn start(config: Config, supervisor: &Supervisor) -> LocalBoxFuture<'_, Resu
 async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle, StartError> {
     let client_ca = tls::certificates(&config.client_ca_pem, "the client CA")?;
     let tls = Arc::new(ServerTls::new(tls::server_config(&config.tls, &client_ca)?));
+    let front_proxy_ca = config.front_proxy.as_ref().map(front_proxy_ca).transpose()?;
+    let front_proxy_ca = Arc::new(ClientCa::new(front_proxy_ca.unwrap_or_default()));
     let key = SigningKey::from_pem(&config.service_account_signing_key_pem)?;
     let kubelets = Kubelets::new(&config.kubelet_client).map_err(StartError::NodeClient)?;
     let storage = &config.storage;
@@ -172,6 +179,10 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         fairness.load().await.map_err(StartError::FlowControl)?;
     }
 
+    let (front_proxy, identity) = watch::channel(config.front_proxy.clone());
+    let aggregator =
+        aggregation::Aggregator::load(Arc::clone(&registry), identity).await.map_err(StartError::Aggregation)?;
+
     let shutdown = checks::Shutdown::default();
     let streams = CancellationToken::new();
     let health = Health::new(checks::all(storage, &hooks, &shutdown));
@@ -196,7 +207,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
 
     let client_ca = Arc::new(ClientCa::new(client_ca));
     let (tasks, delay) = (TaskTracker::new(), config.shutdown_delay);
-    let handle = Handle { app, tls, client_ca, kubelets, addresses, tasks, delay };
+    let handle = Handle { app, tls, client_ca, front_proxy, front_proxy_ca, kubelets, addresses, tasks, delay };
     let stop = handle.app.stop.clone();
     supervisor.spawn(POLICY, async move { policy.run(stop).await });
     supervisor.spawn(BLOCKED, blocked.run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
@@ -208,10 +219,12 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     if let Some(fairness) = fairness {
         supervisor.spawn(FAIRNESS, fairness.run(Arc::clone(&flow_control_changed), handle.app.stop.clone()));
     }
+    supervisor.spawn(AGGREGATOR, aggregator.run(handle.app.stop.clone()));
     let keeper = Keeper {
         registry: Arc::clone(&handle.app.registry),
         advertise,
         client_ca: Arc::clone(&handle.client_ca),
+        front_proxy_ca: Arc::clone(&handle.front_proxy_ca),
         identity: Identity::new(&config.hostname, advertise),
         hooks,
         flow_control_changed,
@@ -278,6 +291,16 @@ impl Handle {
         Ok(())
     }
 
+    /// Replaces [`Config::front_proxy`].
+    ///
+    /// # Errors
+    /// Its CA cannot be read.
+    pub fn replace_front_proxy(&self, identity: FrontProxy) -> Result<(), StartError> {
+        self.front_proxy_ca.replace(front_proxy_ca(&identity)?);
+        self.front_proxy.send_replace(Some(identity));
+        Ok(())
+    }
+
     /// Encrypts all objects in the store with the current keys. Returns the result of each resource that the configuration of
     /// the encryption names.
     ///
@@ -327,6 +350,10 @@ impl Handle {
             tracing::warn!(connections = self.tasks.len(), "timed out waiting for running requests");
         }
     }
+}
+
+fn front_proxy_ca(identity: &FrontProxy) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, TlsError> {
+    tls::certificates(&identity.ca_pem, "the front-proxy CA")
 }
 
 /// True if other machines may reach the address, so that it can be advertised in endpoints.

@@ -34,9 +34,26 @@ pub(crate) fn is_unserved(error: &Error) -> bool {
 
 /// Returns all kinds in all versions, without subresources.
 pub(crate) async fn kinds(client: &Client) -> Result<Vec<Kind>, Error> {
+    Ok(kinds_and_gaps(client).await?.0)
+}
+
+/// Also returns the group versions whose kinds are unknown, because their extension API server is unavailable.
+pub(crate) async fn kinds_and_gaps(client: &Client) -> Result<(Vec<Kind>, Vec<String>), Error> {
     let (core, others) =
         tokio::try_join!(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated())?;
-    Ok(core.items.into_iter().chain(others.items).flat_map(kinds_of).collect())
+    let gaps = others.items.iter().flat_map(gaps_of).collect();
+    Ok((core.items.into_iter().chain(others.items).flat_map(kinds_of).collect(), gaps))
+}
+
+/// The groups of metrics have no gaps, because they store no objects.
+fn gaps_of(group: &APIGroupDiscovery) -> Vec<String> {
+    let name = group.metadata.as_ref().and_then(|metadata| metadata.name.as_deref()).unwrap_or_default();
+    if matches!(name, "metrics.k8s.io" | "custom.metrics.k8s.io" | "external.metrics.k8s.io") {
+        return Vec::new();
+    }
+    let unknown =
+        group.versions.iter().filter(|one| one.freshness.as_deref() == Some("Stale") && one.resources.is_empty());
+    unknown.map(|one| format!("{name}/{}", one.version.as_deref().unwrap_or_default())).collect()
 }
 
 /// Returns the kinds of a group, whose versions are in order of preference.
@@ -76,6 +93,16 @@ pub(crate) fn find<'a>(kinds: &'a [Kind], api_version: &str, kind: &str) -> Resu
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn only_unknown_kinds_that_may_be_stored_are_gaps() {
+        let versions = json!([{"version": "v1", "freshness": "Stale"}, {"version": "v2", "freshness": "Current"},
+            {"version": "v3", "freshness": "Stale", "resources": [{"resource": "known"}]}]);
+        let gaps =
+            |name| gaps_of(&serde_json::from_value(json!({"metadata": {"name": name}, "versions": versions})).unwrap());
+        assert_eq!(gaps("g"), ["g/v1"]);
+        assert!(gaps("custom.metrics.k8s.io").is_empty());
+    }
 
     #[test]
     fn a_kind_is_preferred_in_the_first_version_that_has_it() {

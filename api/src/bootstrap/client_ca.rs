@@ -1,7 +1,9 @@
-//! Publishes the CA of client certificates in a ConfigMap, which extension API servers read for delegated authentication (in
-//! Kubernetes: `pkg/controlplane/controller/clusterauthenticationtrust`).
+//! Publishes the CAs of clients and of the front proxy in a ConfigMap, which extension API servers read for delegated
+//! authentication (in Kubernetes: `pkg/controlplane/controller/clusterauthenticationtrust`).
 
 use super::Bootstrap;
+use crate::aggregation::proxy;
+use crate::config::FrontProxy;
 use crate::registry::Part;
 use api_machinery::status::Status;
 use api_machinery::value;
@@ -17,6 +19,15 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "client-ca-file";
+const PROXY_KEY: &str = "requestheader-client-ca-file";
+/// Lists in JSON, each with the item that this server needs in it.
+const PROXY_LISTS: [(&str, &str); 5] = [
+    ("requestheader-allowed-names", FrontProxy::NAME),
+    ("requestheader-username-headers", proxy::USER),
+    ("requestheader-uid-headers", proxy::UID),
+    ("requestheader-group-headers", proxy::GROUP),
+    ("requestheader-extra-headers-prefix", proxy::EXTRA_PREFIX),
+];
 /// Characters per line of a PEM block.
 const LINE_CHARS: usize = 64;
 
@@ -47,33 +58,39 @@ impl ClientCa {
 
 /// Adds the certificates to the published ones, and deletes those that this server does not trust any more. Certificates of other
 /// servers are kept until they expire, because only some servers know the new CA while it is being replaced.
-pub(super) async fn write(bootstrap: &Bootstrap<'_>, client_ca: &ClientCa) -> Result<(), Status> {
-    let client_ca = client_ca.0.read().clone();
+pub(super) async fn write(bootstrap: &Bootstrap<'_>, client_ca: &ClientCa, proxy_ca: &ClientCa) -> Result<(), Status> {
+    let (client_ca, proxy_ca) = (client_ca.0.read().clone(), proxy_ca.0.read().clone());
     let kind = bootstrap.kind("", "configmaps")?;
     let cx = bootstrap.cx(NAMESPACE);
-    let wanted = |known: &str| combined(known, &client_ca, cx.now);
+    let wanted = |old: &Value| completed(old, &client_ca, &proxy_ca, cx.now);
     match bootstrap.find(kind, NAMESPACE, NAME).await? {
-        Some(map) if wanted(published(&map)) == published(&map) => Ok(()),
-        Some(_) => {
-            let change = |old: &Value| {
-                let mut new = old.clone();
-                value::set(&mut new, &["data", KEY], wanted(published(old)));
-                Ok(new)
-            };
-            bootstrap.registry.update(kind, &cx, NAME, Part::Main, change).await.map(drop)
-        }
+        Some(map) if wanted(&map) == map => Ok(()),
+        Some(_) => bootstrap.registry.update(kind, &cx, NAME, Part::Main, |old| Ok(wanted(old))).await.map(drop),
         None => {
             let metadata = json!({"name": NAME, "namespace": NAMESPACE});
-            let data = json!({KEY: wanted("")});
             bootstrap
-                .create(kind, json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata, "data": data}))
+                .create(kind, wanted(&json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata})))
                 .await
         }
     }
 }
 
-fn published(map: &Value) -> &str {
-    value::str_or_empty(map, &["data", KEY])
+/// The ConfigMap with the entries of this server.
+fn completed(old: &Value, client_ca: &Certificates, proxy_ca: &Certificates, now: Timestamp) -> Value {
+    let (mut new, published) = (old.clone(), |key| value::str_or_empty(old, &["data", key]));
+    value::set(&mut new, &["data", KEY], combined(published(KEY), client_ca, now));
+    if proxy_ca.trusted.is_empty() {
+        return new;
+    }
+    value::set(&mut new, &["data", PROXY_KEY], combined(published(PROXY_KEY), proxy_ca, now));
+    for (key, own) in PROXY_LISTS {
+        let mut items: Vec<String> = serde_json::from_str(published(key)).unwrap_or_default();
+        if !items.iter().any(|item| item == own) {
+            items.push(own.to_owned());
+            value::set(&mut new, &["data", key], json!(items).to_string());
+        }
+    }
+    new
 }
 
 /// The known certificates and our own as PEM, without duplicates, removed and expired ones.

@@ -38,6 +38,7 @@ pub struct Keeper {
     pub advertise: Option<SocketAddr>,
     /// Certificates of the CA that signs client certificates.
     pub client_ca: Arc<client_ca::ClientCa>,
+    pub front_proxy_ca: Arc<client_ca::ClientCa>,
     pub identity: Identity,
     /// Records the startup tasks that are finished.
     pub hooks: Hooks,
@@ -82,7 +83,7 @@ impl Keeper {
         self.record(Hook::SystemNamespaces, namespaces::write(bootstrap).await);
         self.record(Hook::KubernetesService, service::write(bootstrap, self.advertise).await);
         self.record(Hook::ServiceCidr, service_cidr::write(bootstrap).await);
-        self.record(Hook::ClientCa, client_ca::write(bootstrap, &self.client_ca).await);
+        self.record(Hook::ClientCa, client_ca::write(bootstrap, &self.client_ca, &self.front_proxy_ca).await);
         self.record(Hook::Identity, identity::renew(bootstrap, &self.identity).await);
         if is_due(Hook::FlowControl, SYNCS_PER_FLOW_CONTROL) {
             self.record(Hook::FlowControl, flow_control::write(bootstrap).await);

@@ -17,6 +17,11 @@ fn item(group: &Group) -> Value {
         .versions
         .iter()
         .map(|(version, kinds)| {
+            if let Some(extension) = group.extension(version) {
+                let freshness = if extension.is_current() { "Current" } else { "Stale" };
+                let resources = extension.findings.resources.as_deref().unwrap_or_default();
+                return json!({"version": version, "resources": resources, "freshness": freshness});
+            }
             let resources: Vec<Value> = kinds.iter().map(|info| resource(info)).collect();
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })

@@ -50,7 +50,7 @@ static REVIEWS: KindInfo = KindInfo {
 
 fn discovery() -> Discovery {
     let kinds = [&REVIEWS, &DEPLOYMENTS, &PODS].map(Info::from);
-    Discovery::of(kinds.iter(), &["/livez".to_owned()], Some(([192, 0, 2, 1], 6443).into()))
+    Discovery::of(kinds.iter(), &Default::default(), &["/livez".to_owned()], Some(([192, 0, 2, 1], 6443).into()))
 }
 
 fn accept(value: &'static str) -> HeaderMap {

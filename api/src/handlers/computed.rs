@@ -11,7 +11,7 @@ use api_machinery::selector::{FieldSelector, LabelSelector};
 use api_machinery::status::Status;
 use api_machinery::{codec, meta, partial, value};
 use bytes::BytesMut;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 impl Call<'_> {
     /// One object, or a list of those that the selectors match.
@@ -33,27 +33,33 @@ impl Call<'_> {
             labels.matches_object(object)
                 && fields.matches(|field| (field == "metadata.name").then(|| meta::name(object)))
         };
-        let objects: Vec<Value> = objects.into_iter().filter(is_selected).collect();
+        self.computed_list(&mut objects.into_iter().filter(is_selected))
+    }
+
+    /// A list in the view that the client accepts. Each object is encoded before the next one is computed.
+    pub(super) fn computed_list(&self, objects: &mut dyn Iterator<Item = Value>) -> Result<Response<Body>, Status> {
         let output = self.output()?;
-        let (kind, api_version, items) = match output.view {
+        let (kind, api_version) = match output.view {
             View::Table(version) => {
                 let table = self.rows(version)?.all(objects).map_err(|error| self.kind.status(&error, ""))?;
                 return self.list_as(output, table, "rows");
             }
-            View::Object => {
-                let without_type = |mut object: Value| {
-                    ["kind", "apiVersion"].iter().for_each(|key| drop(value::remove(&mut object, &[key])));
-                    object
-                };
-                let items = objects.into_iter().map(without_type).collect();
-                (info.list_kind.clone(), &*self.kind.api_version, items)
-            }
-            View::Partial(version) | View::PartialList(version) => {
-                let items: Vec<Value> = objects.iter().map(|object| partial::from_value(version, object)).collect();
-                ("PartialObjectMetadataList".to_owned(), version.api_version(), items)
-            }
+            View::Object => (&*self.kind.info.list_kind, &*self.kind.api_version),
+            View::Partial(version) | View::PartialList(version) => ("PartialObjectMetadataList", version.api_version()),
         };
-        let list = json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": items});
-        self.list_as(output, BytesMut::from(codec::encode(&list)), "items")
+        let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{}},"items":["#);
+        let mut list = BytesMut::from(head.as_str());
+        for (at, mut object) in objects.enumerate() {
+            match output.view {
+                View::Partial(version) | View::PartialList(version) => object = partial::from_value(version, &object),
+                _ => ["kind", "apiVersion"].iter().for_each(|key| drop(value::remove(&mut object, &[key]))),
+            }
+            if at > 0 {
+                list.extend_from_slice(b",");
+            }
+            list.extend_from_slice(&codec::encode(&object));
+        }
+        list.extend_from_slice(b"]}");
+        self.list_as(output, list, "items")
     }
 }

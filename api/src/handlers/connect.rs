@@ -32,7 +32,7 @@ impl Call<'_> {
             "portforward" => self.port_forward().await,
             _ => self.command().await,
         };
-        Ok(counted.until_end(response?, &self.handlers.closing))
+        Ok(counted.until_end(response?, &self.handlers.closing, None))
     }
 
     /// Requires the verb `create`. A WebSocket begins with GET, for which the filter has only checked `get`.

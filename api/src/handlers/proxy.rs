@@ -40,7 +40,8 @@ impl Call<'_> {
             set(response.headers_mut(), LOCATION, forward::with_query(self.cx, &format!("{prefix}/")));
             return Ok(response);
         }
-        let mut request = forward::request(self.cx, self.head, if path.is_empty() { "/" } else { path }, body)?;
+        let mut request =
+            forward::request(self.cx, self.head, if path.is_empty() { "/" } else { path })?.map(|()| body.streamed());
         set(request.headers_mut(), HeaderName::from_static("x-forwarded-uri"), escape_path(info.path()));
         if names_html(request.headers(), ACCEPT) {
             // Links in compressed pages are not rewritten.
@@ -48,7 +49,7 @@ impl Call<'_> {
         }
         let reply = self.kubelets()?.send(&target, request, None).await.map_err(|error| match error {
             AskError::Forbidden(_) => target::not_allowed(),
-            error => Status::service_unavailable(format!("error trying to reach service: {error}")),
+            error => forward::unreachable(error),
         })?;
         let mut response = upgrade::relay(self.head, reply)?;
         if info.resource() == "nodes" {

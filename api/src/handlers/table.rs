@@ -83,7 +83,7 @@ impl Rows<'_> {
     }
 
     /// A table of objects that are not stored.
-    pub(super) fn all(&self, objects: Vec<Value>) -> Result<BytesMut, StorageError> {
+    pub(super) fn all(&self, objects: impl IntoIterator<Item = Value>) -> Result<BytesMut, StorageError> {
         let mut out = BytesMut::new();
         table::write_head_with(self.version, &self.columns(), &ListMeta::default(), &mut out);
         for (at, object) in objects.into_iter().enumerate() {

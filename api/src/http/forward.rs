@@ -3,12 +3,12 @@
 use crate::auth::UserInfo;
 use crate::auth::user::MASTERS;
 use crate::http::query::escape;
-use crate::http::{Body, BoxError, RequestBody, RequestContext};
+use crate::http::{Body, BoxError, RequestContext};
 use ::http::header::{HeaderName, HeaderValue, LOCATION};
 use ::http::request::Parts;
 use ::http::{Request, Response, StatusCode};
 use api_machinery::status::Status;
-use api_streams::{client, headers};
+use api_streams::headers;
 use bytes::Bytes;
 use http_body::Frame;
 use parking_lot::Mutex;
@@ -16,6 +16,8 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::Timeout;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Forwarded requests of all users; each has a socket. Further ones get 429, except those of `system:masters`.
@@ -26,22 +28,17 @@ const FORWARDED_PER_USER_MAX: usize = 1024;
 const BACKEND_BYTES: usize = 64 * 1024;
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The client's request with another path, which is not encoded yet.
+/// The head of the client's request with another path, which is not encoded yet.
 ///
 /// # Errors
 /// 400 if the URL becomes too long.
-pub(crate) fn request(
-    cx: &RequestContext,
-    head: &Parts,
-    path: &str,
-    body: RequestBody,
-) -> Result<Request<client::RequestBody>, Status> {
+pub(crate) fn request(cx: &RequestContext, head: &Parts, path: &str) -> Result<Request<()>, Status> {
     let mut headers = headers::forwarded(&head.headers);
     if let Some(address) = cx.address.map(|address| address.to_string()) {
         let hops: Vec<&str> = headers::items(&head.headers, FORWARDED_FOR).chain([address.as_str()]).collect();
         headers.extend(HeaderValue::try_from(hops.join(", ")).map(|hops| (FORWARDED_FOR, hops)));
     }
-    let request = Request::builder().method(&head.method).uri(with_query(cx, path)).body(body.streamed());
+    let request = Request::builder().method(&head.method).uri(with_query(cx, path)).body(());
     let mut request = request.map_err(|error| Status::bad_request(error.to_string()))?;
     *request.headers_mut() = headers;
     Ok(request)
@@ -59,6 +56,11 @@ pub(crate) fn escape_path(path: &str) -> String {
     escape(path, b"/:@$&+,;=")
 }
 
+/// kube-apiserver's 503 for a backend that does not respond.
+pub(crate) fn unreachable(error: impl std::fmt::Display) -> Status {
+    Status::service_unavailable(format!("error trying to reach service: {error}"))
+}
+
 /// Replaces a redirect by 502. Clients would send their credentials to its target (CVE-2020-8559, CVE-2022-3172).
 pub(crate) fn without_redirect(response: Response<Body>) -> Response<Body> {
     if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
@@ -68,7 +70,7 @@ pub(crate) fn without_redirect(response: Response<Body>) -> Response<Body> {
     response
 }
 
-/// Counts the forwarded requests of each user. Priority and fairness does not apply to them, because they may run for days.
+/// Counts the forwarded requests of each user. Priority and fairness does not limit those that may run for days.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Forwarded(Arc<Mutex<HashMap<String, usize>>>);
 
@@ -95,12 +97,18 @@ pub(crate) struct Counted {
 }
 
 impl Counted {
-    /// Counts the request until its response ends. A response that waits for its backend fails when `closing` is cancelled.
-    pub(crate) fn until_end(self, response: Response<Body>, closing: &CancellationToken) -> Response<Body> {
+    /// Counts the request until its response ends. A response that waits for its backend fails when `closing` is cancelled,
+    /// or after `limit`.
+    pub(crate) fn until_end(
+        self,
+        response: Response<Body>,
+        closing: &CancellationToken,
+        limit: Option<Duration>,
+    ) -> Response<Body> {
         if response.body().is_whole() {
             return response;
         }
-        let closing = Box::pin(closing.clone().cancelled_owned());
+        let closing = Box::pin(tokio::time::timeout(limit.unwrap_or(Duration::MAX), closing.clone().cancelled_owned()));
         response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(BACKEND_BYTES))
     }
 }
@@ -116,7 +124,7 @@ impl Drop for Counted {
 
 struct CountedBody {
     body: Body,
-    closing: Pin<Box<WaitForCancellationFutureOwned>>,
+    closing: Pin<Box<Timeout<WaitForCancellationFutureOwned>>>,
     _counted: Counted,
 }
 
@@ -126,7 +134,9 @@ impl http_body::Body for CountedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match Pin::new(&mut self.body).poll_frame(cx) {
-            Poll::Pending => self.closing.as_mut().poll(cx).map(|()| Some(Err("the server is shutting down".into()))),
+            Poll::Pending => {
+                self.closing.as_mut().poll(cx).map(|_| Some(Err("stopped waiting for the backend".into())))
+            }
             ready => ready,
         }
     }

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn every_kind_has_descriptions() {
-        for info in crate::resources::TABLE.iter().map(|strategy| strategy.info()) {
+        let all = crate::resources::TABLE.iter().map(|strategy| strategy.info());
+        for info in all.filter(|info| info.group != crate::resources::metrics::GROUP) {
             let definition = Schema::built_in().kind(info.group, info.version, info.kind).unwrap();
             assert!(DESCRIPTIONS.contains_key(&*definition.name), "{}", definition.name);
         }

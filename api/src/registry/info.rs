@@ -32,6 +32,11 @@ impl Info {
         (&self.group, &self.version, &self.kind)
     }
 
+    /// True for the kinds of the built-in metrics API. They have no schema.
+    pub fn is_metrics(&self) -> bool {
+        !self.stored && self.group == crate::resources::metrics::GROUP
+    }
+
     /// The subresource of that name.
     pub fn subresource(&self, name: &str) -> Option<&'static Subresource> {
         self.subresources.iter().find(|sub| sub.name == name)

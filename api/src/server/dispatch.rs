@@ -290,6 +290,9 @@ impl App {
         let outcome = match authorize::check(&self.authorizer, cx).await {
             Err(status) => Ok(unsniffed(handlers::refuse(cx.info.query(), request.headers(), &status))),
             Ok(()) if cx.info.has_empty_segment() => Ok(not_found()),
+            Ok(()) if let Some(extension) = self.handlers.extension(cx) => {
+                Box::pin(self.handlers.forward(extension, cx, request)).await
+            }
             Ok(()) if cx.info.is_resource() => Ok(self.handlers.serve(cx, request).await),
             Ok(()) => {
                 let (head, _) = request.into_parts();

@@ -57,14 +57,25 @@ async fn exchange(io: Io, request: Request<RequestBody>) -> Result<Reply, Error>
         let upgraded = drive(&mut connection, hyper::upgrade::on(&mut response)).await?;
         return Ok(Reply::Upgraded(headers::forwarded(response.headers()), Box::new(TokioIo::new(upgraded))));
     }
-    if status.is_informational() || (wants_upgrade && status < StatusCode::BAD_REQUEST) {
+    if wants_upgrade && status < StatusCode::BAD_REQUEST {
         return Err(Error::Upgrade(status.as_u16()));
     }
+    forwarded(response.map(|body| Body { body, connection })).map(Reply::Response)
+}
+
+/// The response to a request without an upgrade, reduced to the parts that a proxy forwards.
+///
+/// # Errors
+/// The backend has switched to another protocol.
+pub fn forwarded<B>(response: Response<B>) -> Result<Response<B>, Error> {
     let (head, body) = response.into_parts();
-    let mut response = Response::new(Body { body, connection });
-    *response.status_mut() = status;
+    if head.status.is_informational() {
+        return Err(Error::Upgrade(head.status.as_u16()));
+    }
+    let mut response = Response::new(body);
+    *response.status_mut() = head.status;
     *response.headers_mut() = headers::end_to_end(&head.headers);
-    Ok(Reply::Response(response))
+    Ok(response)
 }
 
 /// Runs the connection until a step of the request is complete. Errors of the connection reach the step.

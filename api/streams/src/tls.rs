@@ -21,7 +21,7 @@ pub static UNVERIFIED: LazyLock<TlsConnector> = LazyLock::new(|| {
 
 /// Accepts every certificate, but verifies that the server has its private key.
 #[derive(Debug)]
-pub struct AcceptAnyCertificate(pub Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
 impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(

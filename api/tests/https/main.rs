@@ -1,5 +1,6 @@
 //! Tests of the complete API server over HTTPS, with an in-memory store and temporary certificates.
 
+mod aggregation;
 mod attacks;
 mod audit;
 mod backend;
@@ -63,6 +64,7 @@ async fn configured(store: Arc<dyn store_client::Store>, change: impl FnOnce(&mu
         service_cidr: "10.96.0.0/16".parse().expect("a network"),
         node_port_range: 30_000..=32_767,
         kubelet_client: kubelet_client(&ca),
+        front_proxy: None,
         hostname: "localhost".to_owned(),
         advertise: None,
         storage: Storage::new(store, ContinueKey::new(b"test")),

@@ -18,7 +18,7 @@ const LISTED_MAX: u32 = 500;
 /// Deletes all objects, first the pods and the others when no pod is left. Returns the objects that remain and all errors.
 pub(super) async fn empty(client: &Client, namespace: &str) -> Findings {
     let mut findings = Findings::default();
-    let mut kinds = match discover::kinds(client).await {
+    let (mut kinds, gaps) = match discover::kinds_and_gaps(client).await {
         Ok(kinds) => kinds,
         Err(error) => {
             findings.discovery = Some(error_message(&error));
@@ -36,6 +36,15 @@ pub(super) async fn empty(client: &Client, namespace: &str) -> Findings {
         if is_pods(kind) && !findings.is_empty() {
             break;
         }
+    }
+    if !gaps.is_empty() {
+        let failed: Vec<String> =
+            gaps.iter().map(|gap| format!("{gap}: stale GroupVersion discovery: {gap}")).collect();
+        findings.discovery = Some(format!(
+            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
+            gaps.len(),
+            failed.join(", ")
+        ));
     }
     findings
 }

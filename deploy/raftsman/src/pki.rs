@@ -8,6 +8,7 @@
 //! encryption.yaml                      encrypts objects in the store; missing if they are not encrypted
 //! admin.crt admin.key                  CN=kubernetes-admin, O=system:masters
 //! kubelet-client.crt kubelet-client.key   client certificate of the API server for requests to nodes
+//! front-proxy-ca.crt .key, front-proxy-client.crt .key   for requests to extension API servers; may differ between servers
 //! NAME.apiserver.crt .key, NAME.kubelet.crt .key, NAME.store.crt .key   one set per server
 //! ```
 //! Keys have mode 0600. Servers renew a leaf when a third of its lifetime is left, when it lacks a name that the server now
@@ -24,6 +25,7 @@ pub(crate) use read::Facts;
 
 use crate::files;
 use anyhow::{Context, Result, bail};
+use api::config::FrontProxy;
 use clap::Args;
 use issue::Leaf;
 use std::fs::File;
@@ -75,6 +77,10 @@ pub(crate) struct Pki {
 
 /// The authorities, by the names of their files.
 const AUTHORITIES: [&str; 2] = ["ca", "store-ca"];
+
+/// The authority that extension API servers trust to name the user of a request. Each server publishes its own in a ConfigMap, so
+/// it is not exchanged between servers.
+const FRONT_PROXY_CA: &str = "front-proxy-ca";
 
 /// A certificate chain and its key, PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -164,6 +170,24 @@ impl Pki {
         self.ensure("store-ca", &format!("{name}.store"), &server(name, Use::Both, local))
     }
 
+    /// The identity towards extension API servers. It is created, with a new authority, if the certificate of that is missing.
+    ///
+    /// # Errors
+    /// A file cannot be read or written.
+    pub(crate) fn front_proxy(&self) -> Result<FrontProxy> {
+        let (_lock, leaf) = (self.lock()?, Leaf::client(FrontProxy::NAME, None));
+        if !self.certificate_file(FRONT_PROXY_CA).is_file() {
+            let authority = issue::authority("raftsman-front-proxy-ca", AUTHORITY_LIFETIME)?;
+            self.write(FrontProxy::NAME, &issue::leaf(&authority, &leaf, issue::LEAF_LIFETIME)?)?;
+            // Last, so that both are made again after a crash.
+            self.write(FRONT_PROXY_CA, &authority)?;
+        }
+        self.ensure(FRONT_PROXY_CA, FrontProxy::NAME, &leaf)?;
+        let Pair { certificate, key } = self.pair(FrontProxy::NAME)?;
+        let ca = files::read(&self.certificate_file(FRONT_PROXY_CA))?;
+        Ok(FrontProxy { cert_pem: certificate.into(), key_pem: key.into(), ca_pem: ca.into() })
+    }
+
     /// Renews all certificates that are due, or whose authority has been replaced, also copies of those of other servers.
     ///
     /// # Errors
@@ -243,7 +267,7 @@ impl Pki {
             let mut trusted = read::split(&trusted).into_iter().filter_map(|pem| Facts::of(&pem).ok());
             trusted.any(|facts| facts.subject == leaf.issuer)
         };
-        AUTHORITIES.into_iter().find(has_signed)
+        AUTHORITIES.into_iter().chain([FRONT_PROXY_CA]).find(has_signed)
     }
 
     /// The certificate and key of an authority. While it is replaced, its file has the certificates of both, and the key

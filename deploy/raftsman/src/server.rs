@@ -175,6 +175,7 @@ fn api_config(
         service_cidr: config.service_cidr,
         node_port_range: config.node_ports.clone(),
         kubelet_client: kubelet_client(&pki.pair("kubelet-client")?, &ca),
+        front_proxy: Some(pki.front_proxy()?),
         hostname: config.hostname.clone(),
         advertise: Some(SocketAddr::new(config.advertise_address, config.secure_port)),
         storage: api_storage::Storage::encrypted(member.client(), continue_key, encryption),

@@ -38,6 +38,7 @@ struct Files {
     serving: Pair,
     ca: String,
     kubelet_client: Pair,
+    front_proxy: api::config::FrontProxy,
     admin: Pair,
     store: Pair,
     store_ca: String,
@@ -56,6 +57,7 @@ impl Files {
             serving: pki.pair(&format!("{server}.apiserver"))?,
             ca: pki.ca_certificate()?,
             kubelet_client: pki.pair("kubelet-client")?,
+            front_proxy: pki.front_proxy()?,
             admin: pki.pair("admin")?,
             store: pki.pair(&format!("{server}.store"))?,
             store_ca: crate::files::read(&pki.certificate_file("store-ca"))?,
@@ -99,6 +101,7 @@ impl Certificates {
         if found == self.used {
             return Ok(false);
         }
+        running.api.replace_front_proxy(found.front_proxy.clone())?;
         running.api.replace_certificates(
             &material(&found),
             found.ca.as_bytes(),

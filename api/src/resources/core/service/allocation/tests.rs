@@ -301,6 +301,7 @@ async fn a_server_becomes_ready_although_the_address_of_its_service_is_taken() {
         registry,
         advertise: None,
         client_ca: Arc::default(),
+        front_proxy_ca: Arc::default(),
         identity,
         hooks: hooks.clone(),
         flow_control_changed: Arc::default(),

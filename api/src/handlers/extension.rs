@@ -1,0 +1,32 @@
+//! Requests for a group version that an extension API server serves.
+
+use super::Handlers;
+use crate::aggregation::{Extension, proxy};
+use crate::filters::capacity::Slot;
+use crate::filters::deadline;
+use crate::http::{Body, RequestBody, RequestContext};
+use ::http::{Request, Response, StatusCode};
+use api_machinery::status::Status;
+
+impl Handlers {
+    /// The extension that serves the path of a request.
+    pub(crate) fn extension<'a>(&self, cx: &'a RequestContext) -> Option<&'a Extension> {
+        cx.snapshot(&self.registry).extensions().route(&cx.info)
+    }
+
+    /// Forwards a request that has been authenticated and authorized.
+    pub(crate) async fn forward(
+        &self,
+        extension: &Extension,
+        cx: &RequestContext,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Body>, Status> {
+        let (head, body) = request.into_parts();
+        let counted = self.forwarded.begin(&cx.user)?;
+        let response = proxy::serve(extension, &self.registry, cx, &head, body).await?;
+        // Extensions have streams with any name, such as the consoles of virtual machines.
+        let limit = deadline::of(&cx.info)?.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS);
+        // Marked as long-running, so that a slow extension is not taken for a client that reads too slowly.
+        Ok(counted.until_end(response, &self.closing, limit).map(|body| body.long_running(Slot::Public)))
+    }
+}

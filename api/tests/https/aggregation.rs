@@ -1,0 +1,176 @@
+//! Extension API servers, and the metrics API.
+
+use crate::backend::{self, UPGRADED, response};
+use crate::client::{Answer, Connection};
+use crate::pki::Ca;
+use crate::streams::{add_pod, open};
+use crate::{Server, configured};
+use api::config::FrontProxy;
+use http::Method;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+const SERVICES: &str = "/api/v1/namespaces/default/services";
+
+fn front_proxy(ca: &Ca) -> FrontProxy {
+    let own = ca.client("front-proxy-client", "");
+    FrontProxy { cert_pem: own.cert_pem.into(), key_pem: own.key_pem.into(), ca_pem: ca.pem.clone().into() }
+}
+
+/// A server, and the port of an extension that accepts only its front-proxy certificate.
+async fn start() -> (Server, u16) {
+    let ca = Ca::new("front-proxy");
+    let server =
+        configured(Arc::new(store_client::MemoryStore::new()), |config| config.front_proxy = Some(front_proxy(&ca)))
+            .await;
+    let port = backend::start(&server.ca.server(), &ca, extension).await;
+    (server, port)
+}
+
+fn extension(request: &str) -> String {
+    match request.split(' ').nth(1).unwrap_or_default().split('/').collect::<Vec<_>>()[..] {
+        ["", "apis", _, _] => {
+            response("200 OK", json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["list"]}]}))
+        }
+        ["", "openapi", ..] => {
+            response("200 OK", json!({"paths": {}, "components": {"schemas": {"g.Thing": {"type": "object"}}}}))
+        }
+        [.., "away"] => response("302 Found\r\nlocation: https://elsewhere/", ""),
+        [.., "console"] => UPGRADED.to_owned(),
+        _ => response("200 OK", request),
+    }
+}
+
+/// Creates an APIService whose Service does not exist yet.
+async fn register(admin: &mut Connection, name: &str, port: u16) {
+    let (version, group) = name.split_once('.').expect("VERSION.GROUP");
+    let spec = json!({"group": group, "version": version, "groupPriorityMinimum": 19_000, "versionPriority": 1,
+        "insecureSkipTLSVerify": true, "service": {"namespace": "default", "name": "s", "port": port}});
+    assert_eq!(admin.post(API_SERVICES, json!({"metadata": {"name": name}, "spec": spec})).await.code, 201);
+    until_reason(admin, name, "ServiceNotFound").await;
+}
+
+async fn add_service(admin: &mut Connection, name: &str) {
+    let service = json!({"metadata": {"name": "s"}, "spec": {"type": "ExternalName", "externalName": "127.0.0.1"}});
+    assert_eq!(admin.post(SERVICES, service).await.code, 201);
+    until_reason(admin, name, "Passed").await;
+}
+
+async fn until(admin: &mut Connection, path: &str, is_done: impl Fn(&Answer) -> bool) -> Answer {
+    for _ in 0..2000 {
+        let got = admin.get(path).await;
+        if is_done(&got) {
+            return got;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    panic!("timed out: {:?}", admin.get(path).await);
+}
+
+async fn until_reason(admin: &mut Connection, name: &str, reason: &str) {
+    until(admin, &format!("{API_SERVICES}/{name}"), |got| got.json()["status"]["conditions"][0]["reason"] == reason)
+        .await;
+}
+
+/// The preferred version of a group in aggregated discovery.
+async fn discovered(admin: &mut Connection, group: &str) -> Value {
+    let accept = [("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList")];
+    let all = admin.ask(Method::GET, "/apis", &accept, Vec::new()).await.json();
+    let found = all["items"].as_array().expect("groups").iter().find(|one| one["metadata"]["name"] == group);
+    found.map_or(Value::Null, |group| group["versions"][0].clone())
+}
+
+// proves: EX-27
+#[tokio::test]
+async fn an_extension_is_discovered_and_gets_requests_while_it_is_available() {
+    const THINGS: &str = "/apis/g.io/v1/things";
+    let (server, port) = start().await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.g.io", port).await;
+    assert_eq!(admin.get(THINGS).await.code, 503);
+    assert_eq!(discovered(admin, "g.io").await["freshness"], "Stale");
+
+    add_service(admin, "v1.g.io").await;
+    let version = discovered(admin, "g.io").await;
+    assert!(version["freshness"] == "Current" && version["resources"][0]["resource"] == "things", "{version}");
+    assert_eq!(admin.get("/apis").await.json()["groups"][0]["name"], "g.io", "it has the highest priority");
+    let forged = [("x-remote-user", "forged"), ("x-remote-extra-a", "forged"), ("connection", "x-remote-group")];
+    let seen = admin.ask(Method::POST, &format!("{THINGS}?a=b"), &forged, b"{}".into()).await.text;
+    for part in [
+        "POST /apis/g.io/v1/things?a=b ",
+        "x-remote-user: admin",
+        "x-remote-group: system:masters",
+        "content-length: 2",
+    ] {
+        assert!(seen.contains(part) && !seen.contains("forged"), "{seen}");
+    }
+    assert!(admin.get(&format!("{THINGS}?watch=1")).await.text.contains("x-remote-user: admin"));
+    assert_eq!(admin.get(&format!("{THINGS}/away")).await.code, 502);
+    let console = format!("{THINGS}/a/console");
+    assert_eq!(open(&server, Some(&server.admin), &console, "").await.0, 101);
+    assert_eq!(open(&server, Some(&server.ca.client("other", "")), &console, "").await.0, 403);
+    assert_eq!(admin.get(&console).await.code, 503, "an upgrade that was not requested");
+    for path in ["/openapi/v3/apis/g.io/v1", "/openapi/v2"] {
+        until(admin, path, |got| got.text.contains("g.Thing")).await;
+    }
+
+    server.handle.replace_front_proxy(front_proxy(&Ca::new("unknown"))).unwrap();
+    until_reason(admin, "v1.g.io", "FailedDiscoveryCheck").await;
+    admin.ask(Method::DELETE, &format!("{API_SERVICES}/v1.g.io"), &[], Vec::new()).await;
+    until(admin, THINGS, |got| got.code == 404).await;
+    assert_eq!(discovered(admin, "g.io").await, Value::Null);
+}
+
+// proves: AG-19
+#[tokio::test]
+async fn local_group_versions_are_registered_and_the_front_proxy_is_published() {
+    let (server, _) = start().await;
+    let admin = &mut server.admin().await;
+    assert_eq!(admin.ask(Method::DELETE, &format!("{API_SERVICES}/v1."), &[], Vec::new()).await.code, 200);
+    until_reason(admin, "v1.", "Local").await;
+    let gone = json!({"metadata": {"name": "v1.gone.io", "labels": {"kube-aggregator.kubernetes.io/automanaged": "true"}},
+        "spec": {"group": "gone.io", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}});
+    assert_eq!(admin.post(API_SERVICES, gone).await.code, 201);
+    until(admin, &format!("{API_SERVICES}/v1.gone.io"), |got| got.code == 404).await;
+    let data =
+        &admin.get("/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication").await.json()["data"];
+    assert_eq!(data["requestheader-allowed-names"], r#"["front-proxy-client"]"#);
+    let ca = data["requestheader-client-ca-file"].as_str().unwrap();
+    assert!(ca.starts_with("-----BEGIN") && data["client-ca-file"] != ca);
+}
+
+fn summary(_: &str) -> String {
+    let usage = json!({"name": "c", "cpu": {"time": "2026-01-01T00:00:00Z", "usageNanoCores": 7}, "memory": {"workingSetBytes": 2048}});
+    let pod = |name| json!({"podRef": {"namespace": "default", "name": name}, "containers": [usage]});
+    response("200 OK", json!({"node": usage, "pods": [pod("p"), pod("elsewhere")]}))
+}
+
+// proves: AD-02
+#[tokio::test]
+async fn metrics_come_from_the_nodes_unless_a_metrics_server_is_available() {
+    const NAME: &str = "v1beta1.metrics.k8s.io";
+    const PODS: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/default/pods";
+    let (server, port) = start().await;
+    add_pod(&server, summary).await;
+    let admin = &mut server.admin().await;
+    assert_eq!(admin.post("/api/v1/nodes", json!({"metadata": {"name": "silent"}})).await.code, 201);
+    let pod = json!({"metadata": {"name": "elsewhere"}, "spec": {"nodeName": "silent", "containers": [{"name": "c", "image": "i"}]}});
+    assert_eq!(admin.post("/api/v1/namespaces/default/pods", pod).await.code, 201);
+    register(admin, NAME, port).await;
+
+    let usage = json!({"cpu": "7n", "memory": "2Ki"});
+    let pods = until(admin, PODS, |got| got.json()["items"][0]["containers"][0]["usage"] == usage).await;
+    assert!(!pods.text.contains("elsewhere"), "a node reports only on its own pods");
+    until(admin, "/apis/metrics.k8s.io/v1/nodes/n", |got| got.json()["usage"] == usage).await;
+    assert_eq!(admin.get("/apis/metrics.k8s.io/v1/nodes/silent").await.code, 404);
+    let accept = [("accept", "application/vnd.kubernetes.protobuf, */*")];
+    let selected = admin.ask(Method::GET, &format!("{PODS}?labelSelector=app%3Db"), &accept, Vec::new()).await;
+    assert_eq!(selected.json()["items"], json!([]));
+    assert_eq!(discovered(admin, "metrics.k8s.io").await["freshness"], "Current");
+
+    add_service(admin, NAME).await;
+    assert!(admin.get(PODS).await.text.contains("x-remote-user"));
+    assert_eq!(discovered(admin, "metrics.k8s.io").await["version"], "v1beta1");
+}
