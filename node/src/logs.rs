@@ -172,6 +172,7 @@ impl LogFile {
             piece: Vec::new(),
             filter: Filter::new(&options),
             follow: options.follow,
+            left_lines: options.tail_lines.filter(|_| !options.follow),
             is_last_read: false,
             is_moved: false,
         };
@@ -222,6 +223,8 @@ struct Reader {
     piece: Vec<u8>,
     filter: Filter,
     follow: bool,
+    /// Lines until the end of a tail. The container may write more while it is read.
+    left_lines: Option<u64>,
     is_last_read: bool,
     /// True if the path leads to another file now: the runtime no longer writes to the open one.
     is_moved: bool,
@@ -230,10 +233,11 @@ struct Reader {
 impl Reader {
     /// Returns the next piece of output; `None` at the end.
     async fn next<R: Future<Output = bool>>(&mut self, is_running: impl Fn() -> R) -> io::Result<Option<Bytes>> {
-        while !self.filter.is_full() {
+        while !self.filter.is_full() && self.left_lines != Some(0) {
             let left = (PIECE_BYTES_MAX - self.piece.len()) as u64;
             let read = (&mut self.file).take(left).read_until(b'\n', &mut self.piece).await?;
             let is_end = self.piece.ends_with(b"\n");
+            self.left_lines = self.left_lines.map(|lines| lines - u64::from(is_end));
             if is_end || self.piece.len() == PIECE_BYTES_MAX {
                 let shown = self.filter.piece(self.piece.strip_suffix(b"\n").unwrap_or(&self.piece), is_end);
                 self.piece.clear();

@@ -83,6 +83,7 @@ pub async fn start(
     let access = Arc::new(Access::new(&backend.client, &backend.node_name));
     let router = streams::routes()
         .route("/healthz", get(async || "ok"))
+        .route("/metrics", get(async || metrics()))
         .route("/pods", get(pods))
         .route("/pods/", get(pods))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
@@ -170,6 +171,13 @@ async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, 
     if let Err(error) = outcome {
         tracing::debug!(%error, "a connection failed");
     }
+}
+
+/// The metrics of the agent. Those of an API server and a store in the same process need other rights.
+fn metrics() -> Result<String, StatusCode> {
+    let mut families = daemon::metrics::registry().gather();
+    families.retain(|family| ["node_", "kubelet_", "process_"].iter().any(|prefix| family.name().starts_with(prefix)));
+    prometheus::TextEncoder::new().encode_to_string(&families).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 async fn pods(State(backend): State<Arc<Backend>>) -> Response {

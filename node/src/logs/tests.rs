@@ -36,6 +36,14 @@ impl Logs {
 }
 
 #[tokio::test]
+async fn a_tail_does_not_grow_while_it_is_read() {
+    let logs = Logs::with(LOG);
+    let tail = logs.file().stream(LogOptions { tail_lines: Some(1), ..LogOptions::default() }, || async { true }).await;
+    std::fs::write(logs.path(), LOG.repeat(2)).unwrap();
+    assert_eq!(tail.unwrap().try_collect::<Vec<_>>().await.unwrap(), ["three\n"]);
+}
+
+#[tokio::test]
 async fn a_client_gets_the_part_of_the_log_that_it_asks_for() {
     let since = Some("2026-01-01T00:00:03Z".parse().unwrap());
     for (options, want) in [

@@ -79,5 +79,7 @@ pub(crate) fn the_api_server_proxies_to_nodes_pods_and_services(cluster: &Cluste
     ))?;
     ensure!(echoed == "body", "{echoed:?}");
     cluster.until("kubectl get --raw /api/v1/nodes/real/proxy/healthz", "ok")?;
+    let metrics = cluster.shell("kubectl get --raw /api/v1/nodes/real/proxy/metrics")?;
+    ensure!(!metrics.contains("apiserver_"), "the node shows the metrics of the API server");
     cluster.shell("kubectl delete pod/proxied service/proxied --now").map(drop)
 }
