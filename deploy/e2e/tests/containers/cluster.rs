@@ -12,6 +12,10 @@ use tempfile::TempDir;
 /// Maximum time for each step. Debug builds on a busy machine are slow.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A command is repeated after this many times its duration, up to a limit. Otherwise the `kubectl` processes of all scenarios
+/// take the CPU from the node that they wait for.
+const POLL_FACTOR: u32 = 8;
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// With this setting, the free memory and disk space of the machine do not affect the node.
 const NO_EVICTION: &str = "evictionHard: {}";
 /// The image of all pods: a static busybox.
@@ -167,6 +171,7 @@ impl Cluster {
     pub(crate) fn until_some<T>(&self, line: &str, find: impl Fn(&str) -> Option<T>) -> Result<T> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
+            let began = Instant::now();
             let got = self.shell(line);
             if let Some(found) = got.as_ref().ok().and_then(|out| find(out)) {
                 return Ok(found);
@@ -174,7 +179,7 @@ impl Cluster {
             if Instant::now() > deadline {
                 bail!("timed out; the last result of `{line}` is {got:?}");
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep((began.elapsed() * POLL_FACTOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
         }
     }
 
