@@ -188,7 +188,7 @@ impl Client {
         let connect = async {
             let addresses = self.resolver.resolve(host, *port).await.map_err(failed)?;
             let tcp = TcpStream::connect(&addresses[..]).await.map_err(failed)?;
-            tcp.set_nodelay(true).map_err(failed)?;
+            api_streams::configure(&tcp).map_err(failed)?;
             connector.connect(name, tcp).await.map_err(Error::Tls)
         };
         tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| failed(std::io::ErrorKind::TimedOut.into()))?

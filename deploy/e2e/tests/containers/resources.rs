@@ -55,6 +55,11 @@ fn statistics(cluster: &Cluster) -> Result<()> {
         let pod = summary["pods"].as_array()?.iter().find(|pod| pod["podRef"]["name"] == "sized")?;
         pod["containers"][0]["cpu"]["usageNanoCores"].is_u64().then(|| (summary["node"].clone(), pod.clone()))
     })?;
+    for version in ["1.27", "newest"] {
+        let top = format!("{} top", e2e::binary::kubectl(version)?.display());
+        cluster.until_holds(&format!("{top} pod sized"), "Mi")?;
+        cluster.until_holds(&format!("{top} node real"), "Mi")?;
+    }
     let [used, free] =
         ["workingSetBytes", "availableBytes"].map(|key| pod["containers"][0]["memory"][key].as_u64().unwrap_or(0));
     ensure!(used > 0 && used + free == 64 << 20 && pod["network"]["name"] == "eth0", "{pod}");
