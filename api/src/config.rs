@@ -13,6 +13,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct Config {
     /// Addresses to listen on; may be empty for a server that is only used within its process.
+    /// The machine must have the first address, and may get the others later.
     pub listen: Vec<SocketAddr>,
     /// Serving certificate and key.
     pub tls: TlsMaterial,

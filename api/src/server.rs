@@ -159,7 +159,12 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let mut listeners = Vec::new();
     for address in &config.listen {
         let failed = |source| StartError::Listen { address: *address, source };
-        listeners.push(TcpListener::bind(address).await.map_err(failed)?);
+        let bound = if listeners.is_empty() {
+            TcpListener::bind(address).await
+        } else {
+            crate::http::accept::listen_in_advance(*address)
+        };
+        listeners.push(bound.map_err(failed)?);
     }
     let addresses: Arc<[SocketAddr]> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
 

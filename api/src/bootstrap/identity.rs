@@ -10,7 +10,7 @@ use api_storage::ListOptions;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 const NAMESPACE: &str = "kube-system";
 /// Label of the Leases of API servers.
@@ -20,6 +20,8 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 const PEER_ADDRESS: &str = "kubernetes.io/peer-advertise-address";
 /// Duration of the Lease; a server that does not renew it for so long counts as stopped. The same as in kube-apiserver.
 const LEASE_SECONDS: i64 = 3600;
+/// A server that has renewed its Lease within this time counts as running (kube-apiserver: the TTL of its endpoint).
+const RUNNING_SECONDS: i64 = 15;
 /// Number of bytes of the hash in the Lease's name.
 const NAME_BYTES: usize = 16;
 
@@ -72,6 +74,19 @@ pub(super) async fn renew(bootstrap: &Bootstrap<'_>, identity: &Identity) -> Res
     }
     let change = |old: &Value| Ok(identity.renewed(old, cx.now));
     bootstrap.registry.update(kind, &cx, &identity.lease, Part::Main, change).await.map(drop)
+}
+
+/// The addresses of the servers that have just renewed their Leases.
+pub(super) async fn running(bootstrap: &Bootstrap<'_>) -> Result<Vec<IpAddr>, Status> {
+    let kind = bootstrap.kind("coordination.k8s.io", "leases")?;
+    let options = ListOptions { namespace: Some(NAMESPACE.to_owned()), ..ListOptions::default() };
+    let leases = kind.store()?.list(options).await.map_err(|error| kind.status(&error, ""))?;
+    let address = |lease: Value| {
+        let renewed: Timestamp = lease["spec"]["renewTime"].as_str()?.parse().ok()?;
+        let address: SocketAddr = lease["metadata"]["annotations"][PEER_ADDRESS].as_str()?.parse().ok()?;
+        (Timestamp::now().duration_since(renewed).as_secs() < RUNNING_SECONDS).then_some(address.ip())
+    };
+    Ok(leases.items.iter().filter_map(|stored| address(stored.decode().ok()?)).collect())
 }
 
 /// Deletes the Leases of servers that have not renewed them in time.

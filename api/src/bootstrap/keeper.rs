@@ -85,6 +85,9 @@ impl Keeper {
         self.record(Hook::ServiceCidr, service_cidr::write(bootstrap).await);
         self.record(Hook::ClientCa, client_ca::write(bootstrap, &self.client_ca, &self.front_proxy_ca).await);
         self.record(Hook::Identity, identity::renew(bootstrap, &self.identity).await);
+        if let Some(own) = self.advertise.filter(|own| service::is_advertisable(*own) && self.hooks.are_finished()) {
+            self.record(Hook::KubernetesService, service::withdraw_crashed(bootstrap, own).await);
+        }
         if is_due(Hook::FlowControl, SYNCS_PER_FLOW_CONTROL) {
             self.record(Hook::FlowControl, flow_control::write(bootstrap).await);
         }

@@ -1,23 +1,48 @@
 //! Creates the service `default/kubernetes`, whose Endpoints and EndpointSlice contain the addresses of the API servers.
 //!
-//! Each server adds its own address at startup and removes it at shutdown. Other addresses are kept, so several servers can
-//! do this at the same time.
+//! Each server adds its own address at startup and removes it at shutdown. The others remove that of a server that has crashed.
 
-use super::Bootstrap;
+use super::{Bootstrap, identity};
 use crate::registry::Part;
 use api_machinery::status::{Status, reason};
 use api_machinery::value;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::TcpStream;
 
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
 /// Port of the service. The servers may listen on another one.
 const PORT: u16 = 443;
+/// Time in which another server must accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Addresses that are checked in one sync.
+const CHECKS_MAX: usize = 8;
 
 /// Removes the server's address from the endpoints, at shutdown.
 pub(super) async fn withdraw(bootstrap: &Bootstrap<'_>, address: SocketAddr) -> Result<(), Status> {
     set_address(bootstrap, address, false).await
+}
+
+/// Removes the addresses of servers that neither renew their Lease nor accept connections. The Lease alone does not decide,
+/// because clocks can differ, and servers with the same host name share one.
+pub(super) async fn withdraw_crashed(bootstrap: &Bootstrap<'_>, own: SocketAddr) -> Result<(), Status> {
+    let endpoints = bootstrap.find(bootstrap.kind("", "endpoints")?, NAMESPACE, NAME).await?.unwrap_or_default();
+    let listed = value::items_at(&endpoints["subsets"][0], &["addresses"]).iter();
+    let running = identity::running(bootstrap).await?;
+    let silent: Vec<SocketAddr> = listed
+        .filter_map(|address| Some(SocketAddr::new(address["ip"].as_str()?.parse().ok()?, own.port())))
+        .filter(|address| *address != own && !running.contains(&address.ip()))
+        .take(CHECKS_MAX)
+        .collect();
+    for address in silent {
+        if !matches!(tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
+            tracing::info!(%address, "removing a stopped API server from the endpoints of the kubernetes service");
+            withdraw(bootstrap, address).await?;
+        }
+    }
+    Ok(())
 }
 
 /// True if other machines can use the address. A loopback address would refer to another machine on every node, and

@@ -7,7 +7,7 @@ use crate::http::tls::ServerTls;
 use crate::metrics;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::MissedTickBehavior;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -17,6 +17,17 @@ use tokio_util::task::TaskTracker;
 pub const HANDSHAKE_DEADLINE_SECONDS: u64 = 10;
 /// Delay after a failed accept, which usually means that no file descriptor is left.
 const ACCEPT_PAUSE_MILLISECONDS: u64 = 50;
+/// Connections that wait in the kernel until they are accepted.
+const BACKLOG: u32 = 1024;
+
+/// Listens on an address that this machine need not have yet.
+pub(crate) fn listen_in_advance(address: std::net::SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    rustix::net::sockopt::set_ip_freebind(&socket, true)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
 
 /// Accepts the connections of one listener and serves them.
 pub struct Acceptor<S> {

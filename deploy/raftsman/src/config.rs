@@ -43,6 +43,9 @@ pub(crate) struct Settings {
     /// Address at which clients and other servers reach this server [default: the bind address]
     #[arg(long)]
     pub(crate) advertise_address: Option<IpAddr>,
+    /// Unused address in the servers' network, which one of them serves and another one takes over when it fails
+    #[arg(long)]
+    pub(crate) virtual_address: Option<Ipv4Addr>,
     /// Additional name or address in the API's certificate; may be repeated
     #[arg(long)]
     pub(crate) tls_san: Vec<String>,
@@ -248,6 +251,7 @@ pub(crate) struct Config {
     pub(crate) bind_address: IpAddr,
     pub(crate) secure_port: u16,
     pub(crate) advertise_address: IpAddr,
+    pub(crate) virtual_address: Option<Ipv4Addr>,
     /// The machine's own name; empty if it has none.
     pub(crate) hostname: String,
     pub(crate) tls_sans: Vec<String>,
@@ -333,6 +337,7 @@ impl Settings {
             bind_address: self.bind_address.or(other.bind_address),
             secure_port: self.secure_port.or(other.secure_port),
             advertise_address: self.advertise_address.or(other.advertise_address),
+            virtual_address: self.virtual_address.or(other.virtual_address),
             tls_san: if self.tls_san.is_empty() { other.tls_san } else { self.tls_san },
             name: self.name.or(other.name),
             initial_cluster: self.initial_cluster.or(other.initial_cluster),
@@ -441,6 +446,13 @@ impl Settings {
         if self.secrets_encryption && self.encryption_provider_config.is_some() {
             bail!("--secrets-encryption: --encryption-provider-config defines already what is encrypted");
         }
+        let own = self.advertise_address.unwrap_or(bind_address);
+        let is_own = |address: Ipv4Addr| own == address || bind_address == address;
+        if self.virtual_address.is_some_and(|address| is_own(address) || own.is_loopback() || own.is_unspecified()) {
+            bail!(
+                "--virtual-address: the server also needs an address of its own, in --bind-address or --advertise-address"
+            );
+        }
         let name = self.name.unwrap_or_else(|| NAME.to_owned());
         if !initial_cluster.is_empty() && !initial_cluster.iter().any(|(member, _)| *member == name) {
             bail!("--initial-cluster does not name this server, {name:?}");
@@ -473,6 +485,7 @@ impl Settings {
             bind_address,
             secure_port: self.secure_port.unwrap_or(SECURE_PORT),
             advertise_address: self.advertise_address.unwrap_or(bind_address),
+            virtual_address: self.virtual_address,
             hostname: host_name(),
             tls_sans: self.tls_san,
             name,
@@ -679,6 +692,7 @@ mod tests {
         for text in [
             "backup-interval = \"daily\"",
             "backup-count = 0",
+            "virtual-address = '192.0.2.1'",
             "cluster-cidr = ['10.0.0.0/16', '10.1.0.0/16']",
             "node-cidr-mask-size = 8",
             "registry-mirror = ['..=https://a']",

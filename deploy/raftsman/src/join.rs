@@ -53,6 +53,7 @@ struct Response {
     #[serde(default)]
     cluster_cidr: Vec<ipnet::IpNet>,
     node_cidr_mask_size: Option<u8>,
+    virtual_address: Option<std::net::Ipv4Addr>,
 }
 
 impl fmt::Display for Token {

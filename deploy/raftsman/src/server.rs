@@ -19,6 +19,7 @@ mod status;
 pub(crate) mod systemd;
 #[cfg(test)]
 mod tests;
+mod virtual_address;
 mod volumes;
 
 use crate::config::{Config, Settings};
@@ -34,7 +35,7 @@ use clap::Args;
 use daemon::{logs, signals};
 pub(crate) use encryption::Keys;
 use stages::Stages;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -165,8 +166,13 @@ fn api_config(
     let ca = pki.ca_certificate()?;
     // All servers of a cluster must accept each other's tokens, so they share the key.
     let continue_key = api_storage::ContinueKey::new(signing_key.as_bytes());
+    let further = config.virtual_address.filter(|_| !config.bind_address.is_unspecified()).map(IpAddr::V4);
     Ok(api::config::Config {
-        listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
+        listen: [config.bind_address]
+            .into_iter()
+            .chain(further)
+            .map(|ip| SocketAddr::new(ip, config.secure_port))
+            .collect(),
         tls,
         client_ca_pem: ca.clone().into_bytes(),
         service_account_issuer: "https://kubernetes.default.svc.cluster.local".to_owned(),
@@ -187,11 +193,11 @@ fn api_config(
     })
 }
 
-/// Writes the administrator's kubeconfig with the bind address, or with the advertised one if the server listens on all.
+/// Writes the administrator's kubeconfig with the virtual address, else the bind address, or the advertised one if the server listens on all.
 fn write_kubeconfig(config: &Config, pki: &Pki, api: &Handle) -> Result<()> {
     let port = api.local_addr().map_or(config.secure_port, |address| address.port());
     let host = if config.bind_address.is_unspecified() { config.advertise_address } else { config.bind_address };
     let host = if host.is_unspecified() { std::net::Ipv4Addr::LOCALHOST.into() } else { host };
-    let server = format!("https://{}", SocketAddr::new(host, port));
+    let server = format!("https://{}", SocketAddr::new(config.virtual_address.map_or(host, IpAddr::V4), port));
     files::write_private(&kubeconfig::path(&config.data_dir), kubeconfig::render(pki, &server)?.as_bytes())
 }

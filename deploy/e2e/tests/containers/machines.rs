@@ -5,7 +5,7 @@
 //! second, third (servers)  .2 .3 -+- 192.0.2.0/24 - router - 198.51.100.0/24 - .1 far (agent)
 //! near (agent)               .11 -+
 //! ```
-//! kubectl runs on the router, which has no route to pods.
+//! kubectl runs on the router, which has no route to pods. It uses the virtual address .100.
 
 use crate::cluster::{Cluster, IMAGE, pod};
 use anyhow::{Context, Result, ensure};
@@ -24,7 +24,7 @@ struct Machines {
     router: Cluster,
 }
 
-// proves: DI-04, DI-19, KL-14
+// proves: DI-04, DI-19, DI-27, KL-14
 #[test]
 fn agents_join_connect_their_pods_and_survive_their_server() -> Result<()> {
     if containers_are_skipped() {
@@ -81,7 +81,8 @@ impl Machines {
 
     /// Returns the token of the agents.
     fn join(&mut self) -> Result<String> {
-        self.first.run("server --name first --node-name first --bind-address 192.0.2.1")?;
+        self.first
+            .run("server --name first --node-name first --bind-address 192.0.2.1 --virtual-address 192.0.2.100")?;
         self.first.until("kubectl get node first -o jsonpath={.spec.podCIDR}", "10.42.0.0/24")?;
         let token = self.first.shell(&raftsman(&self.first, "token create")?)?.trim().to_owned();
         let agent = format!("agent --server {FIRST_SERVER} --token {token}");
@@ -194,6 +195,7 @@ impl Machines {
         for agent in [&self.near, &self.far] {
             agent.until(&format!("wc -l <{}", agent.path("data/agent/servers").display()), "3\n")?;
         }
+        self.router.until_holds("kubectl config view", "https://192.0.2.100:6443")?;
         self.first.shell("ip link set eth0 down")?;
         self.first.kill_server()?;
         self.far.end_server()?;
@@ -203,6 +205,9 @@ impl Machines {
             self.run_pod(&format!("later-{node}"), node, "echo started; sleep 1000")?;
             self.router.until(&format!("kubectl logs later-{node}"), "started\n")?;
         }
+        self.first.until("ip address show to 192.0.2.100", "")?;
+        let servers = "kubectl get endpointslice kubernetes -o jsonpath='{..addresses[0]}' | xargs -n1 | sort";
+        self.router.until(servers, "192.0.2.2\n192.0.2.3\n")?;
         self.router.until("kubectl get pod web-far -o jsonpath={.status.phase}", "Running")
     }
 

@@ -60,6 +60,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
             service_node_port_range: Some(response.service_node_port_range),
             cluster_cidr: response.cluster_cidr,
             node_cidr_mask_size: response.node_cidr_mask_size,
+            virtual_address: response.virtual_address,
             ..Settings::default()
         }))
     });

@@ -61,6 +61,7 @@ struct Settings {
     peer_urls: Vec<String>,
     service_cidr: ipnet::IpNet,
     service_node_port_range: String,
+    virtual_address: Option<std::net::Ipv4Addr>,
     pod_pools: Vec<controllers::node_ipam::Pool>,
 }
 
@@ -96,6 +97,7 @@ impl Admission {
             },
             service_cidr: config.service_cidr,
             pod_pools: config.pod_pools.clone(),
+            virtual_address: config.virtual_address,
             service_node_port_range: format!("{}-{}", config.node_ports.start(), config.node_ports.end()),
         };
         let (pki, supervisor) = (pki.clone(), supervisor.clone());
@@ -297,6 +299,7 @@ impl Admission {
             initial_cluster: pairs.collect::<Vec<_>>().join(","),
             service_cidr: self.settings.service_cidr,
             service_node_port_range: self.settings.service_node_port_range.clone(),
+            virtual_address: self.settings.virtual_address,
             cluster_cidr: pools().map(|pool| pool.network()).collect(),
             node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),
         })

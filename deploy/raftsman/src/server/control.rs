@@ -1,6 +1,6 @@
 //! Controllers and scheduler: each runs on the server that holds its lease, and writes only while it does.
 
-use super::clients;
+use super::{clients, virtual_address};
 use crate::config::{Component, Config};
 use crate::pki::Pki;
 use anyhow::{Context as _, Result};
@@ -50,6 +50,12 @@ pub(super) async fn start(
     });
     // Leases are written without a fence, because renewing them opens it.
     let manager = clients::component(api, CONTROLLER_MANAGER, &Fence::open());
+    if let Some(address) = config.virtual_address {
+        let own = config.advertise_address;
+        compete(&manager, virtual_address::LEASE, &config.name, supervisor, move |term, fence| async move {
+            virtual_address::hold(address, own, &term, fence);
+        });
+    }
     // Controllers and scheduler share informers, which read as the controller manager, as in kube-controller-manager.
     let informers = InformerFactory::new(manager.clone());
     let (handle, shared) = (api.clone(), informers.clone());
