@@ -289,12 +289,16 @@ impl Members {
         bail!("member {index} did not catch up with index {wanted} within {LEADER_TIMEOUT:?}")
     }
 
+    pub fn client_urls(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.client_url.clone()).collect()
+    }
+
     /// A client of all members.
     ///
     /// # Errors
     /// The client cannot be created.
     pub fn client(&self) -> Result<RemoteStore> {
-        let endpoints = self.members.iter().map(|member| member.client_url.clone()).collect();
+        let endpoints = self.client_urls();
         Ok(RemoteStore::new(&RemoteOptions { endpoints, tls: None })?)
     }
 

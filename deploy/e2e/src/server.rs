@@ -30,6 +30,7 @@ pub struct Server {
     folder: TempDir,
     port: u16,
     hollow_nodes: usize,
+    flags: Vec<String>,
 }
 
 impl Server {
@@ -38,6 +39,11 @@ impl Server {
     /// # Errors
     /// It does not become ready in time.
     pub async fn start(hollow_nodes: usize) -> Result<Self> {
+        Self::start_with(hollow_nodes, Vec::new()).await
+    }
+
+    /// Like [`Self::start`], with further flags.
+    pub async fn start_with(hollow_nodes: usize, flags: Vec<String>) -> Result<Self> {
         // rustls needs a default provider, because several are compiled in. Later calls have no effect.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let folder = tempfile::Builder::new()
@@ -45,8 +51,8 @@ impl Server {
             .tempdir()
             .context("failed to create a temporary directory")?;
         let port = free_port()?;
-        let process = spawn(folder.path(), port, hollow_nodes)?;
-        let mut server = Self { process, folder, port, hollow_nodes };
+        let process = spawn(folder.path(), port, hollow_nodes, &flags)?;
+        let mut server = Self { process, folder, port, hollow_nodes, flags };
         server.until_ready().await?;
         Ok(server)
     }
@@ -57,7 +63,7 @@ impl Server {
     /// The process cannot be killed or started.
     pub fn crash(&mut self) -> Result<()> {
         self.process.kill()?;
-        self.process = spawn(self.folder.path(), self.port, self.hollow_nodes)?;
+        self.process = spawn(self.folder.path(), self.port, self.hollow_nodes, &self.flags)?;
         Ok(())
     }
 
@@ -68,7 +74,7 @@ impl Server {
     pub fn restart_after(&mut self, change: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
         self.process.terminate()?;
         change(&self.data_dir())?;
-        self.process = spawn(self.folder.path(), self.port, self.hollow_nodes)?;
+        self.process = spawn(self.folder.path(), self.port, self.hollow_nodes, &self.flags)?;
         Ok(())
     }
 
@@ -148,9 +154,9 @@ fn is_ready(node: &Node) -> bool {
     conditions.is_some_and(|all| all.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True"))
 }
 
-fn spawn(folder: &Path, port: u16, hollow_nodes: usize) -> Result<Process> {
+fn spawn(folder: &Path, port: u16, hollow_nodes: usize, flags: &[String]) -> Result<Process> {
     let mut command = Command::new(binary::raftsman()?);
-    command.arg("server").arg("--data-dir").arg(folder.join("data"));
+    command.arg("server").arg("--data-dir").arg(folder.join("data")).args(flags);
     command.args(["--no-node", "--secure-port", &port.to_string(), "--hollow-nodes", &hollow_nodes.to_string()]);
     Process::start(command, &folder.join("server.log"))
 }

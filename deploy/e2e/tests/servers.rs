@@ -1,7 +1,7 @@
 //! Loss of servers in a cluster of three: one may fail, and without a quorum requests fail with an error.
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::{Servers, binary};
+use e2e::{Members, Server, Servers, binary};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -186,4 +186,33 @@ async fn until_available(deployments: &Api<Deployment>, replicas: i32) -> Result
         ensure!(Instant::now() < deadline, "not {replicas} available: {status:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// `raftsman store` takes the place of etcd. Each member hangs once, so also the one that the server uses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_keeps_its_state_in_etcd_and_survives_the_loss_of_any_member() -> Result<()> {
+    let members = Members::start(3).await?;
+    let flags = vec![format!("--etcd-servers={}", members.client_urls().join(","))];
+    let mut server = Server::start_with(0, flags.clone()).await?;
+    let maps: Api<ConfigMap> = Api::default_namespaced(server.client().await?);
+    let written = kube::api::ListParams::default().labels("written");
+    for index in 0..3 {
+        members.pause(index)?;
+        let (name, deadline) = (format!("map-{index}"), Instant::now() + FAILOVER_TIMEOUT);
+        let map = serde_json::from_value(json!({"metadata": {"name": name, "labels": {"written": ""}}}))?;
+        // A list of any version comes from the watch cache, so the watch must have moved to another member too.
+        while maps.list(&written.clone().match_any()).await.map_or(0, |list| list.items.len()) <= index {
+            let outcome = maps.create(&PostParams::default(), &map).await;
+            ensure!(Instant::now() < deadline, "{name} is not listed: {outcome:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        members.resume(index)?;
+    }
+    server.crash()?;
+    server.until_ready().await?;
+    assert_eq!(maps.list(&written).await?.items.len(), 3);
+    ensure!(!server.data_dir().join("store").exists(), "the server has a store of its own");
+    let error = Server::start_with(0, flags).await.err().context("a server with other keys has started")?;
+    ensure!(format!("{error:#}").contains("its servers have other keys"), "{error:#}");
+    Ok(())
 }

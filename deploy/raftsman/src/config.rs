@@ -2,8 +2,10 @@
 
 mod access;
 mod audit;
+mod etcd;
 mod pods;
 
+pub(crate) use etcd::EtcdSettings;
 pub(crate) use pods::PodNetwork;
 
 use anyhow::{Context, Result, bail};
@@ -73,6 +75,18 @@ pub(crate) struct Settings {
     /// Port on which new servers join this one; open only after `raftsman member add` [default: 2390]
     #[arg(long)]
     pub(crate) join_port: Option<u16>,
+    /// Keep the state in this etcd cluster instead of a store of this server: its URLs, comma-separated
+    #[arg(long, value_name = "URLS")]
+    pub(crate) etcd_servers: Option<String>,
+    /// CA of the certificates of etcd
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd_cafile: Option<PathBuf>,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd_certfile: Option<PathBuf>,
+    /// Key of that certificate
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd_keyfile: Option<PathBuf>,
     /// Network for the cluster addresses of services [default: 10.96.0.0/16]
     #[arg(long)]
     pub(crate) service_cidr: Option<ipnet::IpNet>,
@@ -263,6 +277,7 @@ pub(crate) struct Config {
     pub(crate) listen_peer_urls: Vec<String>,
     pub(crate) peer_port: u16,
     pub(crate) join_port: u16,
+    pub(crate) etcd: Option<EtcdSettings>,
     pub(crate) max_cluster_version: u8,
     pub(crate) service_cidr: ipnet::IpNet,
     pub(crate) node_ports: RangeInclusive<u16>,
@@ -347,6 +362,10 @@ impl Settings {
             token: self.token.or(other.token),
             max_cluster_version: self.max_cluster_version.or(other.max_cluster_version),
             join_port: self.join_port.or(other.join_port),
+            etcd_servers: self.etcd_servers.or(other.etcd_servers),
+            etcd_cafile: self.etcd_cafile.or(other.etcd_cafile),
+            etcd_certfile: self.etcd_certfile.or(other.etcd_certfile),
+            etcd_keyfile: self.etcd_keyfile.or(other.etcd_keyfile),
             service_cidr: self.service_cidr.or(other.service_cidr),
             service_node_port_range: self.service_node_port_range.or(other.service_node_port_range),
             enable_priority_and_fairness: self.enable_priority_and_fairness.or(other.enable_priority_and_fairness),
@@ -438,6 +457,7 @@ impl Settings {
         let settings_toml = self.to_toml()?;
         let access = access::AccessSettings(Box::new(Self { token: None, ..self.clone() }));
         let audit = AuditSettings::resolve(&self)?;
+        let etcd = EtcdSettings::resolve(&self)?;
         let peer_port = self.peer_port();
         let bind_address = self.bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let (data_dir, pod_pools) = (self.data_dir(), pods::pools(&self)?);
@@ -491,6 +511,7 @@ impl Settings {
             name,
             initial_cluster,
             has_joined: false,
+            etcd,
             listen_peer_urls: self.listen_peer_urls.as_deref().map(list).unwrap_or_default(),
             peer_port,
             join_port: self.join_port.unwrap_or(JOIN_PORT),
@@ -692,6 +713,8 @@ mod tests {
         for text in [
             "backup-interval = \"daily\"",
             "backup-count = 0",
+            "etcd-servers = 'https://a:1'",
+            "etcd-servers = 'http://a:1'\netcd-cafile = 'ca.crt'",
             "virtual-address = '192.0.2.1'",
             "cluster-cidr = ['10.0.0.0/16', '10.1.0.0/16']",
             "node-cidr-mask-size = 8",

@@ -8,6 +8,7 @@ mod certificates;
 pub(crate) mod clients;
 mod control;
 mod encryption;
+pub(crate) mod etcd;
 mod expiry;
 mod network;
 pub(crate) mod nodes;
@@ -27,7 +28,7 @@ use crate::join::server::Admission;
 use crate::pki::Pki;
 use crate::runtimes::Runtimes;
 use crate::{backup, files, join, kubeconfig, member, open_files, reencrypt, restore};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use api::server::Handle;
 use authorities::Authorities;
 use certificates::{Certificates, Running, kubelet_client};
@@ -38,6 +39,8 @@ use stages::Stages;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use store_client::Store;
+use tokio::sync::watch;
 
 /// Log filter if `RAFTSMAN_LOG` is not set. The consensus library logs every step at `info`.
 pub(crate) const DEFAULT_LOG_FILTER: &str = "info,openraft=warn";
@@ -57,7 +60,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         Some(path) => read_settings(path)?,
         None => Default::default(),
     };
-    let (settings, has_joined) = join::client::join(arguments.settings.or(file))?;
+    let settings = arguments.settings.or(file);
+    let needs_store =
+        [&settings.join, &settings.initial_cluster, &settings.backup_interval].iter().any(|flag| flag.is_some());
+    ensure!(settings.etcd_servers.is_none() || !needs_store, "--etcd-servers: members and backups are left to etcd");
+    let (settings, has_joined) = join::client::join(settings)?;
     let config = Config { has_joined, ..settings.resolve()? };
     logs::init(config.log_format, DEFAULT_LOG_FILTER);
     if is_completed | restore::finish(&config.data_dir)? {
@@ -78,6 +85,10 @@ fn read_settings(path: &Path) -> Result<(Settings, bool)> {
 
 async fn serve(config: Config, stages: Stages) -> Result<()> {
     api_storage::metrics::register(daemon::metrics::registry())?;
+    if let Some(settings) = &config.etcd {
+        return etcd::serve(&config, settings, &stages).await;
+    }
+    ensure!(!config.data_dir.join(etcd::FOLDER).exists(), "the state of this server is in etcd: give --etcd-servers");
     let ControlPlane { pki, certificates, authorities, member, api } = tokio::select! {
         biased;
         started = start_control_plane(&config, &stages) => started?,
@@ -85,16 +96,27 @@ async fn serve(config: Config, stages: Stages) -> Result<()> {
         error = stages.store_failure() => return Err(error),
     };
     let root_ca = certificates.root_ca();
-    certificates.keep(Running { api: api.clone(), members: member.members() }, authorities, &stages.api);
+    certificates.keep(Running { api: api.clone(), members: Some(member.members()) }, Some(authorities), &stages.api);
     backup::regular::start(&config, member.backups(), &stages.clients)?;
-    pod_range::assign(&config, &api).await;
-    control::start(&config, &pki, root_ca, &api, &stages.clients).await?;
-    nodes::start(&config, &pki, &api, &stages.clients).await?;
+    run_clients(&config, &pki, root_ca, &api, &stages).await?;
+    stages.shut_down(&api, &member).await
+}
+
+/// Starts controllers, scheduler and nodes, and waits for the shutdown.
+async fn run_clients(
+    config: &Config,
+    pki: &Pki,
+    root_ca: watch::Receiver<String>,
+    api: &Handle,
+    stages: &Stages,
+) -> Result<()> {
+    pod_range::assign(config, api).await;
+    control::start(config, pki, root_ca, api, &stages.clients).await?;
+    nodes::start(config, pki, api, &stages.clients).await?;
     tracing::info!(kubeconfig = %kubeconfig::path(&config.data_dir).display(), "ready");
     systemd::report_ready();
 
-    stages.until_stopped(signals::shut_down_on_signal(&stages.clients)).await?;
-    stages.shut_down(&api, &member).await
+    stages.until_stopped(signals::shut_down_on_signal(&stages.clients)).await
 }
 
 /// The parts that controllers, scheduler and nodes are clients of.
@@ -124,16 +146,29 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     };
     let services = member::socket::Services { admission, authorities: authorities.clone() };
     member::socket::serve(&config.data_dir, member.members(), member.overview(), Some(services), &stages.store);
-    let reported_api = status::serve(config, member.overview(), &stages.api);
-    let keys = Arc::new(Keys::open(config, &pki, member.members().peer_urls().len(), &*member.client()).await?);
-    keys.keep(&stages.api);
-    let api_config = api_config(config, &pki, certificates.material(), &member, keys.encryption())?;
-    let api = api::server::start(api_config, &stages.api).await?;
-    reencrypt::serve(&config.data_dir, keys, api.clone(), &stages.api);
-    write_kubeconfig(config, &pki, &api)?;
+    let reported_api = status::serve(config, Some(member.overview()), &stages.api);
+    let keys = Keys::open(config, &pki, member.members().peer_urls().len(), &*member.client()).await?;
+    let api = start_api(config, &pki, &certificates, keys, member.client(), stages).await?;
     // The first and only time.
     let _ = reported_api.set(api.clone());
     Ok(ControlPlane { pki, certificates, authorities, member, api })
+}
+
+async fn start_api(
+    config: &Config,
+    pki: &Pki,
+    certificates: &Certificates,
+    keys: Keys,
+    store: Arc<dyn Store>,
+    stages: &Stages,
+) -> Result<Handle> {
+    let keys = Arc::new(keys);
+    keys.keep(&stages.api);
+    let api_config = api_config(config, pki, certificates.material(), store, keys.encryption())?;
+    let api = api::server::start(api_config, &stages.api).await?;
+    reencrypt::serve(&config.data_dir, keys, api.clone(), &stages.api);
+    write_kubeconfig(config, pki, &api)?;
+    Ok(api)
 }
 
 fn store_config(config: &Config, pki: &Pki) -> store::Config {
@@ -159,7 +194,7 @@ fn api_config(
     config: &Config,
     pki: &Pki,
     tls: api::http::TlsMaterial,
-    member: &store::Member,
+    store: Arc<dyn Store>,
     encryption: Arc<api_storage::Encryption>,
 ) -> Result<api::config::Config> {
     let signing_key = pki.service_account_key()?;
@@ -184,7 +219,7 @@ fn api_config(
         front_proxy: Some(pki.front_proxy()?),
         hostname: config.hostname.clone(),
         advertise: Some(SocketAddr::new(config.advertise_address, config.secure_port)),
-        storage: api_storage::Storage::encrypted(member.client(), continue_key, encryption),
+        storage: api_storage::Storage::encrypted(store, continue_key, encryption),
         priority_and_fairness: config.priority_and_fairness,
         runtime_config: config.runtime_config.clone(),
         access: config.access.read()?,

@@ -1,7 +1,7 @@
 //! `raftsman stop-containers`: stops the containers of a server, which keep running when it stops.
 
 use crate::config::{PodNetwork, Settings};
-use crate::server::DEFAULT_LOG_FILTER;
+use crate::server::{DEFAULT_LOG_FILTER, etcd};
 use crate::{agent, backup, data_dir, files, runtimes};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -46,7 +46,8 @@ fn remove_network() -> Result<()> {
 
 /// The lock of the server or agent, so that it cannot start meanwhile.
 fn lock(data_dir: &Path) -> Result<File> {
-    let is_agent = data_dir.join(agent::FOLDER).is_dir();
-    let (owner, path) = if is_agent { ("an agent", agent::FOLDER) } else { ("a server", "store/lock") };
+    let mut folders = [("an agent", agent::FOLDER), ("a server", etcd::FOLDER)].into_iter();
+    let (owner, path) =
+        folders.find(|(_, folder)| data_dir.join(folder).is_dir()).unwrap_or(("a server", "store/lock"));
     files::lock(&data_dir.join(path), || format!("{owner} is running on {}", data_dir.display()))
 }

@@ -48,7 +48,8 @@ struct Files {
 #[derive(Clone)]
 pub(super) struct Running {
     pub(super) api: Handle,
-    pub(super) members: Members,
+    /// `None` if the state is in etcd.
+    pub(super) members: Option<Members>,
 }
 
 impl Files {
@@ -108,7 +109,7 @@ impl Certificates {
             found.ca.as_bytes(),
             &kubelet_client(&found.kubelet_client, &found.ca),
         )?;
-        running.members.use_replaced_certificates();
+        running.members.iter().for_each(Members::use_replaced_certificates);
         super::write_kubeconfig(&self.config, &self.pki, &running.api)?;
         if found.ca != self.used.ca {
             self.root_ca.send_replace(found.ca.clone());
@@ -118,13 +119,17 @@ impl Certificates {
     }
 
     /// Refreshes until the shutdown. If the files are invalid, logs a warning and keeps the certificates in use.
-    pub(super) fn keep(self, running: Running, authorities: Authorities, supervisor: &Supervisor) {
+    pub(super) fn keep(self, running: Running, authorities: Option<Authorities>, supervisor: &Supervisor) {
         let token = supervisor.token().clone();
         let mut expiry = Expiry::new(&running.api, &self.config.node.name, supervisor);
         let (mut certificates, mut refreshed_at) = (self, Instant::now());
         supervisor.spawn(KEEPER, async move {
             while token.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
-                let state = authorities.read(true).await.unwrap_or_else(|error| {
+                let state = match &authorities {
+                    Some(authorities) => authorities.read(true).await,
+                    None => Ok(None),
+                };
+                let state = state.unwrap_or_else(|error| {
                     expiry.warn(&format!("failed to read the state of the certificate authorities: {error:#}"));
                     None
                 });
@@ -146,8 +151,8 @@ impl Certificates {
                         if is_changed {
                             tracing::info!("new connections use the replaced certificates");
                         }
-                        match state {
-                            Some(state) => authorities.confirm(state).await,
+                        match authorities.as_ref().zip(state) {
+                            Some((authorities, state)) => authorities.confirm(state).await,
                             None => Ok(()),
                         }
                     }
@@ -193,7 +198,7 @@ mod tests {
         let ControlPlane { pki, member, api, .. } =
             start_control_plane(&config, &stages).await.expect("a control plane");
         let mut certificates = Certificates::open(&config, &pki).expect("the server's keys");
-        let running = Running { api: api.clone(), members: member.members() };
+        let running = Running { api: api.clone(), members: Some(member.members()) };
         let before = shown_certificate(&api, &pki).await;
         assert!(!certificates.refresh(None, &running).expect("good files"));
 

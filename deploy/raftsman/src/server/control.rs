@@ -52,7 +52,7 @@ pub(super) async fn start(
     let manager = clients::component(api, CONTROLLER_MANAGER, &Fence::open());
     if let Some(address) = config.virtual_address {
         let own = config.advertise_address;
-        compete(&manager, virtual_address::LEASE, &config.name, supervisor, move |term, fence| async move {
+        compete(&manager, virtual_address::LEASE, &identity(config), supervisor, move |term, fence| async move {
             virtual_address::hold(address, own, &term, fence);
         });
     }
@@ -60,7 +60,7 @@ pub(super) async fn start(
     let informers = InformerFactory::new(manager.clone());
     let (handle, shared) = (api.clone(), informers.clone());
     if !config.disabled.contains(&Component::Controllers) {
-        compete(&manager, "kube-controller-manager", &config.name, supervisor, move |term, fence| {
+        compete(&manager, "kube-controller-manager", &identity(config), supervisor, move |term, fence| {
             let (handle, shared, options) = (handle.clone(), shared.clone(), Arc::clone(&options));
             async move { run_controllers(&handle, &shared, options, &term, &fence).await }
         });
@@ -71,12 +71,20 @@ pub(super) async fn start(
     }
     let (handle, settings) = (api.clone(), scheduler_config(config).await?);
     let scheduler = clients::component(api, SCHEDULER, &Fence::open());
-    compete(&scheduler, "kube-scheduler", &config.name, supervisor, move |term, fence| {
+    compete(&scheduler, "kube-scheduler", &identity(config), supervisor, move |term, fence| {
         let (client, informers) = (clients::component(&handle, SCHEDULER, &fence), informers.clone());
         let settings = settings.clone();
         async move { scheduler::start(client, &informers, settings, &term).await }
     });
     Ok(())
+}
+
+/// The name of this server in Leases. Without a store of their own, nothing keeps servers from having the same name.
+pub(super) fn identity(config: &Config) -> String {
+    match config.etcd {
+        None => config.name.clone(),
+        Some(_) => format!("{}_{:016x}", config.hostname, rand::random::<u64>()),
+    }
 }
 
 /// Signs a certificate with the cluster CA. Its key is optional on a server, so it is read only when it is needed.

@@ -28,7 +28,7 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
         ingress_ports: INGRESS_PORTS,
     };
     let (candidate, api) = (clients::component(api, NAME, &Fence::open()), api.clone());
-    control::compete(&candidate, NAME, &config.name, supervisor, move |term, fence| {
+    control::compete(&candidate, NAME, &super::control::identity(config), supervisor, move |term, fence| {
         let client = clients::component(&api, NAME, &fence);
         let recorder = Recorder::start(client.clone(), NAME, &term);
         let context = Context { client, informers: informers.clone(), recorder, term };

@@ -41,10 +41,15 @@ impl Stages {
 
     /// Stops the stages one after the other, logs tasks that do not end in time, and returns the first failure.
     pub(super) async fn shut_down(&self, api: &Handle, member: &store::Member) -> Result<()> {
+        self.shut_down_with(api, member.shut_down()).await
+    }
+
+    /// The same for any store.
+    pub(super) async fn shut_down_with(&self, api: &Handle, close_store: impl Future<Output = ()>) -> Result<()> {
         stop("clients", &self.clients).await;
         api.drain().await;
         stop("API server", &self.api).await;
-        member.shut_down().await;
+        close_store.await;
         stop("store", &self.store).await;
         let failures = [&self.store, &self.api, &self.clients].map(Supervisor::failure);
         match failures.into_iter().flatten().next() {

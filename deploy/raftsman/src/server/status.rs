@@ -8,6 +8,7 @@ use crate::{demo, local_socket, version};
 use api::auth::UserInfo;
 use api::server::Handle;
 use daemon::{OnError, Supervisor, TaskKind};
+use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
 use kube::{Api, Client};
@@ -32,13 +33,14 @@ const PAGE_OBJECTS: u32 = 500;
 /// The sources of a report.
 struct Reporter {
     name: String,
-    store: store::Overview,
+    /// `None` if the state is in etcd.
+    store: Option<store::Overview>,
     /// Set when the API server has started.
     api: Arc<OnceLock<Handle>>,
 }
 
 /// Serves reports until the shutdown. Reports include the API server as soon as the returned cell is set.
-pub(super) fn serve(config: &Config, store: store::Overview, supervisor: &Supervisor) -> Arc<OnceLock<Handle>> {
+pub(super) fn serve(config: &Config, store: Option<store::Overview>, supervisor: &Supervisor) -> Arc<OnceLock<Handle>> {
     let api = Arc::new(OnceLock::new());
     let reporter = Reporter { name: config.name.clone(), store, api: Arc::clone(&api) };
     match local_socket::bind(&config.data_dir, SOCKET, SOCKET_MODE) {
@@ -78,7 +80,8 @@ impl Reporter {
     }
 
     async fn report(&self) -> Report {
-        let members = self.store.members().await.into_iter().map(|member| Member {
+        let members = OptionFuture::from(self.store.as_ref().map(store::Overview::members)).await;
+        let members = members.into_iter().flatten().map(|member| Member {
             name: member.name,
             id: format!("{:x}", member.id),
             is_leader: member.is_leader,
@@ -88,6 +91,7 @@ impl Reporter {
             version: version::PRODUCT.to_owned(),
             name: self.name.clone(),
             members: members.collect(),
+            uses_etcd: self.store.is_none(),
             ..Report::default()
         };
         let Some(api) = self.api.get() else {

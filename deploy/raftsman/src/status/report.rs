@@ -18,6 +18,9 @@ pub(crate) struct Report {
     pub(crate) checks: Vec<String>,
     /// All servers of the cluster.
     pub(crate) members: Vec<Member>,
+    /// True if the state is in an etcd cluster, whose members are not reported.
+    #[serde(default)]
+    pub(crate) uses_etcd: bool,
     /// `None` if the API server did not respond.
     pub(crate) objects: Option<Objects>,
 }
@@ -55,6 +58,17 @@ impl fmt::Display for Report {
             writeln!(out, "nodes {}/{} ready", objects.nodes_ready, objects.nodes)?;
             writeln!(out, "pods {}/{} running", objects.pods_running, objects.pods)?;
         }
+        if self.uses_etcd {
+            writeln!(out, "state in etcd")?;
+        } else {
+            self.write_members(out)?;
+        }
+        self.checks.iter().filter(|check| check.starts_with("[-]")).try_for_each(|check| writeln!(out, "{check}"))
+    }
+}
+
+impl Report {
+    fn write_members(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.members.iter().any(|member| member.is_leader) {
             writeln!(out, "no leader: all members must run when the cluster is new, later a majority")?;
         }
@@ -68,7 +82,7 @@ impl fmt::Display for Report {
             };
             writeln!(out, "{:width$}  {role:8}  {lag}", member.name)?;
         }
-        self.checks.iter().filter(|check| check.starts_with("[-]")).try_for_each(|check| writeln!(out, "{check}"))
+        Ok(())
     }
 }
 
@@ -83,6 +97,7 @@ mod tests {
     #[test]
     fn members_are_shown_with_leader_and_lag() {
         let report = Report {
+            uses_etcd: false,
             version: "1.2.3".to_owned(),
             name: "a".to_owned(),
             url: Some("https://10.0.0.1:6443".to_owned()),

@@ -1,0 +1,93 @@
+//! A server whose state is in an etcd cluster. It has no member of the store, and so no backups and no commands for members.
+
+mod failover;
+
+use super::certificates::{Certificates, Running};
+use super::{Keys, Stages, run_clients, start_api, status};
+use crate::config::{Config, EtcdSettings};
+use crate::join::{hash, hex};
+use crate::pki::Pki;
+use crate::{backup, files};
+use anyhow::{Context, Result, ensure};
+use daemon::{OnError, TaskKind};
+use failover::Failover;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use store_client::Store;
+use store_types::etcdserverpb as pb;
+
+/// An empty folder in the data directory, in place of the store. A running server has locked it.
+pub(crate) const FOLDER: &str = "external-store";
+const MAINTENANCE: TaskKind = TaskKind { name: "etcd", on_error: OnError::ShutDown };
+/// History is kept for at least this time, as by kube-apiserver. etcd keeps all of it by default.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// The hash of the key of service-account tokens, which all servers of a cluster share.
+const CLUSTER_KEY: &str = "/raftsman/cluster";
+/// A key that every cluster has.
+const NAMESPACE_KEY: &str = "/registry/namespaces/kube-system";
+
+pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages) -> Result<()> {
+    let data_dir = &config.data_dir;
+    ensure!(!data_dir.join("store").exists(), "--etcd-servers: {} has a store of its own", data_dir.display());
+    files::claim_data_dir(data_dir)?;
+    files::create_private_folder(&data_dir.join(FOLDER))?;
+    let _lock = files::lock(&data_dir.join(FOLDER), || format!("a server is running on {}", data_dir.display()))?;
+    let pki = Pki::create(&data_dir.join("pki"))?;
+    let certificates = Certificates::open(config, &pki)?;
+    files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    let reported_api = status::serve(config, None, &stages.api);
+    let store = Arc::new(Failover::connect(etcd).await?);
+    let (maintained, token) = (Arc::clone(&store), stages.store.token().clone());
+    stages.store.spawn(MAINTENANCE, async move {
+        token.run_until_cancelled(futures::future::join(maintained.follow(), compact(&*maintained))).await;
+        Ok::<(), Infallible>(())
+    });
+    let is_new = claim(&*store, &pki).await.context("cannot use the etcd cluster")?;
+    // Only the first server may generate a key for Secrets: an existing cluster can have any number of servers.
+    let keys = Keys::open(config, &pki, if is_new { 1 } else { usize::MAX }, &*store).await?;
+    let api = start_api(config, &pki, &certificates, keys, store, stages).await?;
+    // The first and only time.
+    let _ = reported_api.set(api.clone());
+    let root_ca = certificates.root_ca();
+    certificates.keep(Running { api: api.clone(), members: None }, None, &stages.api);
+    run_clients(config, &pki, root_ca, &api, stages).await?;
+    stages.shut_down_with(&api, async {}).await
+}
+
+/// Marks an empty etcd cluster as that of these keys. Returns false if it was so already.
+async fn claim(store: &dyn Store, pki: &Pki) -> Result<bool> {
+    let own = hex(&hash(pki.service_account_key()?.as_bytes()));
+    let is_missing = |key: &'static str| pb::Compare {
+        key: key.into(),
+        target_union: Some(pb::compare::TargetUnion::Version(0)),
+        ..Default::default()
+    };
+    let put = pb::PutRequest { key: CLUSTER_KEY.into(), value: own.clone().into(), ..Default::default() };
+    let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
+    let compare = vec![is_missing(CLUSTER_KEY), is_missing(NAMESPACE_KEY)];
+    let is_new = store.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
+    let stored = store.range(cluster_key()).await?.kvs.pop();
+    let stored = stored.context("it has the objects of a kube-apiserver, which are stored in another format")?;
+    ensure!(stored.value == own, "its servers have other keys: copy the folder pki from one of them");
+    Ok(is_new)
+}
+
+fn cluster_key() -> pb::RangeRequest {
+    pb::RangeRequest { key: CLUSTER_KEY.into(), ..Default::default() }
+}
+
+/// Deletes the history before the revision of one interval ago. Several servers can do so independently.
+async fn compact(store: &dyn Store) {
+    loop {
+        let header = store.range(cluster_key()).await.ok().and_then(|response| response.header);
+        tokio::time::sleep(COMPACTION_INTERVAL).await;
+        if let Some(header) = header
+            && let Err(error) =
+                store.compact(pb::CompactionRequest { revision: header.revision, physical: false }).await
+            && error != store_client::Error::COMPACTED
+        {
+            tracing::warn!(%error, "failed to compact etcd; retrying later");
+        }
+    }
+}
