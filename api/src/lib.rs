@@ -26,4 +26,5 @@ pub mod resources;
 pub mod runtime_config;
 pub mod server;
 pub mod snapshot;
+pub mod tunnels;
 pub mod version;

@@ -62,6 +62,8 @@ pub struct Registry {
     quotas: Quotas,
     dynamic_admission: Dynamic,
     plugins: Arc<Plugins>,
+    /// Connections of agents, which lead to their nodes and pods.
+    pub(crate) tunnels: Arc<crate::tunnels::Tunnels>,
     /// Generates a name from a base. Random, except in tests of name collisions.
     name_generator: fn(&str) -> String,
     /// Memory of the decoded objects of all requests.
@@ -84,6 +86,7 @@ impl Registry {
             definitions: Definitions::new(storage),
             addresses: Addresses::new(storage, settings.service_cidr),
             node_ports: NodePorts::new(storage, settings.node_ports.clone()),
+            tunnels: Arc::default(),
             quotas: Quotas::default(),
             dynamic_admission: Dynamic::default(),
             plugins: Arc::default(),

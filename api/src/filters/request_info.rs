@@ -283,6 +283,7 @@ impl RequestInfo {
     pub fn is_long_running(&self) -> bool {
         self.verb == Verb::Watch
             || self.verb == Verb::Proxy
+            || self.path() == crate::tunnels::PATH
             || (self.is_resource && matches!(self.subresource(), "attach" | "exec" | "proxy" | "log" | "portforward"))
     }
 

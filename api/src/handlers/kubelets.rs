@@ -4,6 +4,7 @@
 //! returned and never followed. Addresses that no node or pod can have are rejected before a connection is made.
 
 use crate::config::KubeletClient;
+use crate::tunnels::{self, Tunnels};
 use ::http::header::{HOST, HeaderValue};
 use ::http::{Request, Response};
 use api_machinery::{machines, meta, value};
@@ -68,6 +69,7 @@ pub enum AskError {
 pub struct Kubelets {
     tls: Arc<RwLock<TlsConnector>>,
     resolver: Resolver,
+    tunnels: Arc<Tunnels>,
 }
 
 /// A port of a node, or of a pod on it.
@@ -145,7 +147,12 @@ impl Kubelets {
             .with_client_auth_cert(chain, key)
             .map_err(|error| format!("client certificate: {error}"))?;
         let tls = Arc::new(RwLock::new(TlsConnector::from(Arc::new(config))));
-        Ok(Self { tls, resolver: Resolver::new(LOOKUPS_MAX) })
+        Ok(Self { tls, resolver: Resolver::new(LOOKUPS_MAX), tunnels: Arc::default() })
+    }
+
+    /// Prefers these tunnels to direct connections.
+    pub(crate) fn through(self, tunnels: &Arc<Tunnels>) -> Self {
+        Self { tunnels: Arc::clone(tunnels), ..self }
     }
 
     /// Uses the identity and the CA of another client for new connections.
@@ -205,6 +212,11 @@ impl Kubelets {
         let is_private = resolved.ip().to_canonical().is_loopback() && endpoint.protocol != Protocol::Kubelet;
         if is_private || !is_dialable(resolved.ip()) {
             return Err(AskError::Forbidden(endpoint.host.clone()));
+        }
+        let target =
+            if endpoint.protocol == Protocol::Kubelet { tunnels::KUBELET.to_owned() } else { resolved.to_string() };
+        if let Some(tunneled) = self.tunnels.dial(&endpoint.node, target).await {
+            return tunneled.map_err(failed);
         }
         let tcp = TcpStream::connect(resolved).await.map_err(failed)?;
         api_streams::configure(&tcp).map_err(failed)?;

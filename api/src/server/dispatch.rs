@@ -289,6 +289,9 @@ impl App {
     async fn authorized(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
         let outcome = match authorize::check(&self.authorizer, cx).await {
             Err(status) => Ok(unsniffed(handlers::refuse(cx.info.query(), request.headers(), &status))),
+            Ok(()) if cx.info.path() == crate::tunnels::PATH => {
+                self.registry.tunnels.accept(&cx.user, &request.into_parts().0)
+            }
             Ok(()) if cx.info.has_empty_segment() => Ok(not_found()),
             Ok(()) if let Some(extension) = self.handlers.extension(cx) => {
                 Box::pin(self.handlers.forward(extension, cx, request)).await

@@ -15,6 +15,7 @@ mod link;
 mod request;
 mod servers;
 mod settings;
+mod tunnel;
 
 pub(crate) use settings::{Arguments, DATA_DIR};
 
@@ -77,7 +78,8 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     check::require(check::node(&config).await)?;
     let folder = config.data_dir.join(FOLDER);
     let link = Link::new(join::first_contact(cluster, &folder).await?);
-    servers::follow(&link, &folder, supervisor);
+    let given_server = link.server();
+    let known_servers = servers::follow(&link, &folder, supervisor);
     config.advertise_address = match given.advertise_address.or(given.bind_address).filter(|ip| !ip.is_unspecified()) {
         Some(address) => address,
         None => retry("find the address of this machine", async || join::own_address(&link.server()).await).await,
@@ -94,6 +96,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     let peers = if is_raftsman {
         let machine = link.client(Identity::Machine);
         config.service_cidr = retry("read the network of Services", async || service_network(&machine).await).await;
+        spawn(supervisor, "tunnels", tunnel::run(link, given_server, known_servers, listen));
         let volumes = [(config.node.name.clone(), Some(config.data_dir.join("node/storage")))];
         node::provisioner::start(machine.clone(), volumes.into(), supervisor);
         Peers::All(machine)

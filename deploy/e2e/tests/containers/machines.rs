@@ -5,7 +5,7 @@
 //! second, third (servers)  .2 .3 -+- 192.0.2.0/24 - router - 198.51.100.0/24 - .1 far (agent)
 //! near (agent)               .11 -+
 //! ```
-//! kubectl runs on the router, which has no route to pods. It uses the virtual address .100.
+//! kubectl runs on the router, which has no route to pods. It uses the virtual address .100. `far` accepts no TCP connections.
 
 use crate::cluster::{Cluster, IMAGE, pod};
 use anyhow::{Context, Result, ensure};
@@ -24,7 +24,7 @@ struct Machines {
     router: Cluster,
 }
 
-// proves: DI-04, DI-19, DI-27, KL-14
+// proves: DI-04, DI-19, DI-20, DI-27, KL-14
 #[test]
 fn agents_join_connect_their_pods_and_survive_their_server() -> Result<()> {
     if containers_are_skipped() {
@@ -73,6 +73,7 @@ impl Machines {
         self.volumes_and_mirrors_work().context("volume and mirror")?;
         self.agents_follow_a_new_ca().context("new CA")?;
         self.agents_survive_their_server().context("loss of a server")?;
+        self.servers_reach_pods_through_tunnels().context("tunnels")?;
         self.far.end_server()?;
         self.router.until_holds("kubectl delete node far --ignore-not-found && echo deleted", "deleted")?;
         self.near.until("ip route show proto 114 | cut -d' ' -f1", "10.42.0.0/24\n")?;
@@ -87,6 +88,7 @@ impl Machines {
         let token = self.first.shell(&raftsman(&self.first, "token create")?)?.trim().to_owned();
         let agent = format!("agent --server {FIRST_SERVER} --token {token}");
         self.near.run(&format!("{agent} --node-name near --registry-mirror images.invalid=http://192.0.2.254:5000"))?;
+        self.far.shell("iptables -A INPUT -i eth0 -p tcp --syn -j DROP && iptables -P FORWARD DROP")?;
         self.far.run(&format!("{agent} --node-name far"))?;
         for (name, server) in [("second", &mut self.second), ("third", &mut self.third)] {
             let invitation = self.first.shell(&raftsman(&self.first, "member add")?)?;
@@ -208,7 +210,17 @@ impl Machines {
         self.first.until("ip address show to 192.0.2.100", "")?;
         let servers = "kubectl get endpointslice kubernetes -o jsonpath='{..addresses[0]}' | xargs -n1 | sort";
         self.router.until(servers, "192.0.2.2\n192.0.2.3\n")?;
-        self.router.until("kubectl get pod web-far -o jsonpath={.status.phase}", "Running")
+        Ok(())
+    }
+
+    /// The remaining servers have no node, and so no route to pods.
+    fn servers_reach_pods_through_tunnels(&self) -> Result<()> {
+        let echoed = "head -c 1000000 /dev/zero | kubectl exec -i web-far -- busybox cat | wc -c";
+        self.router.until(echoed, "1000000\n")?;
+        let proxy =
+            |port| format!("kubectl get --raw /api/v1/namespaces/default/pods/web-far:{port}/proxy/cgi-bin/who");
+        self.router.until_holds(&proxy(80), "10.42.")?;
+        self.router.until_holds(&format!("! {} 2>&1", proxy(81)), "Connection refused")
     }
 
     fn run_pod(&self, name: &str, node: &str, script: &str) -> Result<()> {

@@ -1,0 +1,182 @@
+//! Connections to nodes that accept none. Each agent keeps a spare connection to each server, and opens another one when it is used.
+//!
+//! After the upgrade, the server sends a line and the agent responds with one:
+//!
+//! | server | agent | then |
+//! |---|---|---|
+//! | empty, as a heartbeat | empty | the next line |
+//! | `kubelet`, or the address and port of a pod | empty if it has connected, otherwise the error | the bytes of that connection |
+//!
+//! A machine gets only connections to its own node and pods, and TLS to the kubelet is verified as without a tunnel.
+
+use crate::auth::UserInfo;
+use crate::http::{Body, upgrade};
+use ::http::header::{CONNECTION, HeaderValue, UPGRADE};
+use ::http::request::Parts;
+use ::http::{HeaderMap, Response};
+use api_machinery::machines;
+use api_machinery::status::Status;
+use api_streams::Io;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+
+pub const PATH: &str = "/raftsman/tunnel";
+/// The value of the header `Upgrade`.
+pub const PROTOCOL: &str = "raftsman-tunnel/1";
+/// The target for the server of the node agent, on whichever address it listens.
+pub const KUBELET: &str = "kubelet";
+/// Both sides consider a spare connection broken after this time without a line.
+pub const SILENCE_MAX: Duration = Duration::from_secs(25);
+/// Time limit for a connection through a tunnel. It leaves time to try a direct one.
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(7);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// A longer line ends the connection.
+const LINE_BYTES_MAX: usize = 256;
+/// Queued requests for connections to one node. Further ones wait.
+const ORDERS_MAX: usize = 32;
+/// Buffer for each direction of a connection.
+const BUFFER_BYTES: usize = 32 * 1024;
+
+/// The tunnels of all agents to this server, by node.
+#[derive(Debug, Default)]
+pub(crate) struct Tunnels(Mutex<HashMap<String, Arc<Agent>>>);
+
+#[derive(Debug)]
+struct Agent {
+    orders: mpsc::Sender<Order>,
+    /// The spare connections take turns.
+    waiting: tokio::sync::Mutex<mpsc::Receiver<Order>>,
+    seen_at: Mutex<Instant>,
+}
+
+/// The target, and the receiver of the connection or of the agent's error.
+type Order = (String, oneshot::Sender<io::Result<Io>>);
+
+impl Tunnels {
+    /// Takes over the connection of an authorized request for [`PATH`].
+    pub(crate) fn accept(&self, user: &UserInfo, request: &Parts) -> Result<Response<Body>, Status> {
+        let node = user.name.strip_prefix(machines::USER_PREFIX);
+        let node = node.filter(|_| request.headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL));
+        let node = node.ok_or_else(|| Status::bad_request(format!("only for machines, with Upgrade: {PROTOCOL}")))?;
+        let agent = self.register(node);
+        let headers = [(CONNECTION, "Upgrade"), (UPGRADE, PROTOCOL)];
+        let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        upgrade::switch(request, headers, move |io| agent.serve(io))
+    }
+
+    /// Connects to a target on a node. `None` if the node has no tunnel that works.
+    pub(crate) async fn dial(&self, node: &str, target: String) -> Option<io::Result<Io>> {
+        let agent = self.0.lock().get(node).filter(|agent| agent.is_present()).cloned()?;
+        let (sender, connection) = oneshot::channel();
+        let dialed = async {
+            agent.orders.send((target, sender)).await.ok()?;
+            connection.await.ok()
+        };
+        timeout(DIAL_TIMEOUT, dialed).await.ok()?
+    }
+
+    fn register(&self, node: &str) -> Arc<Agent> {
+        let mut agents = self.0.lock();
+        if !agents.contains_key(node) {
+            agents.retain(|_, agent| agent.is_present() || Arc::strong_count(agent) > 1);
+        }
+        Arc::clone(agents.entry(node.to_owned()).or_insert_with(|| {
+            let (orders, waiting) = mpsc::channel(ORDERS_MAX);
+            Arc::new(Agent { orders, waiting: waiting.into(), seen_at: Instant::now().into() })
+        }))
+    }
+}
+
+impl Agent {
+    /// Also true between the use of a spare connection and the arrival of the next one.
+    fn is_present(&self) -> bool {
+        self.seen_at.lock().elapsed() < SILENCE_MAX
+    }
+
+    async fn serve(self: Arc<Self>, mut tunnel: Io) -> io::Result<()> {
+        let (target, caller) = loop {
+            *self.seen_at.lock() = Instant::now();
+            tokio::select! {
+                biased;
+                // The agent sends nothing by itself, so this is the end of the connection.
+                _ = tunnel.read_u8() => return Ok(()),
+                Some(order) = async { self.waiting.lock().await.recv().await } => if !order.1.is_closed() { break order },
+                () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {
+                    write_line(&mut tunnel, "").await?;
+                    read_line(&mut tunnel).await?;
+                }
+            }
+        };
+        write_line(&mut tunnel, &target).await?;
+        let error = read_line(&mut tunnel).await?;
+        if !error.is_empty() {
+            // The caller may have given up.
+            let _ = caller.send(Err(io::Error::other(error)));
+            return Ok(());
+        }
+        // The tunnel can only be used in this task.
+        let (own, callers) = tokio::io::duplex(BUFFER_BYTES);
+        drop(caller.send(Ok(Box::new(callers))));
+        api_streams::splice(Box::new(own), tunnel).await
+    }
+}
+
+/// Reads a line, and nothing after it.
+///
+/// # Errors
+/// The connection fails, or the line is too long or takes more than [`SILENCE_MAX`].
+pub async fn read_line(tunnel: &mut Io) -> io::Result<String> {
+    let (mut line, deadline) = (Vec::new(), Instant::now() + SILENCE_MAX);
+    while line.len() < LINE_BYTES_MAX {
+        match tokio::time::timeout_at(deadline, tunnel.read_u8()).await?? {
+            b'\n' => return Ok(String::from_utf8_lossy(&line).into_owned()),
+            byte => line.push(byte),
+        }
+    }
+    Err(io::Error::other("a line of the tunnel is too long"))
+}
+
+/// # Errors
+/// The connection fails.
+pub async fn write_line(tunnel: &mut Io, line: &str) -> io::Result<()> {
+    tunnel.write_all(format!("{line}\n").as_bytes()).await?;
+    tunnel.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Dials a node while the agent of `a` responds with these bytes. Returns the first line of the connection, or the error.
+    async fn dial(node: &str, response: &str) -> Option<Result<String, String>> {
+        let (tunnels, (server, agent)) = (Tunnels::default(), tokio::io::duplex(1024));
+        let (served, mut agent) = (tunnels.register("a").serve(Box::new(server)), Box::new(agent) as Io);
+        let responded = async {
+            if read_line(&mut agent).await.unwrap() == KUBELET {
+                agent.write_all(response.as_bytes()).await.unwrap();
+            }
+        };
+        let dialed = async {
+            Some(match tunnels.dial(node, KUBELET.to_owned()).await? {
+                Ok(mut connection) => Ok(read_line(&mut connection).await.unwrap()),
+                Err(error) => Err(error.to_string()),
+            })
+        };
+        tokio::join!(served, responded, dialed).2
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tunnel_leads_only_to_its_node_and_ends_if_the_agent_is_silent_or_floods() {
+        assert_eq!(dial("a", "\nhello\n").await, Some(Ok("hello".to_owned())));
+        assert_eq!(dial("a", "refused\n").await, Some(Err("refused".to_owned())));
+        assert_eq!(dial("b", "\nhello\n").await, None);
+        assert_eq!(dial("a", "").await, None);
+        assert_eq!(dial("a", &("x".repeat(LINE_BYTES_MAX) + "\n")).await, None);
+    }
+}
