@@ -68,6 +68,7 @@ pub(super) async fn reserve(client: &Client, node: &str, key: &str) -> kube::Res
     }
     let mut lease = Lease::default();
     lease.metadata.name = Some(node.to_owned());
+    lease.spec.get_or_insert_default().holder_identity = Some(node.to_owned());
     lease.metadata.annotations = Some([(JOIN_KEY.to_owned(), key.to_owned())].into());
     leases.create(&PostParams::default(), &lease).await.map(|_| true)
 }
