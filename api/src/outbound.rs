@@ -13,6 +13,7 @@ use crate::http::BoxError;
 use crate::registry::Registry;
 use ::http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use ::http::{Request, Response, StatusCode};
+use api_streams::Io;
 use bytes::Bytes;
 use daemon::Resolver;
 use http_body_util::BodyExt;
@@ -158,8 +159,8 @@ impl Client {
     }
 
     /// Opens a connection that is not shared, for upgrades.
-    pub async fn connect(&self, registry: &Registry) -> Result<TlsStream<TcpStream>, Error> {
-        self.dial(&self.target.resolve(Some(registry)).await?).await
+    pub async fn connect(&self, registry: &Registry) -> Result<TlsStream<Io>, Error> {
+        self.dial(Some(registry), &self.target.resolve(Some(registry)).await?).await
     }
 
     async fn exchange(
@@ -177,19 +178,24 @@ impl Client {
                 outcome => return Ok(outcome?),
             }
         }
-        let stream = self.dial(&address).await?;
+        let stream = self.dial(registry, &address).await?;
         Ok(Connection::new(address, stream).await?.send(request, &self.pool).await?)
     }
 
-    async fn dial(&self, (host, port): &Address) -> Result<TlsStream<TcpStream>, Error> {
+    async fn dial(&self, registry: Option<&Registry>, (host, port, node): &Address) -> Result<TlsStream<Io>, Error> {
         let connector = self.connector.get_or_init(|| self.settings.connector()).clone().map_err(Error::Config)?;
         let name = ServerName::try_from(self.target.host.clone()).map_err(|error| Error::Config(error.to_string()))?;
         let failed = |source| Error::Dial { address: format!("{host}:{port}"), source };
         let connect = async {
             let addresses = self.resolver.resolve(host, *port).await.map_err(failed)?;
+            if let (Some(registry), Some(node), [address]) = (registry, node, &addresses[..])
+                && let Some(tunneled) = registry.tunnels.dial(node, address.to_string()).await
+            {
+                return connector.connect(name, tunneled.map_err(failed)?).await.map_err(Error::Tls);
+            }
             let tcp = TcpStream::connect(&addresses[..]).await.map_err(failed)?;
             api_streams::configure(&tcp).map_err(failed)?;
-            connector.connect(name, tcp).await.map_err(Error::Tls)
+            connector.connect(name, Box::new(tcp) as Io).await.map_err(Error::Tls)
         };
         tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| failed(std::io::ErrorKind::TimedOut.into()))?
     }

@@ -3,6 +3,7 @@
 use super::target::Address;
 use crate::http::BoxError;
 use ::http::{Request, Response};
+use api_streams::Io;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -16,7 +17,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
@@ -63,7 +63,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn new(address: Address, stream: TlsStream<TcpStream>) -> hyper::Result<Self> {
+    pub(super) async fn new(address: Address, stream: TlsStream<Io>) -> hyper::Result<Self> {
         let (sender, driver) = handshake(TokioIo::new(stream)).await?;
         Ok(Self { address, sender, driver: Some(driver.boxed()) })
     }

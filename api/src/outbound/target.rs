@@ -13,8 +13,8 @@ const HTTPS_PORT: u16 = 443;
 /// EndpointSlices of a Service that are read. Endpoints in further ones get no requests.
 const SLICES_MAX: usize = 16;
 
-/// An IP address or host name, and a port.
-pub(super) type Address = (String, u16);
+/// An IP address or host name, a port, and the node of an endpoint.
+pub(super) type Address = (String, u16, Option<String>);
 
 pub(super) struct Target {
     /// The name in the server's certificate.
@@ -49,7 +49,7 @@ impl Target {
     /// The address for the next request. That of a Service is a random ready endpoint.
     pub(super) async fn resolve(&self, registry: Option<&Registry>) -> Result<Address, Error> {
         let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else {
-            return Ok((self.host.clone(), self.port));
+            return Ok((self.host.clone(), self.port, None));
         };
         let (service, slices) =
             read(registry, namespace, name).await.map_err(|status| Error::Service(status.message))?;
@@ -74,7 +74,7 @@ async fn read(registry: &Registry, namespace: &str, name: &str) -> Result<(Value
 /// The ready endpoints of a port of a Service.
 pub(super) fn endpoints(service: &Value, slices: &[Value], port: u16) -> Vec<Address> {
     if service["spec"]["type"] == "ExternalName" {
-        return vec![(str_or_empty(service, &["spec", "externalName"]).to_owned(), port)];
+        return vec![(str_or_empty(service, &["spec", "externalName"]).to_owned(), port, None)];
     }
     let is_wanted = |one: &&Value| port_of(one) == Some(port) && one["protocol"] == "TCP";
     let Some(wanted) = items_at(service, &["spec", "ports"]).iter().find(is_wanted) else { return Vec::new() };
@@ -83,7 +83,10 @@ pub(super) fn endpoints(service: &Value, slices: &[Value], port: u16) -> Vec<Add
         let has_name = |one: &&Value| str_or_empty(one, &["name"]) == str_or_empty(wanted, &["name"]);
         let Some(port) = items_at(slice, &["ports"]).iter().find(has_name).and_then(port_of) else { continue };
         let ready = items_at(slice, &["endpoints"]).iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        found.extend(ready.filter_map(|endpoint| Some((endpoint["addresses"][0].as_str()?.to_owned(), port))));
+        let node = |endpoint: &Value| endpoint["nodeName"].as_str().map(str::to_owned);
+        found.extend(
+            ready.filter_map(|endpoint| Some((endpoint["addresses"][0].as_str()?.to_owned(), port, node(endpoint)))),
+        );
     }
     found
 }

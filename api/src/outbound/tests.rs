@@ -39,7 +39,7 @@ async fn untrusted_slow_failing_and_verbose_servers_are_errors() {
 fn a_service_resolves_to_the_ready_endpoints_of_its_port() {
     let service = json!({"spec": {"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, {"name": "b", "port": 443, "protocol": "TCP"}]}});
     let slices = [json!({"ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 8443}], "endpoints": [
-        {"addresses": ["10.0.0.1"], "conditions": {"ready": false}}, {"addresses": ["10.0.0.2"]}]})];
-    assert_eq!(target::endpoints(&service, &slices, 443), [("10.0.0.2".to_owned(), 8443)]);
+        {"addresses": ["10.0.0.1"], "conditions": {"ready": false}}, {"addresses": ["10.0.0.2"], "nodeName": "n"}]})];
+    assert_eq!(target::endpoints(&service, &slices, 443), [("10.0.0.2".to_owned(), 8443, Some("n".to_owned()))]);
     assert_eq!(target::endpoints(&service, &slices, 444), []);
 }
