@@ -74,6 +74,16 @@ pub(crate) fn start(
     spawn(supervisor, TASK, move || Arc::clone(&network).run());
 }
 
+/// Removes routes, VXLAN device and rules, after all pods have stopped.
+pub(crate) async fn remove() {
+    // Each command fails if there is nothing to remove.
+    for family in ["-4", "-6"] {
+        let _ = host::run("ip", &[family, "route", "flush", "proto", plan::ROUTE_PROTOCOL], "").await;
+    }
+    let _ = host::run("ip", &["link", "delete", plan::VXLAN], "").await;
+    let _ = host::run("nft", &["delete", "table", plan::TABLE], "").await;
+}
+
 impl Network {
     async fn run(self: Arc<Self>) {
         self.nodes.synced().await;

@@ -13,12 +13,12 @@ use std::net::IpAddr;
 
 /// Marks the routes of the agent. The number is not assigned in `/etc/iproute2/rt_protos`.
 pub(super) const ROUTE_PROTOCOL: &str = "114";
-const VXLAN: &str = "raftsman-vxlan";
+pub(super) const VXLAN: &str = "raftsman-vxlan";
 /// The default of Linux, which flannel uses too.
 const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 114;
 const ETHERNET_MTU: u64 = 1500;
-const TABLE: &str = "inet raftsman-pods";
+pub(super) const TABLE: &str = "inet raftsman-pods";
 
 /// A node with an address and at least one range.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -75,6 +75,8 @@ impl Machines {
         self.agents_survive_their_server().context("loss of a server")?;
         self.servers_reach_pods_through_tunnels().context("tunnels")?;
         self.far.end_server()?;
+        self.far.shell(&raftsman(&self.far, "stop-containers")?)?;
+        self.far.until("(ip link; nft list tables) | grep -c -e raftsman-vxlan -e raftsman-pods || true", "0\n")?;
         self.router.until_holds("kubectl delete node far --ignore-not-found && echo deleted", "deleted")?;
         self.near.until("ip route show proto 114 | cut -d' ' -f1", "10.42.0.0/24\n")?;
         self.router.until("kubectl -n kube-node-lease get lease far --ignore-not-found", "")
@@ -105,7 +107,7 @@ impl Machines {
 
     /// Each pod returns the source address of a request, which must be that of the requesting pod.
     fn pods_reach_each_other(&self) -> Result<()> {
-        let script = r##"mkdir -p /w/cgi-bin; printf "#!/bin/sh\necho; echo \$REMOTE_ADDR" >/w/cgi-bin/who; chmod +x /w/cgi-bin/who; exec httpd -f -p 0.0.0.0:80 -h /w"##;
+        let script = r##"mkdir -p /w/cgi-bin; printf "#!/bin/sh\necho; echo \$REMOTE_ADDR" >/w/cgi-bin/who; chmod +x /w/cgi-bin/who; httpd -p 0.0.0.0:80 -h /w"##;
         for node in NODES {
             self.run_pod(&format!("web-{node}"), node, script)?;
         }
@@ -114,7 +116,7 @@ impl Machines {
         // The router can only respond if the pod has got the address of its node.
         let script = format!(
             "for to in {targets}; do until wget -qO- $to/cgi-bin/who 2>/dev/null; do sleep 1; done; done; \
-             until ping -c1 192.0.2.254 >/dev/null; do sleep 1; done; echo outside; sleep 1000"
+             until ping -c1 192.0.2.254 >/dev/null; do sleep 1; done; echo outside"
         );
         for node in NODES {
             self.run_pod(&format!("client-{node}"), node, &script)?;
@@ -204,7 +206,7 @@ impl Machines {
         self.far.run(&format!("agent --server {FIRST_SERVER} --node-name far"))?;
         self.router.until("kubectl get --raw /readyz --request-timeout 3s", "ok")?;
         for node in ["near", "far"] {
-            self.run_pod(&format!("later-{node}"), node, "echo started; sleep 1000")?;
+            self.run_pod(&format!("later-{node}"), node, "echo started")?;
             self.router.until(&format!("kubectl logs later-{node}"), "started\n")?;
         }
         self.first.until("ip address show to 192.0.2.100", "")?;
@@ -224,7 +226,11 @@ impl Machines {
     }
 
     fn run_pod(&self, name: &str, node: &str, script: &str) -> Result<()> {
-        let manifest = pod(name, "Never", &format!("command: [sh, -c, '{script}']\n  nodeName: {node}"));
+        let manifest = pod(
+            name,
+            "Never",
+            &format!("command: [sh, -c, 'trap exit TERM; {script}; sleep 1000 & wait']\n  nodeName: {node}"),
+        );
         // The store may be electing a leader.
         self.router.until_holds(&format!("kubectl apply -f - <<'END'{manifest}END"), name)
     }
