@@ -181,7 +181,7 @@ pub(crate) type OwnNode = watch::Receiver<Option<Arc<Node>>>;
 /// Watches the node's own object. Admission checks new pods against its labels and taints.
 fn watch_node(client: Client, name: &str, supervisor: &Supervisor) -> OwnNode {
     let (sender, receiver) = watch::channel(None);
-    let config = watcher::Config::default().fields(&format!("metadata.name={name}")).streaming_lists();
+    let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
     spawn(supervisor, NODE, move || {
         let changes = watcher(Api::<Node>::all(client.clone()), config.clone()).default_backoff();
         let sender = sender.clone();
@@ -245,7 +245,7 @@ impl Pods {
         let mut scans = tokio::time::interval(static_pods::PERIOD);
         let mut unknown_node = self.node.clone();
         let fields = format!("spec.nodeName={}", self.shared.options.node_name);
-        let config = watcher::Config::default().fields(&fields).streaming_lists();
+        let config = watcher::Config::default().fields(&fields);
         let stream = watcher(Api::<Pod>::all(self.shared.client.clone()), config).default_backoff();
         pin_mut!(stream);
         let mut changes = self.shared.runtime.changes();

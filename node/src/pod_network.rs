@@ -9,20 +9,23 @@ mod plan;
 mod tests;
 
 use crate::tasks::spawn;
-use api_client::{Delta, Informer, Key};
 use daemon::{OnError, Supervisor, TaskKind};
+use futures::StreamExt;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::api::WatchParams;
-use kube::{Api, Client};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::runtime::watcher::Event;
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, Client, ResourceExt};
 use node_cri::Runtime;
 use node_cri::supervise::{BRIDGE, Bridge, Containerd, find_program};
 use plan::{Peer, Plan};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 /// Label of a node. With the value `vxlan`, other nodes of the same network do not reach its pods directly.
 pub const MODE_LABEL: &str = "raftsman.io/pod-network";
@@ -43,10 +46,12 @@ pub enum Peers {
     None(Client),
 }
 
+/// The nodes by name, each with the time of its creation.
+type Nodes = BTreeMap<String, (Option<Time>, Peer)>;
+
 struct Network {
-    node: Key,
-    nodes: Arc<Informer<Node>>,
-    changed: Arc<Notify>,
+    node: String,
+    nodes: watch::Receiver<Nodes>,
     containerd: Containerd,
     runtime: node_cri::Client,
 }
@@ -60,18 +65,37 @@ pub(crate) fn start(
     supervisor: &Supervisor,
 ) {
     let (client, params) = match peers {
-        Peers::All(client) => (client, WatchParams::default()),
-        Peers::None(client) => (client, WatchParams::default().fields(&format!("metadata.name={node}"))),
+        Peers::All(client) => (client, watcher::Config::default()),
+        Peers::None(client) => (client, watcher::Config::default().fields(&format!("metadata.name={node}"))),
     };
-    let nodes = Informer::start(Api::<Node>::all(client), params.labels("type!=hollow"), supervisor);
-    let changed = Arc::new(Notify::new());
-    let notified = Arc::clone(&changed);
-    nodes.on_change(move |delta| match delta {
-        Delta::Applied { old, new } if old.as_deref().and_then(Peer::of) == Peer::of(new) => {}
-        _ => notified.notify_one(),
+    let (sender, nodes) = watch::channel(Nodes::new());
+    spawn(supervisor, TASK, move || {
+        follow(Api::all(client.clone()), params.clone().labels("type!=hollow"), sender.clone())
     });
-    let network = Arc::new(Network { node: Key::new("", node), nodes, changed, containerd, runtime });
+    let network = Arc::new(Network { node: node.to_owned(), nodes, containerd, runtime });
     spawn(supervisor, TASK, move || Arc::clone(&network).run());
+}
+
+/// Reports only complete lists, and only changes that concern the network.
+async fn follow(api: Api<Node>, params: watcher::Config, known: watch::Sender<Nodes>) {
+    let entry = |node: &Node| Some((node.creation_timestamp(), Peer::of(node)?));
+    let set = |name: String, entry: Option<(Option<Time>, Peer)>| {
+        known.send_if_modified(|nodes| match entry {
+            Some(entry) => nodes.insert(name, entry.clone()) != Some(entry),
+            None => nodes.remove(&name).is_some(),
+        });
+    };
+    let (mut events, mut listed) = (watcher(api, params).default_backoff().boxed(), Nodes::new());
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(Event::Init) => listed.clear(),
+            Ok(Event::InitApply(node)) => listed.extend(entry(&node).map(|entry| (node.name_any(), entry))),
+            Ok(Event::InitDone) => drop(known.send_replace(std::mem::take(&mut listed))),
+            Ok(Event::Apply(node)) => set(node.name_any(), entry(&node)),
+            Ok(Event::Delete(node)) => set(node.name_any(), None),
+            Err(error) => tracing::warn!(%error, "watch of all nodes interrupted; resuming"),
+        }
+    }
 }
 
 /// Removes routes, VXLAN device and rules, after all pods have stopped.
@@ -86,10 +110,11 @@ pub(crate) async fn remove() {
 
 impl Network {
     async fn run(self: Arc<Self>) {
-        self.nodes.synced().await;
+        let mut changes = self.nodes.clone();
         let mut checked_ranges = Vec::new();
         loop {
-            let pause = match self.sync(&mut checked_ranges).await {
+            let nodes = changes.borrow_and_update().clone();
+            let pause = match self.sync(nodes, &mut checked_ranges).await {
                 Ok(()) => REPAIR_INTERVAL,
                 Err(error) => {
                     tracing::warn!(%error, "failed to configure the network of pods; retrying");
@@ -97,16 +122,16 @@ impl Network {
                 }
             };
             tokio::time::sleep(SYNC_INTERVAL_MIN).await;
-            let _ = tokio::time::timeout(pause, self.changed.notified()).await;
+            let _ = tokio::time::timeout(pause, changes.changed()).await;
         }
     }
 
     /// `checked_ranges` are those that the addresses of running pods were last compared with.
-    async fn sync(&self, checked_ranges: &mut Vec<IpNet>) -> io::Result<()> {
-        let Some(own) = self.nodes.index().get(&self.node).as_deref().and_then(Peer::of) else { return Ok(()) };
-        let mut nodes = self.nodes.index().list();
-        nodes.sort_by_key(|node| node.metadata.creation_timestamp.clone());
-        let peers: Vec<Peer> = nodes.iter().filter_map(|node| Peer::of(node)).collect();
+    async fn sync(&self, nodes: Nodes, checked_ranges: &mut Vec<IpNet>) -> io::Result<()> {
+        let Some((_, own)) = nodes.get(&self.node).cloned() else { return Ok(()) };
+        let mut oldest_first: Vec<_> = nodes.into_values().collect();
+        oldest_first.sort_by_key(|(created, _)| created.clone());
+        let peers: Vec<Peer> = oldest_first.into_iter().map(|(_, peer)| peer).collect();
         let plan = Plan::new(&own, &peers, &host::interfaces().await?, &host::routes().await?);
         let filtered = host::run("nft", &["-f", "-"], &plan.rules).await;
         // Without nftables the CNI plugin masquerades, also connections to pods of other nodes.

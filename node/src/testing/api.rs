@@ -77,7 +77,11 @@ impl FakeApi {
             return Ok(Response::new(self.watch(parts.uri.path())));
         }
         let name = parts.uri.path().trim_end_matches("/status").rsplit('/').next().unwrap_or_default().to_owned();
-        let (code, response) = if parts.method == Method::GET {
+        let (code, response) = if parts.uri.query().is_some_and(|query| query.contains("fieldSelector=")) {
+            let items: Vec<&Value> =
+                self.objects.iter().filter(|(of, _)| *of == name).map(|(_, object)| object).collect();
+            (StatusCode::OK, json!({"metadata": {"resourceVersion": "9"}, "items": items}))
+        } else if parts.method == Method::GET {
             let status =
                 json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "message": "", "code": 404});
             let is_wanted = |resource: &str| parts.uri.path().ends_with(&format!("/{resource}/{name}"));
@@ -96,24 +100,17 @@ impl FakeApi {
         Ok(Response::builder().status(code).body(Body::from(response.to_string())).unwrap())
     }
 
-    /// A watch that sends the initial objects of a resource, and then those of [`Self::change`].
+    /// A watch that sends the objects of [`Self::change`]. Like many kube-apiservers, it cannot send initial events.
     fn watch(&self, path: &str) -> Body {
         let resource = path.rsplit('/').next().unwrap_or_default().to_owned();
-        let objects = self.objects.iter().filter(|(of, _)| *of == resource);
-        let added = objects.map(|(_, object)| json!({"type": "ADDED", "object": object}));
-        let annotations = json!({"k8s.io/initial-events-end": "true"});
-        let end =
-            json!({"kind": "X", "apiVersion": "v1", "metadata": {"resourceVersion": "9", "annotations": annotations}});
-        let events = added.chain([json!({"type": "BOOKMARK", "object": end})]);
-        let lines: Vec<_> = events.map(|event| Ok::<_, Infallible>(format!("{event}\n"))).collect();
         let changes = futures::stream::unfold(self.changes.subscribe(), |mut changes| async move {
             let change = changes.recv().await.ok()?;
             Some((change, changes))
         });
         let changes = changes.filter_map(move |(of, object)| {
             let event = json!({"type": "MODIFIED", "object": object});
-            std::future::ready((of == resource).then(|| Ok(format!("{event}\n"))))
+            std::future::ready((of == resource).then(|| Ok::<_, Infallible>(format!("{event}\n"))))
         });
-        Body::from_stream(futures::stream::iter(lines).chain(changes))
+        Body::from_stream(changes)
     }
 }
