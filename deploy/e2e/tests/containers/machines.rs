@@ -105,7 +105,7 @@ impl Machines {
         Ok(token)
     }
 
-    /// Each pod returns the source address of a request, which must be that of the requesting pod.
+    /// Each pod returns the source address of a request, which must be that of the requesting pod. One is also reached by a Service.
     fn pods_reach_each_other(&self) -> Result<()> {
         let script = r##"mkdir -p /w/cgi-bin; printf "#!/bin/sh\necho; echo \$REMOTE_ADDR" >/w/cgi-bin/who; chmod +x /w/cgi-bin/who; httpd -p 0.0.0.0:80 -h /w"##;
         for node in NODES {
@@ -113,9 +113,11 @@ impl Machines {
         }
         let targets =
             NODES.iter().map(|node| self.address(&format!("web-{node}"))).collect::<Result<Vec<_>>>()?.join(" ");
+        self.router.shell("kubectl label pod web-far app=far && kubectl expose pod web-far --port 80")?;
         // The router can only respond if the pod has got the address of its node.
         let script = format!(
             "for to in {targets}; do until wget -qO- $to/cgi-bin/who 2>/dev/null; do sleep 1; done; done; \
+             until wget -qO- web-far/cgi-bin/who >/dev/null 2>&1; do sleep 1; done; \
              until ping -c1 192.0.2.254 >/dev/null; do sleep 1; done; echo outside"
         );
         for node in NODES {
