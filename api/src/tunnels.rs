@@ -35,6 +35,8 @@ pub const KUBELET: &str = "kubelet";
 pub const SILENCE_MAX: Duration = Duration::from_secs(25);
 /// Time limit for a connection through a tunnel. It leaves time to try a direct one.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(7);
+/// Time in which an agent replaces a spare connection that was used.
+const REPLACEMENT_MAX: Duration = Duration::from_secs(3);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// A longer line ends the connection.
 const LINE_BYTES_MAX: usize = 256;
@@ -52,7 +54,10 @@ struct Agent {
     orders: mpsc::Sender<Order>,
     /// The spare connections take turns.
     waiting: tokio::sync::Mutex<mpsc::Receiver<Order>>,
-    seen_at: Mutex<Instant>,
+    /// Each spare connection holds a clone.
+    spares: Arc<()>,
+    /// The last use of a spare connection.
+    used_at: Mutex<Option<Instant>>,
 }
 
 /// The target, and the receiver of the connection or of the agent's error.
@@ -88,7 +93,7 @@ impl Tunnels {
         }
         Arc::clone(agents.entry(node.to_owned()).or_insert_with(|| {
             let (orders, waiting) = mpsc::channel(ORDERS_MAX);
-            Arc::new(Agent { orders, waiting: waiting.into(), seen_at: Instant::now().into() })
+            Arc::new(Agent { orders, waiting: waiting.into(), spares: Arc::default(), used_at: Mutex::default() })
         }))
     }
 }
@@ -96,12 +101,12 @@ impl Tunnels {
 impl Agent {
     /// Also true between the use of a spare connection and the arrival of the next one.
     fn is_present(&self) -> bool {
-        self.seen_at.lock().elapsed() < SILENCE_MAX
+        Arc::strong_count(&self.spares) > 1 || self.used_at.lock().is_some_and(|at| at.elapsed() < REPLACEMENT_MAX)
     }
 
     async fn serve(self: Arc<Self>, mut tunnel: Io) -> io::Result<()> {
+        let spare = Arc::clone(&self.spares);
         let (target, caller) = loop {
-            *self.seen_at.lock() = Instant::now();
             tokio::select! {
                 biased;
                 // The agent sends nothing by itself, so this is the end of the connection.
@@ -113,6 +118,8 @@ impl Agent {
                 }
             }
         };
+        *self.used_at.lock() = Some(Instant::now());
+        drop(spare);
         write_line(&mut tunnel, &target).await?;
         let error = read_line(&mut tunnel).await?;
         if !error.is_empty() {
@@ -169,6 +176,16 @@ mod tests {
             })
         };
         tokio::join!(served, responded, dialed).2
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stopped_agent_does_not_delay_direct_connections() {
+        let (tunnels, start) = (Tunnels::default(), Instant::now());
+        let (server, agent) = tokio::io::duplex(1024);
+        drop(agent);
+        tunnels.register("a").serve(Box::new(server)).await.unwrap();
+        assert!(tunnels.dial("a", KUBELET.to_owned()).await.is_none());
+        assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
