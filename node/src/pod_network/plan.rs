@@ -159,11 +159,12 @@ fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr
     }
     text += "}\n";
     if !tunneled.is_empty() {
-        let ip = family(own.address);
+        let (ip, address) = (family(own.address), own.address);
         let nodes = tunneled.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         text += &format!(
             "chain input {{\ntype filter hook input priority filter\n\
              udp dport {VXLAN_PORT} iifname \"{BRIDGE}\" drop\n\
+             udp dport {VXLAN_PORT} {ip} daddr != {address} drop\n\
              udp dport {VXLAN_PORT} {ip} saddr != {{ {nodes} }} drop\n}}\n\
              chain forward {{\ntype filter hook forward priority filter\n\
              udp dport {VXLAN_PORT} iifname \"{BRIDGE}\" {ip} daddr {{ {nodes} }} drop\n}}\n"

@@ -38,3 +38,10 @@ fn a_later_node_cannot_take_the_packets_of_others() {
         assert_eq!(routes(&peers), ["delete 10.42.1.0/24", "replace 10.42.3.0/24 via 192.0.2.2"], "{range}");
     }
 }
+
+/// Other nodes keep their pods from sending VXLAN only to this one address.
+#[test]
+fn vxlan_is_accepted_only_at_the_address_of_the_node() {
+    let plan = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), &[peer("198.51.100.1", "10.42.1.0/24")], &[], &[]);
+    assert!(plan.rules.contains("udp dport 8472 ip daddr != 192.0.2.1 drop"), "{}", plan.rules);
+}
