@@ -7,6 +7,7 @@ mod bodies;
 mod expressions;
 mod parameters;
 mod patches;
+mod schemas;
 
 // Included as a file, so that the fuzzer is built without the store's client and its libraries.
 #[path = "../../storage/src/continue_token.rs"]
@@ -29,6 +30,7 @@ pub const TARGETS: &[Target] = &[
     expressions::CEL,
     parameters::SELECTORS,
     parameters::CONTINUE_TOKENS,
+    schemas::SCHEMAS,
 ];
 
 fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
