@@ -43,7 +43,7 @@ const ORPHANING_PERIOD: Duration = Duration::from_secs(1);
 const ORPHANED: &str = "orphaned";
 const WATCHES: TaskKind = TaskKind { name: "garbage collector watches", on_error: OnError::ShutDown };
 
-/// Starts the controller. Its workers start when the first list of every kind has arrived.
+/// Starts the controller. Its workers start when the first list of every kind has arrived, or after 30 s.
 pub fn start(context: &Context) {
     let collector = Arc::new(Collector::new((context.client_for)(NAME), context.recorder.named(EVENTS_NAME)));
     let own = context.clone();
@@ -103,10 +103,9 @@ impl Collector {
             tracing::warn!(%error, "discovery failed; garbage collection waits for it");
             tokio::time::sleep(RETRY_PERIOD).await;
         }
-        while tokio::time::timeout(DISCOVERY_PERIOD, self.kinds.synced()).await.is_err() {
-            tracing::warn!(kinds = ?self.kinds.unsynced(), "garbage collection waits for the first lists");
-            // The missing kinds may be gone by now.
-            let _ = self.follow_discovery(context).await;
+        // A kind that cannot be listed holds up only orphaning and foreground deletion, which need all dependents.
+        if tokio::time::timeout(DISCOVERY_PERIOD, self.kinds.synced()).await.is_err() {
+            tracing::warn!(kinds = ?self.kinds.unsynced(), "garbage collection starts without the lists of some kinds");
         }
         let collector = Arc::clone(&self);
         worker::start(&self.queue, WORKERS, &context.supervisor, move |key| {
@@ -162,7 +161,7 @@ impl Collector {
         }
     }
 
-    fn observe_deletion(&self, uid: &str) {
+    pub(super) fn observe_deletion(&self, uid: &str) {
         let is_owner = self.graph.lock().dependents(uid).next().is_some();
         if is_owner {
             let mut deleted = self.deleted.lock();

@@ -214,3 +214,14 @@ async fn a_deletion_that_needs_all_dependents_waits_for_the_lists_of_all_kinds()
     assert_eq!(cluster.server.writes(), [""; 0]);
     supervisor.shut_down();
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_whose_kind_is_gone_counts_as_deleted_only_if_its_deletion_was_seen() {
+    let hat = |name: &str| json!({"apiVersion": "example.com/v1", "kind": "Hat", "name": name, "uid": name});
+    let mut cluster = Cluster::new([object("a", &[hat("deleted")], &[]), object("b", &[hat("unserved")], &[])]);
+    cluster.watch();
+    cluster.collector.observe_deletion("deleted");
+    cluster.collector.forget("unserved");
+    cluster.run_until_idle().await;
+    assert_eq!(cluster.remaining(), ["b"]);
+}
