@@ -110,9 +110,8 @@ pub fn check(expression: &str, variables: &[&str]) -> Result<(), String> {
 }
 
 /// Compiles a regular expression in the syntax of Go.
-pub(crate) fn go_regex(pattern: &str) -> Result<regex::Regex, String> {
-    let compiled = library::pattern::compile(pattern, library::pattern::COMPILED_BYTES_MAX);
-    compiled.map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
+pub(crate) fn go_regex(pattern: &str, bytes_max: usize) -> Result<regex::Regex, regex::Error> {
+    library::pattern::compile(pattern, bytes_max)
 }
 
 /// True if the name can be that of a variable.

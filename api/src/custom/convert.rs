@@ -60,10 +60,18 @@ impl Registry {
     }
 
     /// As [`Self::show`], for the result of a write.
-    pub(crate) async fn show_result(&self, kind: &Kind, object: Object) -> Result<Object, Status> {
+    pub(crate) async fn show_result(&self, kind: &Kind, object: Object, is_dry_run: bool) -> Result<Object, Status> {
         match object {
             Object::Stored(stored) => self.show(kind, stored).await.map(Object::Stored),
-            imagined => Ok(imagined),
+            // A dry run returns the object as a later read would.
+            Object::Imagined(object) => match kind.custom() {
+                Some(custom) if is_dry_run => {
+                    let mut object = self.storable(kind, Cow::Owned(object)).await?.into_owned();
+                    custom.convert(self, std::slice::from_mut(&mut object), &kind.api_version).await?;
+                    Ok(Object::Imagined(object))
+                }
+                _ => Ok(Object::Imagined(object)),
+            },
         }
     }
 

@@ -101,7 +101,7 @@ impl Registry {
         settle(claims, outcome).await;
         let stored = stored.map_err(|failure| failure.status)?;
         kind.settle_cache(&stored).await;
-        Ok(Written { warnings, object: self.show_result(kind, stored.object).await?, ..stored })
+        Ok(Written { warnings, object: self.show_result(kind, stored.object, cx.dry_run).await?, ..stored })
     }
 
     /// Claims what a new object needs, and validates it. Also returns the warnings for the client.

@@ -79,7 +79,8 @@ impl Registry {
                 if edit.refresh().await.map_err(fail)? {
                     continue;
                 }
-                return Ok(Written { warnings, ..Written::imagined(value) });
+                let object = self.show_result(kind, super::Object::Imagined(value), true).await?;
+                return Ok(Written { object, warnings, created: false });
             }
             if !has_owners {
                 metadata::drop_owners(&mut value);
@@ -101,7 +102,11 @@ impl Registry {
                 Ok(Some(updated)) => {
                     let written = self.updated(kind, updated, released).await;
                     kind.settle_cache(&written).await;
-                    return Ok(Written { warnings, object: self.show_result(kind, written.object).await?, ..written });
+                    return Ok(Written {
+                        warnings,
+                        object: self.show_result(kind, written.object, false).await?,
+                        ..written
+                    });
                 }
                 Ok(None) => {}
                 // As in kube-apiserver, the object is stored without its list of owners if that makes it too large.

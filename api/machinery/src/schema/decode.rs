@@ -109,6 +109,11 @@ fn decode_ordered(
     if !object.is_object() {
         return Err(Status::bad_request(not_an_object(&object, expected, object.to_string().as_bytes())));
     }
+    if schema.structure().is_some() && !["", &expected.kind].contains(&meta::kind(&object)) {
+        let kind = meta::kind(&object);
+        let errors = Error::invalid(&Path::root("kind"), kind, format!("must be {}", expected.kind)).into();
+        return Err(Status::invalid(GroupKind { group: &expected.group, kind }, meta::name(&object), &errors));
+    }
     let definition = check_kind(schema, &mut object, expected).map_err(|mismatch| mismatch.status(expected))?;
     let refuse = |why: String| {
         let GroupVersionKind { version, kind, .. } = expected;

@@ -1,35 +1,59 @@
 //! The regular expressions of a schema. Each is compiled once, at its first use.
 
+use crate::cel::go_regex;
 use regex::Regex;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Different patterns in one schema; further ones are invalid. A short pattern can need a megabyte of memory.
+/// Different patterns in one schema; further ones are invalid.
 const PATTERNS_MAX: usize = 500;
+/// Memory of a compiled pattern.
+const BYTES_MAX: usize = 2 << 20;
+/// Patterns of one schema that may need more, such as `\p{L}{1,256}`, and the memory of each.
+const LARGE_PATTERNS_MAX: usize = 8;
+const LARGE_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Default)]
-pub(super) struct Patterns(HashMap<String, Arc<Pattern>>);
+pub(super) struct Patterns {
+    all: HashMap<String, Arc<Pattern>>,
+    large: Arc<AtomicUsize>,
+}
 
 #[derive(Debug)]
 pub(super) struct Pattern {
     pub(super) text: String,
     compiled: OnceLock<Result<Regex, String>>,
+    /// The number of large patterns in the schema.
+    large: Arc<AtomicUsize>,
 }
 
 impl Patterns {
     pub(super) fn get(&mut self, text: &str) -> Arc<Pattern> {
-        let compiled = match self.0.len() < PATTERNS_MAX {
+        let compiled = match self.all.len() < PATTERNS_MAX {
             true => OnceLock::new(),
             false => Err(format!("the schema has more than {PATTERNS_MAX} different patterns")).into(),
         };
         Arc::clone(
-            self.0.entry(text.to_owned()).or_insert_with(|| Arc::new(Pattern { text: text.to_owned(), compiled })),
+            self.all.entry(text.to_owned()).or_insert_with(|| {
+                Arc::new(Pattern { text: text.to_owned(), compiled, large: Arc::clone(&self.large) })
+            }),
         )
     }
 }
 
 impl Pattern {
     pub(super) fn regex(&self) -> Result<&Regex, &String> {
-        self.compiled.get_or_init(|| crate::cel::go_regex(&self.text)).as_ref()
+        let last_line = |error: regex::Error| error.to_string().lines().last().unwrap_or_default().to_owned();
+        self.compiled.get_or_init(|| self.compile().map_err(last_line)).as_ref()
+    }
+
+    fn compile(&self) -> Result<Regex, regex::Error> {
+        match go_regex(&self.text, BYTES_MAX) {
+            Err(regex::Error::CompiledTooBig(_)) if self.large.fetch_add(1, Ordering::Relaxed) < LARGE_PATTERNS_MAX => {
+                go_regex(&self.text, LARGE_BYTES_MAX)
+            }
+            outcome => outcome,
+        }
     }
 }

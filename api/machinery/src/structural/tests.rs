@@ -134,3 +134,8 @@ fn invalid_schemas_are_rejected() {
         assert!(found.contains(error), "{schema}: {found}");
     }
 }
+
+#[test]
+fn a_pattern_may_repeat_a_class_of_unicode() {
+    assert_eq!(errors(r"{type: string, pattern: '^[\p{L}\p{Z}\p{N}]{1,256}$'}", "ä 1", None), "");
+}

@@ -243,3 +243,19 @@ async fn a_policy_sees_objects_and_parameters_in_its_own_version() {
     let created = server.post(HATS, &hat("b", json!({"color": "red"}))).await.expect(201);
     assert_eq!(created["spec"], json!({"color": "dark red"}));
 }
+
+#[tokio::test]
+async fn a_dry_run_returns_the_defaults_of_a_read() {
+    let server = Server::with_hats().await;
+    server
+        .redefine("/spec/versions/0/schema/openAPIV3Schema/properties/status/default", json!({"size": 1}))
+        .await
+        .expect(200);
+    assert_eq!(server.post(&format!("{HATS}?dryRun=All"), &hat("a", json!({}))).await.expect(201)["status"]["size"], 1);
+}
+
+#[tokio::test]
+async fn an_object_of_another_kind_is_invalid() {
+    let response = Server::with_hats().await.post(HATS, &json!({"kind": "Cap", "metadata": {"name": "a"}})).await;
+    assert_eq!(response.refusal().2, r#"Cap.example.com "a" is invalid: kind: Invalid value: "Cap": must be Hat"#);
+}
