@@ -259,3 +259,11 @@ async fn an_object_of_another_kind_is_invalid() {
     let response = Server::with_hats().await.post(HATS, &json!({"kind": "Cap", "metadata": {"name": "a"}})).await;
     assert_eq!(response.refusal().2, r#"Cap.example.com "a" is invalid: kind: Invalid value: "Cap": must be Hat"#);
 }
+
+#[tokio::test]
+async fn the_regular_expressions_in_rules_are_limited() {
+    let rules = Value::from(vec![json!({"rule": "self.kind.matches('a')"}); 1_001]);
+    let path = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
+    let response = Server::with_hats().await.redefine(path, rules).await;
+    assert!(response.refusal().2.contains("regular expression"));
+}

@@ -18,6 +18,9 @@ const WARNING_BYTES_MAX: usize = 256;
 /// Fields in a path of the scale. A write creates all of them, and a deeper object could not be read again.
 const SCALE_DEPTH_MAX: usize = 32;
 
+/// Calls with a regular expression in the rules of all versions. Each keeps a compiled expression in memory.
+const REGEX_CALLS_MAX: usize = 1_000;
+
 const COLUMN_TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: &[&str] = &["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 /// Keywords at the root that would tie the status to other fields.
@@ -130,6 +133,10 @@ fn all_names(all: &Value, path: &Path, errors: &mut ErrorList) {
 fn versions(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     let list_path = path.child("versions");
     let all = limited(list(spec, "versions"), NAMES_MAX, &list_path, errors);
+    if regex_calls(&spec["versions"]) > REGEX_CALLS_MAX {
+        let text = format!("rules must not have more than {REGEX_CALLS_MAX} calls with a regular expression");
+        return errors.push(Error::forbidden(&list_path, text));
+    }
     // A part that is equal in all versions is a field of the internal spec.
     let parts = [
         ("schema", "validation"),
@@ -176,6 +183,20 @@ fn versions(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     }
     if list(spec, "versions").iter().filter(|version| flag(version, "storage")).count() != 1 {
         errors.push(Error::invalid_hidden(&list_path, "must have exactly one version marked as storage version"));
+    }
+}
+
+/// Counts the names of such functions in all rules, without compiling them.
+fn regex_calls(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(regex_calls).sum(),
+        Value::Object(fields) => {
+            let sources = [text(value, "rule"), text(value, "messageExpression")];
+            let words = sources.into_iter().flat_map(|source| source.split(|c: char| !c.is_ascii_alphanumeric()));
+            words.filter(|word| matches!(*word, "matches" | "find" | "findAll")).count()
+                + fields.values().map(regex_calls).sum::<usize>()
+        }
+        _ => 0,
     }
 }
 
