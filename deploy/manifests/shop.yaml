@@ -51,6 +51,13 @@ spec:
       labels: {app: shop}
     spec:
       terminationGracePeriodSeconds: 1
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {app: shop}
       containers:
         - name: web
           image: raftsman.local/pause:1

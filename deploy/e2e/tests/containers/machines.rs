@@ -8,6 +8,7 @@
 //! kubectl runs on the router, which has no route to pods. It uses the virtual address .100. `far` accepts no TCP connections.
 
 use crate::cluster::{Cluster, IMAGE, pod};
+use crate::services::{SHOP, STOCK};
 use anyhow::{Context, Result, ensure};
 use e2e::{Process, binary, containers_are_skipped};
 
@@ -71,6 +72,7 @@ impl Machines {
         self.pods_reach_each_other().context("network of pods")?;
         self.a_token_gives_only_a_new_node(&token).context("token")?;
         self.volumes_and_mirrors_work().context("volume and mirror")?;
+        self.the_shop_survives_a_node().context("shop")?;
         self.agents_follow_a_new_ca().context("new CA")?;
         self.agents_survive_their_server().context("loss of a server")?;
         self.servers_reach_pods_through_tunnels().context("tunnels")?;
@@ -183,6 +185,28 @@ impl Machines {
         self.router.until(&format!("ls {storage}; kubectl get pv -o name"), "")
     }
 
+    /// Each agent runs one pod of the shop. No request to the Ingress fails while one of them is cut off.
+    fn the_shop_survives_a_node(&self) -> Result<()> {
+        self.router.shell(&format!("kubectl cordon first && kubectl apply -f {SHOP}"))?;
+        self.router
+            .shell("kubectl expose service shop --name public --type LoadBalancer --port 8800 --target-port http")?;
+        self.router.until("kubectl get job shop-delivery -o jsonpath={.status.succeeded}", "1")?;
+        let nodes = "kubectl get endpoints shop -o jsonpath='{..addresses[*].nodeName}' | xargs -n1 | sort";
+        self.router.until(nodes, "far\nnear\n")?;
+        self.router.until("kubectl get ingress shop -o jsonpath={..ip}", "192.0.2.1")?;
+        let get = |port: u16| {
+            format!(
+                "for i in $(seq 20); do timeout 60 busybox wget -qO- --header 'Host: shop.example' 192.0.2.1:{port}; done"
+            )
+        };
+        self.router.until(&get(8800), &STOCK.repeat(20))?;
+        self.router.until(&get(80), &STOCK.repeat(20))?;
+        let pages =
+            self.router.shell(&format!("ip link set near nomaster; {}; ip link set near master lan", get(80)))?;
+        ensure!(pages == STOCK.repeat(20), "{pages}");
+        self.router.shell("kubectl uncordon first").map(drop)
+    }
+
     fn agents_follow_a_new_ca(&self) -> Result<()> {
         self.first.shell(&raftsman(&self.first, "certificate rotate-ca")?)?;
         for agent in [&self.near, &self.far] {
@@ -209,6 +233,8 @@ impl Machines {
         self.router.until("kubectl get --raw /readyz --request-timeout 3s", "ok")?;
         for node in ["near", "far"] {
             self.run_pod(&format!("later-{node}"), node, "echo started")?;
+            self.router
+                .until(&format!("kubectl exec web-{node} -- busybox timeout 20 busybox wget -qO- shop"), STOCK)?;
             self.router.until(&format!("kubectl logs later-{node}"), "started\n")?;
         }
         self.first.until("ip address show to 192.0.2.100", "")?;

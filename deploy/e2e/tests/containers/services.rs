@@ -3,6 +3,10 @@
 use crate::cluster::{Cluster, pod};
 use anyhow::Result;
 
+pub(crate) const SHOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../manifests/shop.yaml");
+/// The page of the shop.
+pub(crate) const STOCK: &str = "12 paddles in stock\n";
+
 pub(crate) fn pods_reach_services_and_the_api_server_by_name(cluster: &Cluster) -> Result<()> {
     cluster.apply(&pod("named", "Always", "command: [/bin/busybox, httpd, -f, -p, '8080', -h, /www]"))?;
     cluster.shell(
@@ -24,23 +28,21 @@ pub(crate) fn pods_reach_services_and_the_api_server_by_name(cluster: &Cluster) 
 }
 
 pub(crate) fn the_shop_of_the_readme_works(cluster: &Cluster) -> Result<()> {
-    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../manifests/shop.yaml");
-    let (get, stock) =
-        ("timeout 20 busybox wget -q -O - --header 'Host: shop.example' http://127.0.0.1", "12 paddles in stock\n");
+    let get = "timeout 20 busybox wget -q -O - --header 'Host: shop.example' http://127.0.0.1";
     let address = "-o jsonpath='{.status.loadBalancer.ingress[*].ip}'";
-    cluster.shell(&format!("kubectl create namespace shop && kubectl -n shop apply -f {manifest}"))?;
+    cluster.shell(&format!("kubectl create namespace shop && kubectl -n shop apply -f {SHOP}"))?;
     cluster.until(&format!("kubectl -n shop get ingress shop {address}"), "127.0.0.1")?;
     cluster.until("kubectl -n shop get pods -l app=shop -o jsonpath='{..phase}'", "Running Running")?;
     cluster.until("kubectl -n shop get job shop-delivery -o jsonpath='{.status.succeeded}'", "1")?;
-    cluster.until(get, stock)?;
+    cluster.until(get, STOCK)?;
     cluster.shell("kubectl -n shop create job report --from cronjob/shop-report")?;
-    cluster.until("kubectl -n shop logs job/report", stock)?;
+    cluster.until("kubectl -n shop logs job/report", STOCK)?;
 
     cluster.shell(
         "kubectl -n shop expose service shop --name public --type LoadBalancer --port 8800 --target-port http",
     )?;
     cluster.until(&format!("kubectl -n shop get service public {address}"), "127.0.0.1")?;
-    cluster.until(&format!("{get}:8800"), stock)?;
+    cluster.until(&format!("{get}:8800"), STOCK)?;
 
     let intruder = r#"command: [/bin/sh, -c]
     args:
