@@ -23,6 +23,8 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 3 * 60 * 60;
 const COST_MAX: usize = 200_000;
 /// Cost of a set and its rules, compared with an element.
 const SET_COST: usize = 50;
+/// Number of ports and endpoints of slices that are searched in the time that an element costs.
+const SEARCHES_PER_COST: usize = 100;
 
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -78,10 +80,15 @@ impl Planner<'_> {
         let balancers: Vec<_> = self.balancers().filter(|(ip, _)| in_family(ip)).collect();
         let external_ips: Vec<_> = addresses(spec.external_ips.iter().flatten()).filter(in_family).collect();
         let sources = self.sources(family);
+        let size = |slice: &Arc<EndpointSlice>| {
+            1 + slice.ports.as_ref().map_or(0, Vec::len) + slice.endpoints.as_ref().map_or(0, Vec::len)
+        };
+        let search_cost = self.slices.iter().map(size).sum::<usize>() / SEARCHES_PER_COST;
         let mut ready_here = BTreeSet::new();
         for port in spec.ports.iter().flatten() {
             let protocol = Protocol::parse(port.protocol.as_deref());
             let (Some(protocol), Some(number)) = (protocol, port_number(Some(port.port))) else { continue };
+            plan.cost += search_cost;
             let endpoints = Endpoints::of(self.slices, port, family, &self.options.node_name, self.zone);
             ready_here.extend(endpoints.ready_here());
             let (mut anywhere, here) = (endpoints.anywhere(), endpoints.here());

@@ -57,5 +57,14 @@ fn other_proxies_keep_their_services_and_addresses() {
 fn a_huge_service_is_cut() {
     let ips: Vec<_> = (0..2000).map(|number| format!("10.1.{}.{}", number / 250, number % 250)).collect();
     let plan = planned(json!({"spec": {"externalIPs": ips}}), &[&json!({}); 198]);
-    assert_eq!((plan.is_cut(), plan.routes.len()), (true, 1000));
+    assert_eq!((plan.is_cut(), plan.routes.len()), (true, 999));
+}
+
+#[test]
+fn searching_many_slices_for_many_ports_counts_as_cost() {
+    let ports: Vec<_> = (1..=1000).map(|port| json!({"port": port})).collect();
+    let service = from_value(json!({"spec": {"clusterIPs": ["10.96.0.5"], "ports": ports}})).unwrap();
+    let slice: Arc<EndpointSlice> = from_value(json!({"addressType": "IPv4", "ports": ports})).unwrap();
+    let is_cut = |slices| plan(&service, &vec![Arc::clone(&slice); slices], &Options::default(), None).is_cut();
+    assert_eq!([1, 100].map(is_cut), [false, true]);
 }
