@@ -1,6 +1,7 @@
 //! Evicts pods when the node runs out of memory, disk space, inodes or process IDs (kubelet: node-pressure eviction).
 //!
-//! One pod is evicted at a time, and the next check waits until its resources are free. Unused images go before pods.
+//! One pod is evicted at a time, and the next check waits until its resources are free.
+//! The containers of pods that have ended, and unused images, go before running pods.
 
 mod plan;
 mod policy;
@@ -35,8 +36,12 @@ pub(crate) async fn run(shared: Arc<Shared>, images: Arc<Collector>) {
         let (node, folder) = (Arc::clone(&shared), images.folder());
         let levels = blocking(move || Ok(levels(&node, folder))).await.unwrap_or_default();
         let (pressure, shortage) = tracker.observe(policy, &levels, Instant::now());
+        let had_disk_pressure = shared.state.borrow().pressure.disk;
         shared.state.send_if_modified(|state| std::mem::replace(&mut state.pressure, pressure) != pressure);
-        if let Some(shortage) = shortage {
+        if pressure.disk && !had_disk_pressure {
+            // Their workers remove their containers, which may free enough space until the next check.
+            shared.roster.wake_ended();
+        } else if let Some(shortage) = shortage {
             let resource = shortage.signal.resource();
             shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
             if !(resource.is_disk() && images.free(u64::MAX).await > 0) {

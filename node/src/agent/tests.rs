@@ -3,8 +3,8 @@
 use super::*;
 use crate::pods::config::IMAGE_ANNOTATION;
 use crate::testing::api::{FakeApi, Write};
-use crate::testing::options;
 use crate::testing::runtime::{Fault, FaultyRuntime};
+use crate::testing::{kubelet_config, options};
 use node_cri::{ContainerConfig, ContainerState, SandboxConfig};
 use serde_json::{Value, json};
 
@@ -173,6 +173,20 @@ async fn the_volumes_of_a_running_pod_are_updated_after_a_restart_of_the_agent()
     let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
     start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
     until(|| folder.path().join("pods/p/volumes/kubernetes.io~downward-api/v/name").exists()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn disk_pressure_removes_the_containers_of_pods_that_have_ended() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c"}]});
+    run_containers(&runtime, "p", &["c"], "exit:0").await;
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let (mut options, mut real) = options(folder.path());
+    // No disk has that much space.
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {nodefs.available: 1Ei}").unwrap().into();
+    options.real = Some(real);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().is_empty()).await;
 }
 
 /// Starts an agent with the pod `new`, which requests 20 of 32 CPUs, and an older pod. Returns the phase of `new`.

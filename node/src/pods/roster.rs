@@ -123,6 +123,11 @@ impl Roster {
         entry.mirror.clone().filter(|_| entry.pod.metadata.deletion_timestamp.is_none())
     }
 
+    /// Makes the workers of pods that have ended sync again.
+    pub(crate) fn wake_ended(&self) {
+        self.0.lock().values().filter(|entry| !entry.is_active()).for_each(|entry| entry.wake.notify_one());
+    }
+
     pub(crate) fn set_ended(&self, uid: &str) {
         if let Some(entry) = self.0.lock().get_mut(uid) {
             entry.has_ended = true;

@@ -41,15 +41,15 @@ impl Worker {
     /// Removes the volumes of a pod that has ended, once. The pod can stay in the API server for days, and its volumes would
     /// occupy disk and memory.
     pub(super) async fn remove_volumes(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
-        let Some(setup) = self.shared.setup.clone().filter(|_| !self.has_removed_volumes) else { return Ok(()) };
-        self.volumes = storage::State::default();
-        if self.health.termination.is_some() && self.shared.state.borrow().pressure.disk {
+        if self.shared.state.borrow().pressure.disk {
             // The disk may be full because of the pod's writable layers and logs.
             for one in &observed.containers {
                 self.shared.runtime.remove_container(&one.id).await?;
                 self.remove_container_files(pod, one).await;
             }
         }
+        let Some(setup) = self.shared.setup.clone().filter(|_| !self.has_removed_volumes) else { return Ok(()) };
+        self.volumes = storage::State::default();
         self.shared.release(uid(pod)).await?;
         match setup.remove_volumes(pod).await {
             Ok(()) => self.has_removed_volumes = true,
