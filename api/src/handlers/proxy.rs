@@ -4,6 +4,7 @@ mod target;
 
 use super::Call;
 use super::kubelets::{AskError, Protocol};
+use crate::auth::user::ANONYMOUS;
 use crate::http::forward::{self, escape_path};
 use crate::http::{Body, BoxError, RequestBody, upgrade};
 use ::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
@@ -43,6 +44,10 @@ impl Call<'_> {
         let mut request =
             forward::request(self.cx, self.head, if path.is_empty() { "/" } else { path })?.map(|()| body.streamed());
         set(request.headers_mut(), HeaderName::from_static("x-forwarded-uri"), escape_path(info.path()));
+        if target.protocol == Protocol::Kubelet {
+            // Kubelets ignore this. An API server whose address a node reports as its own drops the rights of the certificate.
+            request.headers_mut().insert("impersonate-user", HeaderValue::from_static(ANONYMOUS));
+        }
         if names_html(request.headers(), ACCEPT) {
             // Links in compressed pages are not rewritten.
             request.headers_mut().remove(ACCEPT_ENCODING);

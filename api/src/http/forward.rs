@@ -22,7 +22,9 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Forwarded requests of all users; each has a socket. Further ones get 429, except those of `system:masters`.
 const FORWARDED_MAX: usize = 4096;
-/// The same for one user.
+/// A user with fewer requests may exceed that limit up to its double, so that the streams of others do not stop controllers.
+const FEW_REQUESTS: usize = 32;
+/// Forwarded requests of one user; see [`owner`].
 const FORWARDED_PER_USER_MAX: usize = 1024;
 /// Approximate memory of the connection to a backend.
 const BACKEND_BYTES: usize = 64 * 1024;
@@ -79,13 +81,22 @@ impl Forwarded {
     /// 429 if there are too many.
     pub(crate) fn begin(&self, user: &UserInfo) -> Result<Counted, Status> {
         let mut counts = self.0.lock();
-        let own = counts.get(&user.name).copied().unwrap_or_default();
-        if !user.in_group(MASTERS) && (own >= FORWARDED_PER_USER_MAX || counts.values().sum::<usize>() >= FORWARDED_MAX)
-        {
+        let owner = owner(&user.name);
+        let own = counts.get(owner).copied().unwrap_or_default();
+        let total_max = if own < FEW_REQUESTS { 2 * FORWARDED_MAX } else { FORWARDED_MAX };
+        if !user.in_group(MASTERS) && (own >= FORWARDED_PER_USER_MAX || counts.values().sum::<usize>() >= total_max) {
             return Err(Status::too_many_requests("too many proxied connections, please try again later", 1));
         }
-        counts.insert(user.name.clone(), own + 1);
-        Ok(Counted { all: self.clone(), user: user.name.clone() })
+        counts.insert(owner.to_owned(), own + 1);
+        Ok(Counted { all: self.clone(), user: owner.to_owned() })
+    }
+}
+
+/// The name under which a user is counted. The service accounts of a namespace count as one, because a tenant can create any number.
+fn owner(user: &str) -> &str {
+    match user.rsplit_once(':') {
+        Some((namespace, _)) if namespace.starts_with("system:serviceaccount:") => namespace,
+        _ => user,
     }
 }
 
@@ -147,6 +158,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_service_accounts_of_a_namespace_share_a_limit() {
+        let forwarded = Forwarded::default();
+        let begin = |namespace: &str, name: &str| forwarded.begin(&UserInfo::service_account(namespace, name, ""));
+        let _open: Vec<_> = (0..FORWARDED_PER_USER_MAX).map(|_| begin("a", "first").unwrap()).collect();
+        assert!(begin("a", "second").is_err() && begin("b", "first").is_ok());
+    }
+
+    #[test]
     fn one_user_cannot_take_all_connections_and_administrators_always_get_one() {
         let forwarded = Forwarded::default();
         let begin = |name: usize, group| forwarded.begin(&UserInfo::new(name.to_string(), [group]));
@@ -155,6 +174,7 @@ mod tests {
             open.extend((0..FORWARDED_PER_USER_MAX).map(|_| begin(user, "users").unwrap()));
             assert_eq!(begin(user, "users").unwrap_err().code, 429);
         }
+        open.extend((0..FEW_REQUESTS).map(|_| begin(99, "users").unwrap()));
         assert!(begin(99, "users").is_err() && begin(99, MASTERS).is_ok());
         drop(open);
         assert!(forwarded.0.lock().is_empty());

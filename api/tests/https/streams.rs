@@ -171,3 +171,13 @@ async fn proxies_lead_only_to_nodes_and_pods() {
         assert!(got.code == code && got.text.contains(message), "{path}: {got:?}");
     }
 }
+
+#[tokio::test]
+async fn a_node_with_the_address_of_the_api_server_gains_no_rights() {
+    let server = server().await;
+    let mut admin = server.admin().await;
+    let node = json!({"metadata": {"name": "n"}, "status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": server.address.port()}}}});
+    assert_eq!(admin.post("/api/v1/nodes", node).await.code, 201);
+    assert_eq!(admin.get("/api/v1/nodes/n/proxy/metrics").await.code, 403);
+}
