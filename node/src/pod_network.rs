@@ -8,6 +8,8 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+pub use plan::VXLAN_PORT;
+
 use crate::tasks::spawn;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::StreamExt;

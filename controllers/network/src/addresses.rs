@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Options {
     pub has_load_balancer: bool,
-    /// TCP ports of the nodes that no load balancer gets.
+    /// TCP and UDP ports of the nodes that no load balancer gets.
     pub reserved_ports: Vec<u16>,
     /// Selects the Ingresses that the servers serve.
     pub is_served: fn(&Ingress, &Index<IngressClass>) -> bool,

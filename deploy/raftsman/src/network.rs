@@ -11,6 +11,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 const CLUSTER_DOMAIN: &str = "cluster.local";
 const DNS_PORT: u16 = 53;
+const SSH_PORT: u16 = 22;
+const DHCP_CLIENT_PORT: u16 = 68;
 
 /// Starts the services that are not disabled, and returns the name servers for pods. Errors are only logged, since many pods
 /// work without these services.
@@ -28,6 +30,12 @@ pub(crate) async fn remove() -> Result<()> {
     node_proxy::remove_rules().await;
     firewall::remove().await;
     Ok(host::remove_link().await?)
+}
+
+/// The ports of nodes that no Service may take over.
+pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
+    let fixed = [SSH_PORT, DHCP_CLIENT_PORT, node::pod_network::VXLAN_PORT];
+    [config.secure_port, config.peer_port, config.join_port, config.node.port].into_iter().chain(fixed).collect()
 }
 
 async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) -> Result<Option<IpAddr>> {
@@ -87,6 +95,7 @@ fn proxy_options(config: &Config) -> node_proxy::Options {
         node_addresses: host::primary_address().filter(|_| is_hidden).into_iter().chain([own]).collect(),
         pod_cidrs: Vec::from_iter(config.node.pod_cidr),
         has_foreign_cni: config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some(),
+        reserved_ports: reserved_ports(config),
         local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),
     }
 }

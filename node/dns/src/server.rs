@@ -7,7 +7,9 @@ use crate::{Informers, Options};
 use daemon::Supervisor;
 use node_sockets::{ERROR_PAUSE, Quota, accept, spawn};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -56,7 +58,14 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: 
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        let Some(slot) = quota.take(client.ip()) else { continue };
+        let Some(slot) = quota.take(client.ip()) else {
+            // Slow forwarded queries hold the slots. Names of the cluster need none, since their response is ready at once.
+            let response = pin!(resolver.respond(&buffer[..length], Transport::Udp));
+            if let Poll::Ready(Some(response)) = response.poll(&mut Context::from_waker(Waker::noop())) {
+                let _ = socket.try_send_to(&response, client);
+            }
+            continue;
+        };
         let (query, socket, resolver) = (buffer[..length].to_vec(), Arc::clone(&socket), Arc::clone(&resolver));
         spawn(&supervisor, "DNS query", async move {
             let _slot = slot;

@@ -78,7 +78,7 @@ impl Forwarder {
         let sent = tokio::time::timeout(RESPONSE_MAX, self.send(&request, body, &target)).await;
         let mut response = sent.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
         // The version of the endpoint must not end the client's connection.
-        *response.version_mut() = request.version;
+        *response.version_mut() = http::Version::HTTP_11;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             request.headers.get(UPGRADE).ok_or(StatusCode::BAD_GATEWAY)?;
             spawn(&self.supervisor, "Ingress WebSocket", tunnel(client, hyper::upgrade::on(&mut response), slot));

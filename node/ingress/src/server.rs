@@ -27,6 +27,8 @@ const CONNECTIONS_MAX: usize = 4096;
 const CONNECTIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for the TLS handshake, and for the headers of the next request.
 const HEADERS_MAX: Duration = Duration::from_secs(30);
+/// Time for which a client may stop reading (nginx: `send_timeout`).
+const STALL_MAX: Duration = Duration::from_secs(60);
 /// Limits of an HTTP/2 connection. At its maximum age it takes no new requests, so that an idle one releases its slot.
 const STREAMS_MAX: u32 = 100;
 const WINDOW_BYTES: u32 = 256 * 1024;
@@ -91,6 +93,7 @@ async fn serve(
     peer: Peer,
     forwarder: Arc<Forwarder>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    node_sockets::limit_stalls(&stream, STALL_MAX)?;
     let stream = match tls {
         None => Either::Left(stream),
         Some(tls) => Either::Right(timeout(HEADERS_MAX, tls.accept(stream)).await??),

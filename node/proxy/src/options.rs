@@ -14,6 +14,8 @@ pub struct Options {
     pub pod_cidrs: Vec<IpNet>,
     /// True if another program assigns the addresses of pods, possibly outside the networks of the Node object.
     pub has_foreign_cni: bool,
+    /// Ports that the cluster and its machines need, and that `externalIPs` cannot take over.
+    pub reserved_ports: Vec<u16>,
     /// An API server on this machine that is no endpoint of the Service `kubernetes`, because it listens on a loopback address
     /// or advertises none.
     pub local_api: Option<SocketAddr>,

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 /// Label of Services that another proxy serves.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
+const WELL_KNOWN_PORT_MAX: u16 = 1023;
 const DEFAULT_AFFINITY_SECONDS: u32 = 3 * 60 * 60;
 /// Limit for the cost of one Service in the kernel, counted in elements of maps. A Service multiplies addresses, ports and
 /// endpoints, so a small object could otherwise stall the proxy.
@@ -112,7 +113,7 @@ impl Planner<'_> {
                 let route = Route { origin: Origin::LoadBalancer, sources: sources.clone(), ..public.clone() };
                 plan.add(*ip, number, protocol, route)?;
             }
-            for ip in &external_ips {
+            for ip in external_ips.iter().filter(|ip| !self.is_reserved(**ip, number)) {
                 plan.add(*ip, number, protocol, Route { origin: Origin::ExternalIp, ..public.clone() })?;
             }
         }
@@ -120,6 +121,14 @@ impl Planner<'_> {
         let origin = Origin::HealthCheck { service: Key::of(self.service), local_endpoints: ready_here.len() };
         let route = Route { origin, ..Route::default() };
         node_ips.into_iter().try_for_each(|ip| plan.add(ip, port, Protocol::Tcp, route.clone()))
+    }
+
+    /// True if an external address could capture the cluster's own connections, after which the Service could not be deleted
+    /// (CVE-2020-8554). Any address may be that of a server. Well-known ports, such as that of SSH, have other uses, and are
+    /// protected only on this node.
+    fn is_reserved(&self, ip: IpAddr, port: u16) -> bool {
+        self.options.reserved_ports.contains(&port)
+            && (port > WELL_KNOWN_PORT_MAX || self.options.node_addresses.contains(&ip))
     }
 
     /// The backend of the Service `kubernetes` for [`Options::local_api`]. A loopback address gets a relay, which only this

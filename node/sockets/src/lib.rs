@@ -86,6 +86,11 @@ pub fn any_address_for(target: SocketAddr) -> SocketAddr {
     if target.is_ipv4() { ([0_u8; 4], 0).into() } else { ([0_u8; 16], 0).into() }
 }
 
+/// Makes the kernel end a connection whose client accepts no data for this long.
+pub fn limit_stalls(stream: &TcpStream, limit: Duration) -> io::Result<()> {
+    Ok(sockopt::set_tcp_user_timeout(stream, u32::try_from(limit.as_millis()).map_err(io::Error::other)?)?)
+}
+
 fn configure(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;

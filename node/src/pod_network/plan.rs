@@ -15,7 +15,7 @@ use std::net::IpAddr;
 pub(super) const ROUTE_PROTOCOL: &str = "114";
 pub(super) const VXLAN: &str = "raftsman-vxlan";
 /// The default of Linux, which flannel uses too.
-const VXLAN_PORT: u16 = 8472;
+pub const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 114;
 const ETHERNET_MTU: u64 = 1500;
 pub(super) const TABLE: &str = "inet raftsman-pods";

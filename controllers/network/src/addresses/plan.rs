@@ -86,6 +86,7 @@ pub(super) fn assign_ports(
         owners.extend(held.map(|port| ((port.port, port.protocol.as_str()), Some(position))));
     }
     owners.extend(reserved.iter().map(of_cluster));
+    owners.extend(reserved.iter().map(|port| ((i32::from(*port), "UDP"), None)));
     let mut outcomes = Vec::new();
     for (position, service) in services.iter().enumerate() {
         let taken = ports(service).find(|port| owners.get(port).is_some_and(|owner| *owner != Some(position)));

@@ -48,3 +48,9 @@ fn only_nodes_that_can_serve_are_published() {
     }
     assert_eq!(json!(nodes.of_servers(&slices)), json!([{"ip": "192.0.2.2"}]));
 }
+
+#[test]
+fn reserved_ports_are_also_reserved_for_udp() {
+    let service = from_value(json!({"spec": {"ports": [{"port": 8472, "protocol": "UDP"}]}})).unwrap();
+    assert!(assign_ports(vec![service], &[8472], &[])[0].1.is_some());
+}

@@ -18,7 +18,7 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 1_000_000;
 /// A rule counts as at least this size, which limits the rules in the kernel.
 const RULE_BYTES_MIN: usize = 2000;
-/// Most objects that are examined for one policy.
+/// Most comparisons for one policy.
 const STEPS_MAX: usize = 2_000_000;
 
 pub(super) struct Cluster<'a> {
@@ -130,7 +130,8 @@ impl Resolver<'_> {
         let candidates = match &peer.namespace_selector {
             None => pods.in_namespace(self.namespace),
             Some(selector) => {
-                let all = self.counted(namespaces.list())?;
+                let all = namespaces.list();
+                self.count_matching(Some(selector), all.len())?;
                 let matching = all.iter().filter(|namespace| selects(Some(selector), &namespace.metadata));
                 matching
                     .flat_map(|namespace| &namespace.metadata.name)
@@ -138,12 +139,16 @@ impl Resolver<'_> {
                     .collect()
             }
         };
-        Some(
-            self.counted(candidates)?
-                .into_iter()
-                .filter(|pod| selects(peer.pod_selector.as_ref(), &pod.metadata))
-                .collect(),
-        )
+        self.count_matching(peer.pod_selector.as_ref(), candidates.len())?;
+        Some(candidates.into_iter().filter(|pod| selects(peer.pod_selector.as_ref(), &pod.metadata)).collect())
+    }
+
+    /// Counts the comparisons of objects with a selector.
+    fn count_matching(&mut self, selector: Option<&LabelSelector>, objects: usize) -> Option<()> {
+        let expressions = selector.and_then(|selector| selector.match_expressions.as_deref()).unwrap_or_default();
+        let size: usize = expressions.iter().map(|one| 1 + one.values.as_ref().map_or(0, Vec::len)).sum();
+        self.steps_left = self.steps_left.checked_sub(objects * (1 + size) + 1)?;
+        Some(())
     }
 
     fn counted<T>(&mut self, objects: Vec<T>) -> Option<Vec<T>> {

@@ -12,7 +12,6 @@ use network_controllers::{Context, NAME, addresses, policies};
 use std::net::SocketAddr;
 
 const INGRESS_PORTS: [u16; 2] = [80, 443];
-const SSH_PORT: u16 = 22;
 
 /// Competes for the lease of the network controllers, unless all are disabled.
 pub(super) fn start_controllers(config: &Config, api: &Handle, informers: InformerFactory, supervisor: &Supervisor) {
@@ -23,7 +22,7 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
     }
     let options = addresses::Options {
         has_load_balancer,
-        reserved_ports: vec![SSH_PORT, config.secure_port, config.peer_port, config.join_port, config.node.port],
+        reserved_ports: crate::network::reserved_ports(config),
         is_served: if has_ingress { node_ingress::is_served } else { |_, _| false },
         ingress_ports: INGRESS_PORTS,
     };

@@ -68,3 +68,14 @@ fn searching_many_slices_for_many_ports_counts_as_cost() {
     let is_cut = |slices| plan(&service, &vec![Arc::clone(&slice); slices], &Options::default(), None).is_cut();
     assert_eq!([1, 100].map(is_cut), [false, true]);
 }
+
+#[test]
+fn external_addresses_cannot_take_the_ports_of_the_cluster() {
+    let spec = json!({"clusterIPs": ["10.96.0.5"], "externalIPs": ["192.0.2.1", "192.0.2.2"],
+        "ports": [{"port": 22}, {"port": 6443}]});
+    let node_addresses = vec!["192.0.2.1".parse().unwrap()];
+    let options = Options { node_addresses, reserved_ports: vec![22, 6443], ..Options::default() };
+    let routes = plan(&from_value(json!({"spec": spec})).unwrap(), &[], &options, None).routes;
+    let frontends: Vec<_> = routes.keys().map(|frontend| frontend.address.to_string()).collect();
+    assert_eq!(frontends, ["10.96.0.5:22", "10.96.0.5:6443", "192.0.2.2:22"]);
+}

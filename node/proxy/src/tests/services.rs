@@ -169,6 +169,7 @@ impl<'a> Node<'a> {
             node_addresses: ["192.0.2.1", "2001:db8::1", "127.0.0.1"].map(|ip| ip.parse().unwrap()).into(),
             pod_cidrs: Vec::new(),
             has_foreign_cni: false,
+            reserved_ports: Vec::new(),
             local_api: "127.0.0.1:6443".parse().ok(),
         };
         let proxy = lab.block_on(Proxy::new(informers.clone(), options, &lab.supervisor));
