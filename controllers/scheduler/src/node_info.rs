@@ -48,7 +48,9 @@ impl NodeInfo {
 
     /// Topology keys of the pods' affinity terms. Terms with a key that the node lacks have no effect.
     pub fn term_keys(&self) -> impl Iterator<Item = &str> {
-        self.terms.keys().map(String::as_str).filter(|key| self.label(key).is_some())
+        // Users choose the number of terms, but not that of labels.
+        let labels = self.labels().filter(|_| !self.terms.is_empty()).into_iter().flatten();
+        labels.map(|(key, _)| key.as_str()).filter(|key| self.terms.contains_key(*key))
     }
 
     pub fn taints(&self) -> &[Taint] {

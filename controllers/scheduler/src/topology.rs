@@ -33,7 +33,8 @@ impl Registry {
         // Cycles release their counts before the snapshot changes, so this does not copy.
         Arc::make_mut(&mut counts).update(snapshot);
         self.0.push_front(Arc::clone(&counts));
-        self.0.truncate(QUERIES_MAX);
+        // Every cycle makes two queries for each of these keys, which must not displace each other.
+        self.0.truncate(QUERIES_MAX + 2 * snapshot.term_keys().count());
         counts
     }
 }

@@ -171,3 +171,11 @@ fn kept_results_equal_those_computed_from_scratch_after_random_changes() {
         );
     }
 }
+
+#[test]
+fn terms_with_a_key_that_their_node_lacks_cause_no_queries() {
+    let [known, unknown] = ["zone", "rack"].map(|key| format!("{key} node=c {}", required(APART, key, json!({}))));
+    let mut bench = Bench::new(NODES, &[&known, &unknown]);
+    assert_eq!(bench.feasible("p label=app:web"), "a b d");
+    assert_eq!(bench.snapshot.term_keys().collect::<Vec<_>>(), ["zone"]);
+}
