@@ -34,6 +34,9 @@ pub use pool::Body;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent calls of one client that read a whole response. Further ones wait, within their time limit.
 const CALLS_MAX: usize = 128;
+/// Those of them that have read more than [`LARGE_BYTES`]. Further ones pause reading.
+const LARGE_CALLS_MAX: usize = 4;
+const LARGE_BYTES: usize = 128 << 10;
 /// Concurrent lookups of the host name of one client. Further ones wait.
 const LOOKUPS_MAX: usize = 4;
 
@@ -74,6 +77,7 @@ pub struct Client {
     resolver: Resolver,
     pool: Arc<Pool>,
     calls: Semaphore,
+    large_calls: Semaphore,
 }
 
 impl Client {
@@ -86,6 +90,7 @@ impl Client {
             resolver: Resolver::new(LOOKUPS_MAX),
             pool: Arc::default(),
             calls: Semaphore::new(CALLS_MAX),
+            large_calls: Semaphore::new(LARGE_CALLS_MAX),
         }
     }
 
@@ -140,10 +145,14 @@ impl Client {
                 return Err(Error::Status(response.status()));
             }
             let (mut body, mut bytes) = (response.into_body(), Vec::new());
+            let mut large_permit = None;
             while let Some(frame) = body.frame().await {
                 bytes.extend_from_slice(&frame.map_err(Error::Body)?.into_data().unwrap_or_default());
                 if bytes.len() > response_bytes_max {
                     return Err(Error::TooLarge(response_bytes_max));
+                }
+                if bytes.len() > LARGE_BYTES && large_permit.is_none() {
+                    large_permit = self.large_calls.acquire().await.ok();
                 }
             }
             Ok(bytes.into())

@@ -61,6 +61,7 @@ impl External {
         let mut files = Files::default();
         let authentication = Authentication::read(&self.settings, self.tokens.issuer(), &mut files)?;
         let chain = authorization::read(&self.settings, &mut files)?;
+        authentication.inherit_keys(&self.tokens.external());
         self.tokens.set_external(authentication);
         self.authorizer.set_chain(chain);
         self.files = files;

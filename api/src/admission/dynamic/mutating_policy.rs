@@ -26,7 +26,8 @@ pub(super) async fn run(
     for binding in &bound.bindings {
         let params = binding.select(request, object, param_kind).await;
         for param in tolerate(request, object, policy, Some(binding), params)? {
-            let params = param.read(request).await?;
+            let read = param.read(request).await.map(Some).map_err(|status| status.message);
+            let Some(params) = tolerate(request, object, policy, Some(binding), read)? else { continue };
             let id = format!("{}/{}/{}", policy.name, binding.name, meta::name(&params));
             if !rounds.is_due(&id) {
                 continue;

@@ -138,15 +138,15 @@ impl Binding {
         let params = match (self.matcher.select(request, object).await, param_kind) {
             (Err(status), _) => Err(status.message),
             (Ok(None), _) => Ok(Vec::new()),
-            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request.cx.namespace).await,
+            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await,
             _ => Ok(vec![Param(None)]),
         };
         params.map_err(|why| format!("failed to configure binding: {why}"))
     }
 
-    async fn params<'a>(&self, kind: &'a Kind, request_namespace: &str) -> Result<Vec<Param<'a>>, String> {
+    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>) -> Result<Vec<Param<'a>>, String> {
         let [name, namespace] = ["name", "namespace"].map(|field| str_or_empty(&self.param_ref, &[field]));
-        let namespace = match (kind.info.namespaced, namespace, request_namespace) {
+        let namespace = match (kind.info.namespaced, namespace, request.cx.namespace) {
             (false, "", _) => None,
             (false, ..) => {
                 return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into());
@@ -163,7 +163,10 @@ impl Binding {
             name => Predicate::fields(FieldSelector::one("metadata.name", name)),
         };
         let options = ListOptions { namespace, predicate, revision: ListRevision::Any, ..ListOptions::default() };
-        let found = kind
+        let stored_as =
+            kind.strategy.form().and_then(|form| request.registry.kinds().stored(form.group, form.resource));
+        let found = stored_as
+            .unwrap_or(kind)
             .store()
             .map_err(|status| status.message)?
             .list(options)
@@ -180,12 +183,16 @@ impl Binding {
 impl Param<'_> {
     pub(super) async fn read(&self, request: &Request<'_>) -> Result<Value, Status> {
         let Some((kind, stored)) = &self.0 else { return Ok(Value::Null) };
-        request
+        let mut object = request
             .registry
             .show(kind, Arc::clone(stored))
             .await?
             .decode()
-            .map_err(|error| kind.status(&error, stored.name()))
+            .map_err(|error| kind.status(&error, stored.name()))?;
+        if let Some(form) = kind.strategy.form() {
+            form.show(&mut object, kind);
+        }
+        Ok(object)
     }
 }
 

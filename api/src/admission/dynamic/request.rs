@@ -51,14 +51,18 @@ impl<'a> Request<'a> {
         operation: Operation<'a>,
     ) -> Option<Self> {
         let config = registry.dynamic_admission().config()?;
-        let http = cx.request.filter(|_| kind.info.group != GROUP)?;
+        let http = cx.request.filter(|_| kind.info.group != GROUP || kind.custom().is_some())?;
         let requested = http.kind(registry).map_or(kind, Arc::as_ref);
         Some(Self { registry, config, cx, http, kind, requested, operation })
     }
 
     /// The policies that can apply. None does to reviews of tokens and of access.
     pub(super) fn policies<'p>(&self, all: &'p [Bound]) -> &'p [Bound] {
-        if matches!(self.kind.key().0, "authentication.k8s.io" | "authorization.k8s.io") { &[] } else { all }
+        if matches!(self.kind.key().0, "authentication.k8s.io" | "authorization.k8s.io") && !self.kind.info.stored {
+            &[]
+        } else {
+            all
+        }
     }
 
     pub(super) fn served(&self) -> &'a Kinds {

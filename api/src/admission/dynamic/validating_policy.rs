@@ -23,7 +23,7 @@ const ANNOTATION_VALUES_MAX: usize = 32;
 struct Findings<'p> {
     failures: Vec<Failure<'p>>,
     annotations: Vec<(&'p str, String)>,
-    /// The error of an audit annotation. It denies the request whatever the actions of the binding are.
+    /// The error of a conversion or an audit annotation. It denies the request whatever the actions of the binding are.
     error: Option<String>,
 }
 
@@ -57,8 +57,12 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
         let params = binding.select(request, object, param_kind).await;
         let mut error = params.as_ref().err().cloned();
         for param in params.unwrap_or_default() {
-            let findings =
-                evaluate(policy, &View::new(request, kind, object).await?, &param.read(request).await?).await?;
+            let findings = match (View::new(request, kind, object).await, param.read(request).await) {
+                (Ok(view), Ok(params)) => evaluate(policy, &view, &params).await?,
+                (Err(status), _) | (_, Err(status)) => {
+                    Findings { error: Some(format!("failed to configure binding: {status}")), ..Findings::default() }
+                }
+            };
             for failure in findings.failures {
                 if act(request, binding, &failure) {
                     denied.get_or_insert_with(|| deny(Some(binding), failure.reason, &failure.message));

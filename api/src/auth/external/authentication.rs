@@ -13,9 +13,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// Longer tokens are rejected without a look at them.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
+/// Reviews that run or wait. Further tokens that are not cached are rejected.
+const REVIEWS_MAX: usize = 256;
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a response of the webhook is used; the default of kube-apiserver.
 const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
@@ -70,7 +73,12 @@ impl Authentication {
             }
         }
         let remote = settings.token_webhook.as_ref().map(|path| Remote::read(path, files)).transpose()?;
-        let webhook = remote.map(|remote| Webhook { remote, accepted: Cache::new(), rejected: Cache::new() });
+        let webhook = remote.map(|remote| Webhook {
+            remote,
+            accepted: Cache::new(),
+            rejected: Cache::new(),
+            reviews: Semaphore::new(REVIEWS_MAX),
+        });
         Ok(Self { issuers, webhook, anonymous })
     }
 
@@ -106,6 +114,15 @@ impl Authentication {
         Ok(Verified { user, audiences })
     }
 
+    /// Keeps the users of an issuer that is down logged in across a reload.
+    pub(super) fn inherit_keys(&self, previous: &Self) {
+        for (url, issuer) in &self.issuers {
+            if let Some(old) = previous.issuers.get(url) {
+                issuer.keys.inherit(&old.keys);
+            }
+        }
+    }
+
     pub(super) async fn follow_keys(&self) -> Infallible {
         join_all(self.issuers.values().map(|issuer| issuer.keys.follow()).collect::<Vec<_>>()).await;
         std::future::pending().await
@@ -118,6 +135,7 @@ struct Webhook {
     accepted: Cache<Verified>,
     /// Separate, so that guessed tokens cannot displace valid ones.
     rejected: Cache<()>,
+    reviews: Semaphore,
 }
 
 #[derive(Default, Deserialize)]
@@ -137,6 +155,7 @@ impl Webhook {
         if known.is_some() || self.rejected.get(&review).is_some() {
             return Ok(known);
         }
+        let _running = self.reviews.try_acquire().map_err(|_| "too many tokens wait for the webhook")?;
         let status = self.remote.review(&review, WEBHOOK_TIMEOUT).await;
         let status = status.inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();

@@ -7,6 +7,8 @@ use super::Expression;
 use crate::auth::UserInfo;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 pub(super) use config::Config;
@@ -14,24 +16,40 @@ pub(super) use config::Config;
 /// A token is accepted this long before its `nbf`, because clocks differ.
 const LEEWAY_SECONDS: f64 = 60.0;
 
-/// A token that has not been verified.
+/// A token that has not been verified. Its claims stay encoded, because decoded ones can need a hundred times their length.
 pub(super) struct Token<'t> {
-    header: Value,
-    claims: Value,
+    header: Header,
+    origin: Origin,
+    claims: &'t str,
     signed: &'t str,
     signature: &'t str,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    crit: Option<serde::de::IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Origin {
+    iss: String,
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 impl<'t> Token<'t> {
     pub(super) fn parse(token: &'t str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        let decode = |part| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
-        Some(Self { header: decode(header)?, claims: decode(claims)?, signed, signature })
+        Some(Self { header: decode(header)?, origin: decode(claims)?, claims, signed, signature })
     }
 
     pub(super) fn issuer(&self) -> &str {
-        self.claims["iss"].as_str().unwrap_or_default()
+        &self.origin.iss
     }
 }
 
@@ -61,8 +79,9 @@ enum Mapping {
 impl Issuer {
     pub(super) async fn verify(&self, token: &Token<'_>) -> Result<UserInfo, String> {
         self.keys.verify(token).await?;
-        self.check_claims(&token.claims, jiff::Timestamp::now().as_second() as f64)?;
-        self.user(&token.claims)
+        let claims: Value = decode(token.claims).ok_or("oidc: malformed claims")?;
+        self.check_claims(&claims, jiff::Timestamp::now().as_second() as f64)?;
+        self.user(&claims)
     }
 
     fn check_claims(&self, claims: &Value, now_seconds: f64) -> Result<(), String> {

@@ -61,6 +61,7 @@ async fn only_valid_tokens_of_an_issuer_are_accepted_also_after_it_replaces_its_
         write(&folder, "AuthenticationConfiguration", json!({"jwt": [issuer(&url, &server.ca_pem)]}));
     let external = load(Settings { authentication_config, ..Settings::default() }).unwrap();
     let (tokens, mut task) = (Arc::clone(&external.tokens), tokio::task::JoinSet::new());
+    let settings = external.settings.clone();
     task.spawn(external.run(CancellationToken::new()));
 
     let claims =
@@ -97,6 +98,10 @@ async fn only_valid_tokens_of_an_issuer_are_accepted_also_after_it_replaces_its_
     let renewed = new.sign(&claims).unwrap();
     assert!(tokens.verify(&renewed, &[]).await.or(tokens.verify(&renewed, &[]).await).is_ok());
     assert!(error(token).await.contains("failed to verify signature"));
+
+    task.shutdown().await;
+    External::load(settings, Arc::clone(&tokens), Arc::default()).unwrap();
+    assert!(tokens.verify(&renewed, &[]).await.is_ok(), "a reload keeps the keys");
 }
 
 #[tokio::test]

@@ -141,3 +141,15 @@ async fn large_classes_in_a_computed_pattern_have_their_cost() {
         assert!(server.try_deployment().await.refusal().2.ends_with("cost limit exceeded"));
     }
 }
+
+#[tokio::test]
+async fn parameters_can_have_a_kind_that_is_stored_as_another() {
+    let server = Server::start().await;
+    let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}, "message": "m"});
+    server.post("/api/v1/namespaces/default/events", &event).await.expect(201);
+    let spec = json!({"paramKind": {"apiVersion": "events.k8s.io/v1", "kind": "Event"},
+        "validations": [{"expression": "params.note != 'm'"}]});
+    let binding = json!({"validationActions": ["Deny"], "paramRef": {"name": "e", "parameterNotFoundAction": "Deny"}});
+    server.policy("validating", spec, binding).await;
+    assert!(server.try_deployment().await.refusal().2.ends_with("failed expression: params.note != 'm'"));
+}

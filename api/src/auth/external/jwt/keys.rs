@@ -48,10 +48,17 @@ impl Keys {
         Self { issuer, discovery_url, ca_bundle: STANDARD.encode(ca_pem), known, is_wanted: Notify::new(), waiting }
     }
 
+    /// Begins with the keys of the previous configuration, if they have the same source.
+    pub(crate) fn inherit(&self, old: &Self) {
+        if self.discovery_url == old.discovery_url && self.ca_bundle == old.ca_bundle {
+            self.known.send_replace(old.known.borrow().clone());
+        }
+    }
+
     /// Verifies the signature of a token.
     pub(super) async fn verify(&self, token: &Token<'_>) -> Result<(), &'static str> {
-        let [name, id] = ["alg", "kid"].map(|field| str_or_empty(&token.header, &[field]));
-        let is_supported = ALGORITHMS.contains(&name) && token.header["crit"].is_null();
+        let (name, id) = (token.header.alg.as_str(), token.header.kid.as_deref().unwrap_or_default());
+        let is_supported = ALGORITHMS.contains(&name) && token.header.crit.is_none();
         let algorithm: Algorithm =
             name.parse().ok().filter(|_| is_supported).ok_or("oidc: unsupported signature algorithm")?;
         let fits = |key: &DecodingKey| {
