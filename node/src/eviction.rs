@@ -88,10 +88,11 @@ async fn evict(shared: &Shared, policy: &Policy, shortage: &Shortage) {
     }
 }
 
-/// The pod's usage of a resource. Disk space also stands for inodes, which are not counted per pod.
+/// The pod's usage of a resource.
 async fn used(shared: &Shared, pod: &Pod, resource: Resource) -> u64 {
     if let Some(setup) = shared.setup.as_ref().filter(|_| resource.is_disk()) {
-        return setup.measure_pod(pod, &shared.runtime).await.disk_bytes(pod);
+        let usage = setup.measure_pod(pod, &shared.runtime).await;
+        return if resource == Resource::Inodes { usage.inodes } else { usage.disk_bytes(pod) };
     }
     let usage = shared.cgroups.as_ref().and_then(|cgroups| cgroups.usage_of(pod, None)).unwrap_or_default();
     if resource == Resource::Pids { usage.threads } else { usage.working_set_bytes }

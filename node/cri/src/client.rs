@@ -294,11 +294,14 @@ impl Runtime for Client {
         response.unwrap_or_else(|_| Err(error(Status::deadline_exceeded(EXPIRED))))
     }
 
-    async fn writable_layer_bytes(&self, id: &str) -> Result<u64> {
+    async fn writable_layer(&self, id: &str) -> Result<LayerUsage> {
         let request = proto::ContainerStatsRequest { container_id: id.to_owned() };
         let response = call(request, CALL_TIMEOUT, async |call| self.runtime().container_stats(call).await).await?;
-        let used = response.stats.and_then(|stats| stats.writable_layer?.used_bytes);
-        Ok(used.unwrap_or_default().value)
+        let used = response.stats.and_then(|stats| stats.writable_layer).unwrap_or_default();
+        Ok(LayerUsage {
+            bytes: used.used_bytes.unwrap_or_default().value,
+            inodes: used.inodes_used.unwrap_or_default().value,
+        })
     }
 
     async fn reopen_container_log(&self, id: &str) -> Result<()> {

@@ -273,8 +273,8 @@ impl Runtime for FakeRuntime {
         })
     }
 
-    async fn writable_layer_bytes(&self, _id: &str) -> Result<u64> {
-        Ok(0)
+    async fn writable_layer(&self, _id: &str) -> Result<LayerUsage> {
+        Ok(LayerUsage::default())
     }
 
     async fn reopen_container_log(&self, _id: &str) -> Result<()> {

@@ -78,8 +78,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String>;
     /// Runs a command in a container and waits for its end.
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput>;
-    /// Returns the bytes used by the writable layer of a container.
-    async fn writable_layer_bytes(&self, id: &str) -> Result<u64>;
+    /// Returns the usage of the writable layer of a container.
+    async fn writable_layer(&self, id: &str) -> Result<LayerUsage>;
     /// Returns the log of a container, in the CRI log format. Only for runtimes that write no log files.
     async fn log(&self, id: &str) -> Result<String>;
     /// Makes the runtime open a new log file after the log of a running container was renamed.

@@ -41,6 +41,13 @@ pub enum CgroupDriver {
     Systemd,
 }
 
+/// Usage of the writable layer of a container.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LayerUsage {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
 /// The folder in which a runtime keeps images and writable layers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageStore {

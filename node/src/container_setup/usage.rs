@@ -23,6 +23,8 @@ pub struct Usage {
     pub containers: BTreeMap<String, u64>,
     /// The writable layers alone.
     pub layers: BTreeMap<String, u64>,
+    /// Number of files and folders in the writable layers and the emptyDir volumes.
+    pub inodes: u64,
 }
 
 impl Usage {
@@ -109,7 +111,7 @@ mod tests {
             files: 0,
             volumes: [("v".to_owned(), volume << 20)].into(),
             containers: [("a".to_owned(), container << 20)].into(),
-            layers: BTreeMap::new(),
+            ..Usage::default()
         };
         let none = || json!({});
         let limit = |text: &str| json!({ "ephemeral-storage": text });

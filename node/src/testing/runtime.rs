@@ -137,9 +137,9 @@ impl Runtime for FaultyRuntime {
         self.inner.exec_sync(id, command, timeout).await
     }
 
-    async fn writable_layer_bytes(&self, id: &str) -> Result<u64> {
-        self.before("writable_layer_bytes").await?;
-        self.inner.writable_layer_bytes(id).await
+    async fn writable_layer(&self, id: &str) -> Result<LayerUsage> {
+        self.before("writable_layer").await?;
+        self.inner.writable_layer(id).await
     }
 
     async fn log(&self, id: &str) -> Result<String> {

@@ -4,7 +4,7 @@
 use super::Usage;
 use crate::container_setup::storage::empty_dir_folder;
 use crate::container_setup::{ContainerSetup, HOSTS_FILE, TERMINATION_FOLDER, config};
-use crate::files::tree::disk_usage;
+use crate::files::tree::{disk_usage, walk};
 use crate::pods::observed::{Observed, reported, uid};
 use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
@@ -123,7 +123,9 @@ impl ContainerSetup {
         let began = Instant::now();
         let mut usage = Usage::default();
         for (name, id) in containers {
-            usage.containers.insert(name, runtime.writable_layer_bytes(&id).await.unwrap_or_default());
+            let layer = runtime.writable_layer(&id).await.unwrap_or_default();
+            usage.containers.insert(name, layer.bytes);
+            usage.inodes += layer.inodes;
         }
         // Ends the thread when this future is dropped.
         let abandoned = CancellationToken::new();
@@ -131,10 +133,14 @@ impl ContainerSetup {
         let deadline = began + MEASUREMENT_MAX;
         let measured = tokio::task::spawn_blocking(move || {
             let _slot = slot;
-            let used = |folder: &PathBuf| disk_usage(folder, || abandoned.is_cancelled() || Instant::now() > deadline);
+            let is_over = || abandoned.is_cancelled() || Instant::now() > deadline;
+            let used = |folder: &PathBuf| disk_usage(folder, is_over);
             usage.layers.clone_from(&usage.containers);
             usage.files = folders.files.iter().map(used).sum();
-            usage.volumes.extend(folders.volumes.iter().map(|(name, folder)| (name.clone(), used(folder))));
+            for (name, folder) in &folders.volumes {
+                let bytes = walk(folder, is_over, |_, _| usage.inodes += 1);
+                usage.volumes.insert(name.clone(), bytes);
+            }
             usage.containers.iter_mut().for_each(|(name, bytes)| *bytes += used(&folders.logs.join(name)));
             usage
         });
@@ -176,6 +182,7 @@ mod tests {
         wake.notified().await;
         let usage = monitor.outcome().unwrap();
         assert!(usage.volumes["v"] >= 1 << 20 && usage.files >= 1 << 20, "{usage:?}");
+        assert_eq!(usage.inodes, 1);
         assert!(monitor.next_in().unwrap() >= PERIOD - Duration::from_secs(1));
     }
 }
