@@ -448,6 +448,10 @@ async fn resources_in_discovery_are_served_and_have_openapi_schemas() {
                 assert_eq!(admin.get(&path).await.code, 200, "{path}");
             }
         }
+        // The built-in metrics API is read-only and has no schema.
+        if list.starts_with("/apis/metrics.k8s.io/") {
+            continue;
+        }
         let url = index["paths"][list.trim_start_matches('/')]["serverRelativeURL"].as_str().expect("a URL").to_owned();
         assert!(admin.get(&url).await.json()["components"]["schemas"].is_object(), "{url}");
     }
