@@ -48,7 +48,8 @@ pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
         && fields.iter().all(|one| is_met(one, name(&one.key)))
 }
 
-fn has_all<'a>(labels: Option<&Labels>, mut wanted: impl Iterator<Item = (&'a String, &'a String)>) -> bool {
+/// True if the labels contain all wanted keys with their values.
+pub fn has_all<'a>(labels: Option<&Labels>, mut wanted: impl Iterator<Item = (&'a String, &'a String)>) -> bool {
     wanted.all(|(key, wanted)| value(labels, key) == Some(wanted))
 }
 

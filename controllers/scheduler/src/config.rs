@@ -33,7 +33,7 @@ const IGNORED: [&str; 6] = [
     "parallelism",
 ];
 
-/// A checked configuration.
+/// Validated settings of the scheduler: profiles, retry delays and extenders.
 #[derive(Clone)]
 pub struct Config {
     profiles: Vec<ProfileConfig>,

@@ -30,7 +30,7 @@ const DOWN_LIMIT: Reason =
 
 /// Recent recommendations and changes of one autoscaler with their times, the newest first.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct ScalingHistory {
     recommendations: VecDeque<(i64, i32)>,
     changes: VecDeque<(i64, i32)>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Decision {
     pub(super) limited: Option<Reason>,
 }
 
-impl History {
+impl ScalingHistory {
     /// Records a recommendation, and decides how far it is followed.
     pub(super) fn decide(&mut self, spec: &Spec, current: i32, recommended: i32, now: i64) -> Decision {
         if self.recommendations.is_empty() {

@@ -1,6 +1,6 @@
 //! Syncs each autoscaler periodically: reads the Scale of its target and the metrics, and writes Scale and status.
 
-use super::behavior::{History, tolerated};
+use super::behavior::{ScalingHistory, tolerated};
 use super::metrics::{Measurement, Reader, find_kind};
 use super::replicas::Workload;
 use super::report::{ABLE, ACTIVE, AT_ZERO, LIMITED, Report};
@@ -51,7 +51,7 @@ pub(super) struct Controller {
     recorder: Recorder,
     informers: Arc<Informers>,
     kinds: Mutex<Option<(Instant, Arc<[Kind]>)>>,
-    histories: Mutex<BTreeMap<Key, History>>,
+    histories: Mutex<BTreeMap<Key, ScalingHistory>>,
     /// Selectors of the targets, to find autoscalers that would work against each other.
     selectors: Mutex<BTreeMap<Key, LabelSelector>>,
 }

@@ -1,4 +1,4 @@
-use super::behavior::History;
+use super::behavior::ScalingHistory;
 use super::controller::Controller;
 use super::replicas::{Sample, Workload};
 use crate::discover::Kind;
@@ -72,7 +72,7 @@ fn windows_and_policies_limit_the_speed_of_changes() {
         (rules("Max", 150), 11, [10, 10, 11, 11]),
         (rules("Disabled", 0), 1, [10, 10, 10, 10]),
     ] {
-        let (mut history, mut current) = (History::default(), 10);
+        let (mut history, mut current) = (ScalingHistory::default(), 10);
         let found = [0, 100, 200, 300].map(|now| {
             let next = history
                 .decide(&typed(json!({"maxReplicas": 50, "behavior": behavior})), current, recommended, now)

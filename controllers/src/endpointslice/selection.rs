@@ -2,6 +2,7 @@
 
 use crate::Informers;
 use crate::objects::Labels;
+use api_client::selector::has_all;
 use api_client::{Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use std::sync::Arc;
@@ -43,8 +44,7 @@ fn services_of(services: &Informer<Service>, delta: &Delta<Pod>) -> impl Iterato
 
 fn selects(service: &Service, labels: Option<&Labels>) -> bool {
     let Some(selector) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { return false };
-    let Some(labels) = labels else { return false };
-    !selector.is_empty() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+    !selector.is_empty() && has_all(labels, selector.iter())
 }
 
 #[cfg(test)]

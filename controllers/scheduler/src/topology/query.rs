@@ -4,7 +4,7 @@ use super::{Effect, Term};
 use crate::node_info::NodeInfo;
 use crate::plugins::taint_toleration::tolerates_all;
 use crate::pod_info::{Labels, PodInfo};
-use api_client::selector::{matches_labels, matches_term};
+use api_client::selector::{has_all, matches_labels, matches_term};
 use api_client::volumes::claims_of_pod;
 use k8s_openapi::api::core::v1::{NodeSelector, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -95,7 +95,7 @@ impl Nodes {
     pub(super) fn include(&self, node: &NodeInfo) -> bool {
         let matches = |term| node.node.as_ref().is_some_and(|node| matches_term(term, node));
         self.keys.iter().all(|key| node.label(key).is_some())
-            && self.labels.iter().flatten().all(|(key, value)| node.label(key) == Some(value))
+            && has_all(node.labels(), self.labels.iter().flatten())
             && self.selector.as_ref().is_none_or(|selector| selector.node_selector_terms.iter().any(matches))
             && self.tolerations.as_ref().is_none_or(|tolerations| tolerates_all(tolerations, node.taints()))
     }

@@ -1,4 +1,4 @@
-//! Terms of inter-pod affinity and anti-affinity in one form.
+//! Reads a pod's affinity and anti-affinity terms, and matches them against other pods.
 
 use super::Subject;
 use crate::pod_info::{Labels, PodInfo};

@@ -1,4 +1,4 @@
-//! Requests and subrequests of claims in one form, with their classes and compiled selectors.
+//! Reads the device requests of a claim, finds their classes and compiles their selectors.
 
 use super::selector::Selector;
 use api_client::{Index, Key};

@@ -3,7 +3,7 @@
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
 use api_client::Key;
-use api_client::selector::selects_all;
+use api_client::selector::{has_all, selects_all};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
@@ -24,7 +24,7 @@ pub(super) fn selector(pod: &PodInfo, listers: &Listers) -> Option<LabelSelector
     let mut selector = of_controller(pod, listers).unwrap_or_default();
     for service in listers.services.index().in_namespace(pod.namespace()) {
         let Some(wanted) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { continue };
-        if wanted.iter().all(|(key, value)| labels.get(key) == Some(value)) {
+        if has_all(Some(labels), wanted.iter()) {
             selector.match_labels.get_or_insert_default().extend(wanted.clone());
         }
     }
