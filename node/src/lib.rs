@@ -21,7 +21,7 @@ pub mod options;
 pub mod pod_network;
 pub mod pods;
 pub mod probes;
-mod programs;
+pub mod programs;
 pub mod provisioner;
 pub mod real;
 pub mod server;

@@ -10,6 +10,7 @@ mod tests;
 
 pub use plan::VXLAN_PORT;
 
+use crate::programs;
 use crate::tasks::spawn;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::StreamExt;
@@ -104,10 +105,10 @@ async fn follow(api: Api<Node>, params: watcher::Config, known: watch::Sender<No
 pub(crate) async fn remove() {
     // Each command fails if there is nothing to remove.
     for family in ["-4", "-6"] {
-        let _ = host::run("ip", &[family, "route", "flush", "proto", plan::ROUTE_PROTOCOL], "").await;
+        let _ = programs::run("ip", &[family, "route", "flush", "proto", plan::ROUTE_PROTOCOL]).await;
     }
-    let _ = host::run("ip", &["link", "delete", plan::VXLAN], "").await;
-    let _ = host::run("nft", &["delete", "table", plan::TABLE], "").await;
+    let _ = programs::run("ip", &["link", "delete", plan::VXLAN]).await;
+    let _ = programs::run("nft", &["delete", "table", plan::TABLE]).await;
 }
 
 impl Network {
@@ -135,7 +136,7 @@ impl Network {
         oldest_first.sort_by_key(|(created, _)| created.clone());
         let peers: Vec<Peer> = oldest_first.into_iter().map(|(_, peer)| peer).collect();
         let plan = Plan::new(&own, &peers, &host::interfaces().await?, &host::routes().await?);
-        let filtered = host::run("nft", &["-f", "-"], &plan.rules).await;
+        let filtered = programs::run_with_input("nft", &["-f", "-"], &plan.rules).await;
         // Without nftables the CNI plugin masquerades, also connections to pods of other nodes.
         let bridge = Bridge { ranges: own.ranges.clone(), mtu: plan.mtu, masquerades: filtered.is_err() };
         let routed = async {
@@ -173,11 +174,11 @@ async fn allow_forwarding() -> io::Result<()> {
     if find_program("iptables").is_none() {
         return Ok(());
     }
-    let rules = host::run("iptables", &["-w", "-S", "FORWARD"], "").await?;
+    let rules = programs::run("iptables", &["-w", "-S", "FORWARD"]).await?;
     for direction in ["-i", "-o"] {
         let arguments = ["-w", "-A", "FORWARD", direction, BRIDGE, "-j", "ACCEPT"];
         if rules.contains("-P FORWARD DROP") && !rules.contains(&arguments[1..].join(" ")) {
-            host::run("iptables", &arguments, "").await?;
+            programs::run("iptables", &arguments).await?;
         }
     }
     Ok(())

@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use ipnet::IpNet;
 use node::pod_network::host;
+use node::programs;
 use node::{Tools, find_program};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -110,7 +111,7 @@ pub(crate) async fn node(config: &Config) -> Vec<Finding> {
         let path =
             |name| find_program(name).map(|path| path.display().to_string()).ok_or("is not installed".to_owned());
         findings.extend([Finding::required("ip", path("ip")), Finding::advised("iptables", path("iptables"))]);
-        let tables = host::run("nft", &["list", "tables"], "").await;
+        let tables = programs::run("nft", &["list", "tables"]).await;
         findings
             .push(Finding::advised("nftables", tables.map(|_| "works".to_owned()).map_err(|error| error.to_string())));
     }

@@ -1,19 +1,10 @@
 //! Reads and changes the network of this machine with the programs of iproute2 and nftables.
 
 use super::plan::ROUTE_PROTOCOL;
+use crate::programs::{run, run_with_input};
 use ipnet::IpNet;
-use node_cri::supervise::find_program;
 use serde_json::Value;
 use std::io;
-use std::process::Stdio;
-use std::time::Duration;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
-
-/// A program is killed after this time.
-const RUN_MAX: Duration = Duration::from_secs(30);
-/// Characters of a program's messages in an error. There can be a message for each node.
-const MESSAGE_CHARACTERS_MAX: usize = 500;
 
 /// A network device.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +18,7 @@ pub struct Interface {
 }
 
 /// # Errors
-/// As for [`run`].
+/// `ip` is not installed or fails.
 pub async fn interfaces() -> io::Result<Vec<Interface>> {
     let address = |entry: &Value| format!("{}/{}", entry["local"].as_str()?, entry["prefixlen"]).parse().ok();
     let interface = |entry: &Value| Interface {
@@ -49,31 +40,11 @@ pub(super) async fn routes() -> io::Result<Vec<(IpNet, String)>> {
 /// Runs all commands, also after one has failed.
 pub(super) async fn batch(program: &str, commands: &[String]) -> io::Result<()> {
     if !commands.is_empty() {
-        run(program, &["-force", "-batch", "-"], &(commands.join("\n") + "\n")).await?;
+        run_with_input(program, &["-force", "-batch", "-"], &(commands.join("\n") + "\n")).await?;
     }
     Ok(())
 }
 
 async fn list(arguments: &[&str]) -> io::Result<Vec<Value>> {
-    Ok(serde_json::from_str(&run("ip", arguments, "").await?)?)
-}
-
-/// Runs a program with this input and returns its output.
-///
-/// # Errors
-/// The program is not installed (`NotFound`), fails or takes too long.
-pub async fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<String> {
-    let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{program} is not installed"));
-    let mut command = Command::new(find_program(program).ok_or_else(missing)?);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.kill_on_drop(true).spawn()?;
-    let mut stdin = child.stdin.take().expect("the input is a pipe");
-    // If the program stops reading, its exit status and messages contain the reason.
-    let written = async move { stdin.write_all(input.as_bytes()).await };
-    let output = tokio::time::timeout(RUN_MAX, async { tokio::join!(written, child.wait_with_output()).1 }).await??;
-    if !output.status.success() {
-        let message = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("{program}: {:.MESSAGE_CHARACTERS_MAX$}", message.trim())));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(serde_json::from_str(&run("ip", arguments).await?)?)
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use api_client::leader::Fence;
 use daemon::{OnError, Supervisor, TaskKind};
 use node::pod_network::host;
+use node::programs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(super) fn hold(address: Ipv4Addr, own: IpAddr, term: &Supervisor, fence: Fen
         let extend = async || {
             let lifetime = ["valid_lft", LIFETIME_SECONDS, "preferred_lft", LIFETIME_SECONDS];
             fence.check()?;
-            host::run("ip", &[&["address", "replace", &network, "dev", &device][..], &lifetime].concat(), "").await?;
+            programs::run("ip", &[&["address", "replace", &network, "dev", &device][..], &lifetime].concat()).await?;
             anyhow::Ok(())
         };
         extend().await?;
@@ -45,19 +46,19 @@ pub(super) fn hold(address: Ipv4Addr, own: IpAddr, term: &Supervisor, fence: Fen
             outcome = extending => outcome,
             () = announce(address.to_string(), &device) => Ok(()),
         };
-        let removed = host::run("ip", &["address", "delete", &network, "dev", &device], "").await;
+        let removed = programs::run("ip", &["address", "delete", &network, "dev", &device]).await;
         outcome.and(removed.map(drop).map_err(Into::into))
     });
 }
 
 async fn announce(address: String, device: &str) {
     let arguments = ["arping", "-U", "-c", "1", "-w", "1", "-I", device, "-s", &address, &address];
-    if let Err(error) = host::run("busybox", &arguments, "").await {
+    if let Err(error) = programs::run("busybox", &arguments).await {
         tracing::warn!(%error, "failed to announce the virtual address; clients find it when their ARP caches expire");
     }
     loop {
         tokio::time::sleep(ANNOUNCE_INTERVAL).await;
         // The first failure was logged.
-        let _ = host::run("busybox", &arguments, "").await;
+        let _ = programs::run("busybox", &arguments).await;
     }
 }
