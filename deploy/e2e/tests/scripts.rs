@@ -127,6 +127,7 @@ fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
         ("-rwxr-xr-x", "/usr/bin/raftsman"),
         ("-rw-r--r--", "/lib/systemd/system/raftsman.service"),
         ("-rw-r--r--", "/etc/raftsman/config.toml"),
+        ("-rw-------", "/etc/raftsman/agent.toml"),
         ("-rw-r--r--", "/usr/share/bash-completion/completions/raftsman"),
     ] {
         let is_file = |line: &&str| line.starts_with(&format!("{mode} root/root ")) && line.ends_with(path);
@@ -135,7 +136,10 @@ fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
     // An upgrade keeps containers and changed settings.
     let unit = run("dpkg-deb --fsys-tarfile *.deb | tar -xO ./lib/systemd/system/raftsman.service")?;
     ensure!(unit.contains("\nKillMode=process\n") && unit.contains("\nDelegate=yes\n"), "{unit}");
-    ensure!(run("dpkg-deb --info *.deb conffiles")? == "/etc/raftsman/config.toml\n", "conffiles");
+    ensure!(
+        run("dpkg-deb --info *.deb conffiles")? == "/etc/raftsman/config.toml\n/etc/raftsman/agent.toml\n",
+        "conffiles"
+    );
     let depends = run("dpkg-deb --field *.deb Depends")?;
     ensure!(depends.starts_with("libc6 ") && depends.contains("containerd"), "{depends}");
     let archive = run("tar -tzf *.tar.gz")?;

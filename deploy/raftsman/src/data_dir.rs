@@ -6,10 +6,18 @@ use std::path::{Path, PathBuf};
 
 /// Configuration file of the systemd service.
 const SERVICE_FILE: &str = "/etc/raftsman/config.toml";
+const AGENT_SERVICE_FILE: &str = "/etc/raftsman/agent.toml";
 
 /// The data directory of the systemd service.
 pub(crate) fn of_service() -> PathBuf {
     Settings::read(Path::new(SERVICE_FILE)).unwrap_or_default().data_dir()
+}
+
+/// The data directory of the agent's systemd service.
+pub(crate) fn of_agent_service() -> PathBuf {
+    let text = std::fs::read_to_string(AGENT_SERVICE_FILE).unwrap_or_default();
+    let settings = text.parse::<toml::Table>().unwrap_or_default();
+    PathBuf::from(settings.get("data-dir").and_then(toml::Value::as_str).unwrap_or(crate::agent::DATA_DIR))
 }
 
 /// The data directories of the systemd service and of `deploy/up`, or the one in `RAFTSMAN_DATA_DIR`. Not empty.

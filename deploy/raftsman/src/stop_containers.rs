@@ -20,8 +20,8 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let data_dir = arguments.data_dir.clone().unwrap_or_else(|| {
-        let of_server = data_dir::of_service();
-        if !of_server.exists() && Path::new(agent::DATA_DIR).exists() { agent::DATA_DIR.into() } else { of_server }
+        let of_agent = data_dir::of_agent_service();
+        if of_agent.join("node").is_dir() { of_agent } else { data_dir::of_service() }
     });
     let directory = data_dir.join("node/containerd");
     if !directory.is_dir() {
