@@ -1,4 +1,4 @@
-//! The elements, chains and sets that stand for routes, and the commands for a difference between them. Pure.
+//! Translates routes into nftables objects, and computes the commands that change old objects into new ones. Pure.
 
 use super::base::{ALL_CLIENTS, EXTERNAL_CLIENTS, Maps};
 use super::set;
@@ -8,11 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 
 #[derive(Default)]
 pub(super) struct Items {
-    /// By the name of a map or set: keys with ` : VALUE` or nothing.
+    /// The elements of each map or set. A value is ` : VALUE` in a map, and empty in a set.
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// Rules by the name of their chain.
     chains: BTreeMap<String, Vec<String>>,
-    /// Declarations by name, of the sets in which the kernel records the clients of a backend.
+    /// The declaration of each affinity set. The kernel records the clients of a backend in it.
     sets: BTreeMap<String, String>,
 }
 
@@ -31,6 +31,7 @@ impl Items {
         self.add_element("hairpins", format!("{ip} . {ip}"), String::new());
     }
 
+    /// Returns the commands that change these objects into `new`.
     /// Objects are added before anything refers to them, and deleted when nothing does.
     pub(super) fn commands_to_become(&self, new: &Self, table: &str) -> String {
         let mut script = String::new();
@@ -106,7 +107,7 @@ impl Items {
     }
 }
 
-/// The protocol is a number, because `nft` reads `/etc/protocols` for each name.
+/// The map key of a frontend. The protocol is a number, because `nft` reads `/etc/protocols` for each name.
 fn key(Frontend { address, protocol }: Frontend) -> String {
     format!("{} . {} . {}", address.ip(), protocol as u8, address.port())
 }
