@@ -47,12 +47,16 @@ mod web;
 use anyhow::{Context, Result, ensure};
 use cluster::Cluster;
 use e2e::containers_are_skipped;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Held by each test, because two clusters would overload a small machine.
 static ONE_CLUSTER: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 type Scenario = (&'static str, fn(&Cluster) -> Result<()>);
 type ExclusiveScenario = (&'static str, fn(&mut Cluster) -> Result<()>);
+
+/// Scenarios that run at the same time. With more, the pods of each wait so long for the CPU that its steps time out.
+const CONCURRENT_MAX: usize = 10;
 
 const SCENARIOS: &[Scenario] = &[
     ("a Deployment serves pages", web::a_deployment_serves_pages),
@@ -118,20 +122,29 @@ fn real_containers_follow_their_pod_spec_and_survive_the_server() -> Result<()> 
     let is_wanted = |name: &str| name.contains(&only);
     let mut cluster = Cluster::start()
         .context("failed to start a cluster with containers (`deploy/test` installs the required packages)")?;
-    let failures: Vec<String> = std::thread::scope(|scope| {
-        let cluster = &cluster;
-        let wanted = SCENARIOS.iter().filter(|(name, _)| is_wanted(name));
-        let running: Vec<_> = wanted.map(|(name, run)| (name, scope.spawn(move || run(cluster)))).collect();
-        let failures = running.into_iter().filter_map(|(name, thread)| match thread.join() {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(format!("{name}: {error:#}")),
-            Err(_) => Some(format!("{name}: panicked")),
-        });
-        failures.collect()
-    });
+    let wanted: Vec<&Scenario> = SCENARIOS.iter().filter(|(name, _)| is_wanted(name)).collect();
+    let failures = run_together(&cluster, &wanted);
     ensure!(failures.is_empty(), "{}\n{}", failures.join("\n\n"), cluster.diagnostics());
     for (name, run) in EXCLUSIVE.iter().filter(|(name, _)| is_wanted(name)) {
         run(&mut cluster).with_context(|| format!("{name}\n{}", cluster.diagnostics()))?;
     }
     Ok(())
+}
+
+/// Runs scenarios on several threads, and returns the messages of those that failed.
+fn run_together(cluster: &Cluster, scenarios: &[&Scenario]) -> Vec<String> {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let mut failures = Vec::new();
+        while let Some((name, run)) = scenarios.get(next.fetch_add(1, Ordering::Relaxed)) {
+            if let Err(error) = run(cluster) {
+                failures.push(format!("{name}: {error:#}"));
+            }
+        }
+        failures
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..CONCURRENT_MAX).map(|_| scope.spawn(work)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("a scenario panicked")).collect()
+    })
 }
