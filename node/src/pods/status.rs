@@ -86,7 +86,7 @@ pub fn status(
     status.insert("reason".into(), reason);
     status.insert("message".into(), message);
     let started = old.start_time.as_ref().map_or(now, |time| time.0);
-    status.insert("startTime".into(), json!(seconds(started)));
+    status.insert("startTime".into(), json!(rfc3339(started)));
     status.insert("observedGeneration".into(), json!(pod.metadata.generation));
     if plan.failure.is_some()
         && observed.containers.is_empty()
@@ -213,7 +213,7 @@ impl StatusBuilder<'_> {
                 ContainerState::Created => (waiting(self.default_waiting_reason(), None), ended(last)),
                 ContainerState::Running => {
                     let since = current.started_at.unwrap_or(current.created_at);
-                    (json!({ "running": { "startedAt": seconds(since) } }), ended(last))
+                    (json!({ "running": { "startedAt": rfc3339(since) } }), ended(last))
                 }
                 ContainerState::Exited | ContainerState::Unknown => (self.terminated(current), ended(last)),
             },
@@ -225,8 +225,8 @@ impl StatusBuilder<'_> {
             "exitCode": one.exit_code,
             "reason": if one.reason.is_empty() { if one.exit_code == 0 { "Completed" } else { "Error" } } else { one.reason.as_str() },
             // For a container that could not be started, the kubelet reports the runtime's zero time.
-            "startedAt": seconds(one.started_at.unwrap_or(Timestamp::UNIX_EPOCH)),
-            "finishedAt": one.finished_at.map(seconds),
+            "startedAt": rfc3339(one.started_at.unwrap_or(Timestamp::UNIX_EPOCH)),
+            "finishedAt": one.finished_at.map(rfc3339),
             "containerID": format!("{}://{}", self.context.runtime, one.id),
         });
         if !one.message.is_empty() {
@@ -341,7 +341,7 @@ pub(crate) fn without_nulls(value: &mut Value) {
     }
 }
 
-pub(crate) fn seconds(time: Timestamp) -> String {
+pub(crate) fn rfc3339(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 

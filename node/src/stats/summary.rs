@@ -3,13 +3,13 @@
 use super::machine::{FileSystem, Interface};
 use super::{Measured, PodSample, Sample};
 use crate::pods::observed::uid;
-use crate::pods::status::{seconds, without_nulls};
+use crate::pods::status::{rfc3339, without_nulls};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 pub(super) fn summary(sample: &Sample, query: &str) -> String {
     let is_full = !query.split('&').any(|pair| pair == "only_cpu_and_memory=true");
-    let builder = Builder { sample, time: seconds(sample.time), is_full };
+    let builder = Builder { sample, time: rfc3339(sample.time), is_full };
     let pods: Value = sample.pods.iter().map(|pod| builder.pod(pod)).collect();
     json!({ "node": builder.node(), "pods": pods }).to_string()
 }
@@ -66,7 +66,7 @@ impl Builder<'_> {
 
     /// Adds the fields that nodes, pods and containers have in common.
     fn entry(&self, mut entry: Value, started_at: Timestamp, measured: Option<&Measured>) -> Value {
-        entry["startTime"] = seconds(started_at).into();
+        entry["startTime"] = rfc3339(started_at).into();
         if let Some(Measured { usage, nano_cores }) = measured {
             entry["cpu"] = json!({
                 "time": self.time, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": usage.cpu_nanoseconds,

@@ -1,6 +1,6 @@
 //! Computes the agent's own conditions of a pod, in the order in which the kubelet writes them.
 
-use super::{StatusBuilder, seconds};
+use super::{StatusBuilder, rfc3339};
 use crate::pods::observed::is_sidecar;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PodCondition as Condition, PodStatus};
@@ -109,7 +109,7 @@ impl StatusBuilder<'_> {
         for (type_, (status, reason, message)) in temporary.chain(own) {
             let before = conditions_of.iter().find(|condition| condition.type_ == type_ && condition.status == status);
             let since = before.and_then(|condition| condition.last_transition_time.as_ref()).map_or(now, |time| time.0);
-            let mut condition = json!({ "type": type_, "status": status, "lastTransitionTime": seconds(since) });
+            let mut condition = json!({ "type": type_, "status": status, "lastTransitionTime": rfc3339(since) });
             if let Some(generation) = self.pod.metadata.generation {
                 condition["observedGeneration"] = json!(generation);
             }
