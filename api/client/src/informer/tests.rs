@@ -218,3 +218,14 @@ async fn events_are_read_only_as_fast_as_the_handlers_process_them() {
     assert!(ahead_max.load(Ordering::Relaxed) <= 1, "{ahead_max:?}");
     term.shut_down();
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_cannot_be_decoded_does_not_stop_the_watch() {
+    let mut broken = event("ADDED", "x", "u", 6);
+    broken["object"]["data"] = json!(1);
+    let server = Server::new([vec![end_of_list(5), broken, event("ADDED", "y", "v", 7)]]);
+    let term = Supervisor::new();
+    let informer = Informer::start(Api::all(server.client()), WatchParams::default(), &term);
+    tokio::time::timeout(Duration::from_secs(60), seen(&informer, 7)).await.unwrap();
+    term.shut_down();
+}

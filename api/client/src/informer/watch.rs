@@ -101,7 +101,8 @@ impl<K: Cached> Watch<K> {
                     version
                 }
                 Ok(WatchEvent::Error(status)) => return Err(Error::Api(status)),
-                Err(error @ Error::Api(_)) => return Err(error),
+                // kube reports an event that it cannot decode as an empty `Status`.
+                Err(Error::Api(status)) if status.code != 0 => return Err(Error::Api(status)),
                 // An object that cannot be decoded is skipped, since it would fail again. After other errors the stream ends.
                 Err(error) => {
                     tracing::warn!(kind = std::any::type_name::<K>(), %error, "failed to read an event of a watch");
