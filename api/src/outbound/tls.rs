@@ -2,14 +2,14 @@
 
 use crate::http::BoxError;
 use api_machinery::value::str_or_empty;
+use api_streams::tls::{CertificateCheck, Verifier};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::crypto;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use std::sync::{Arc, LazyLock};
 use tokio_rustls::TlsConnector;
@@ -55,7 +55,8 @@ impl Settings {
             return Err("unable to load root certificates: unable to parse bytes as PEM block".into());
         }
         let provider = Arc::new(crypto::aws_lc_rs::default_provider());
-        let verifier = Arc::new(Verifier { trust, algorithms: provider.signature_verification_algorithms });
+        let check = trust.map(|trust| trust as Arc<dyn CertificateCheck>);
+        let verifier = Arc::new(Verifier { provider: Arc::clone(&provider), check });
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
@@ -89,51 +90,19 @@ impl Trust {
     }
 }
 
-#[derive(Debug)]
-struct Verifier {
-    /// `None` accepts every certificate.
-    trust: Option<Arc<Trust>>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
+impl CertificateCheck for Trust {
+    fn check(
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(trust) = &self.trust {
-            let parsed = ParsedCertificate::try_from(leaf)?;
-            if !trust.contains(leaf) {
-                verify_server_cert_signed_by_trust_anchor(&parsed, &trust.roots, chain, now, self.algorithms.all)?;
-            }
-            verify_server_name(&parsed, name)?;
+    ) -> Result<(), rustls::Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        if !self.contains(leaf) {
+            let algorithms = crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)?;
         }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, leaf, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, leaf, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        verify_server_name(&parsed, name)
     }
 }
