@@ -118,3 +118,12 @@ async fn addresses_come_from_ready_service_cidrs_too() {
     let network = server.post(SERVICES, &service("b", json!({"clusterIP": "10.97.0.0"}))).await;
     assert_eq!(network.code, 422);
 }
+
+#[tokio::test]
+async fn a_condition_without_a_time_gets_one() {
+    let server = Server::start().await;
+    let mut created = server.post(SERVICES, &service("a", json!({}))).await.expect(201);
+    created["status"]["conditions"] = json!([{"type": "A", "status": "True", "reason": "B"}]);
+    let updated = server.put(&format!("{SERVICES}/a/status"), &created).await.expect(200);
+    assert_eq!(updated["status"]["conditions"][0]["lastTransitionTime"], "1970-01-01T00:00:00Z");
+}

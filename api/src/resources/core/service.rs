@@ -9,7 +9,7 @@ mod validation;
 mod warnings;
 
 use crate::registry::strategy::{
-    ALL_VERBS, Column, Cx, Hooks, KindInfo, NameRule, SelectableFields, Strategy, Subresource,
+    ALL_VERBS, Column, Cx, Hooks, KindInfo, NameRule, SelectableFields, Strategy, Subresource, keep_all_but_status,
 };
 use crate::resources::value::{
     child, default_absent, default_zero, drop_zero, existing_mut, int, items_mut, keep, remove, set, text,
@@ -95,6 +95,17 @@ impl Strategy for Service {
         set(object, "status", json!({ "loadBalancer": {} }));
         if let Some(spec) = existing_mut(object, "spec") {
             update::normalize_new(spec);
+        }
+    }
+
+    /// Unlike kube-apiserver, this stores no condition without a time, because controllers, service proxy and DNS could not decode
+    /// the Service. The time is constant, so that repeating a write changes nothing.
+    fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        keep_all_but_status(new, old);
+        for condition in api_machinery::value::items_mut(new, &["status", "conditions"]) {
+            if let Some(time) = condition.get_mut("lastTransitionTime").filter(|time| time.is_null()) {
+                *time = json!("1970-01-01T00:00:00Z");
+            }
         }
     }
 
