@@ -190,3 +190,8 @@ fn every_decode_is_counted() {
     decode_json(b"{}").unwrap();
     assert!(decodes() > before);
 }
+
+#[test]
+fn floats_keep_their_value() {
+    assert_eq!(decode_json(b"9.949999999960001e20").unwrap().as_f64(), Some(9.949999999960001e20));
+}
