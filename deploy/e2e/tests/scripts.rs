@@ -86,6 +86,8 @@ fn down_does_not_delete_files_of_mounted_directories() -> Result<()> {
 fn the_summary_of_tests_is_printed_when_one_fails() -> Result<()> {
     let programs = Programs::new()?;
     let tests = "test result: ok. 2 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.00s
+---- a_test stdout ----
+the cause
 test result: FAILED. 3 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s";
     programs.add("cargo", &format!("[ \"$1\" = test ] || exit 0\necho '{tests}'\nexit 101"))?;
     let kubectl = programs.add("kubectl", "echo '{}'")?;
@@ -101,6 +103,7 @@ test result: FAILED. 3 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; 
     let output = script.output()?;
     let text = text(&output);
     ensure!(text.contains("\n5 passed, 1 failed, 1 skipped\n"), "{text}");
+    ensure!(text.matches("\nthe cause\n").count() == 2, "the failure is not repeated at the end: {text}");
     ensure!(!output.status.success(), "the script succeeded although a test failed");
     Ok(())
 }
