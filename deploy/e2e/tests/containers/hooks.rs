@@ -21,7 +21,7 @@ apiVersion: v1
 kind: Pod
 metadata: {{name: hooks}}
 spec:
-  terminationGracePeriodSeconds: 6
+  terminationGracePeriodSeconds: 120
   containers:
   - name: command
     image: {IMAGE}
@@ -32,7 +32,8 @@ spec:
     volumeMounts: [{{name: shared, mountPath: /shared}}]
   - name: server
     image: {IMAGE}
-    command: [/bin/busybox, httpd, -f, -p, "8080", -h, /shared/www]
+    command: [/bin/sh, -c, "trap exit TERM; busybox httpd -f -p 8080 -h /shared/www & wait"]
+    readinessProbe: {{tcpSocket: {{port: http}}, periodSeconds: 1}}
     ports: [{{name: http, containerPort: 8080}}]
     lifecycle:
       preStop: {{httpGet: {{path: /cgi-bin/leave, port: http}}}}

@@ -104,18 +104,21 @@ spec:
   - name: c
     image: {IMAGE}
     command: [/bin/sh, -c]
-    args: ["busybox yes 0123456789012345678901234567890123456789012345678901234567890123456789 | busybox head -c 9000000; until busybox test -f /shared/go; do busybox sleep 0.2; done; echo after"]
+    args: ["busybox yes 0123456789012345678901234567890123456789012345678901234567890123456789 | busybox head -n 127000; echo written; until busybox test -f /shared/go; do busybox sleep 0.2; done; echo after"]
     volumeMounts: [{{name: shared, mountPath: /shared}}]
   volumes: [{{name: shared, hostPath: {{path: {}}}}}]
 "#,
         folder.display()
     ))?;
-    let logs =
-        format!("ls {}/default_chatty_*/c | sed 's/[0-9]*-[0-9]*$/TIME/'", cluster.path("data/node/logs").display());
-    cluster.until(&logs, "0.log\n0.log.TIME\n")?;
+    let logs = format!("{}/default_chatty_*/c", cluster.path("data/node/logs").display());
+    cluster.until(&format!("ls {logs} | sed 's/[0-9]*-[0-9]*$/TIME/'"), "0.log\n0.log.TIME\n")?;
+    cluster.until(&format!("tail -qn 1 {logs}/* | grep -c written"), "1\n")?;
+    // The log may have been rotated while the container was writing, but not before it had 10 MiB.
+    let rest = cluster.shell("kubectl logs chatty")?;
+    ensure!(rest.lines().count() < 40_000, "lines from before the rotation are shown");
     let go = folder.join("go");
     let followed = cluster.shell(&format!("(sleep 1; touch {}) & kubectl logs chatty -f", go.display()))?;
-    ensure!(followed == "after\n", "{followed:?}");
-    ensure!(cluster.shell("kubectl logs chatty")? == "after\n", "only the lines after the rotation");
+    ensure!(followed.strip_prefix(&rest) == Some("after\n"), "the log ends with {:?}", followed.lines().last());
+    ensure!(cluster.shell("kubectl logs chatty")? == followed, "the log differs from the one that was followed");
     cluster.shell("kubectl delete pod chatty --now").map(drop)
 }

@@ -4,6 +4,9 @@ use crate::cluster::{Cluster, IMAGE};
 use anyhow::{Result, ensure};
 use std::fs;
 
+/// On a busy machine a probe can take longer than the default timeout of one second, which would count as a failure.
+const PROBE: &str = "periodSeconds: 1, timeoutSeconds: 60";
+
 pub(crate) fn readiness_follows_an_exec_probe(cluster: &Cluster) -> Result<()> {
     let folder = cluster.shared("readiness")?;
     cluster.apply(&format!(
@@ -17,7 +20,7 @@ spec:
   - name: c
     image: {IMAGE}
     command: [/bin/busybox, sleep, "3600"]
-    readinessProbe: {{exec: {{command: [/bin/busybox, cat, /shared/ready]}}, periodSeconds: 1, failureThreshold: 1}}
+    readinessProbe: {{exec: {{command: [/bin/busybox, cat, /shared/ready]}}, {PROBE}, failureThreshold: 1}}
     volumeMounts: [{{name: shared, mountPath: /shared}}]
   volumes: [{{name: shared, hostPath: {{path: {}}}}}]
 "#,
@@ -37,7 +40,7 @@ spec:
     let restarts =
         cluster.shell("kubectl get pod readiness -o jsonpath='{.status.containerStatuses[0].restartCount}'")?;
     ensure!(restarts == "0", "a failed readiness probe restarted the container: {restarts}");
-    Ok(())
+    cluster.shell("kubectl delete pod readiness --now").map(drop)
 }
 
 pub(crate) fn a_failed_http_liveness_probe_restarts_the_container(cluster: &Cluster) -> Result<()> {
@@ -58,6 +61,7 @@ spec:
     livenessProbe:
       httpGet: {{path: /live, port: http, httpHeaders: [{{name: X-Probe, value: live}}]}}
       periodSeconds: 1
+      timeoutSeconds: 60
       failureThreshold: 2
       terminationGracePeriodSeconds: 1
     volumeMounts: [{{name: shared, mountPath: /shared}}]
@@ -78,7 +82,8 @@ spec:
             let (restarts, ready) = out.split_once(' ')?;
             (restarts.parse::<u32>().ok()? >= 1 && ready == "true").then_some(())
         },
-    )
+    )?;
+    cluster.shell("kubectl delete pod liveness --now").map(drop)
 }
 
 pub(crate) fn a_startup_probe_delays_the_other_probes(cluster: &Cluster) -> Result<()> {
@@ -94,9 +99,9 @@ spec:
   - name: c
     image: {IMAGE}
     command: [/bin/sh, -c, "until busybox test -f /shared/go; do busybox sleep 0.2; done; exec busybox httpd -f -p 8080 -h /www"]
-    startupProbe: {{tcpSocket: {{port: 8080}}, periodSeconds: 1, failureThreshold: 300}}
-    livenessProbe: {{exec: {{command: [/bin/busybox, test, -f, /shared/go]}}, periodSeconds: 1, failureThreshold: 1}}
-    readinessProbe: {{tcpSocket: {{port: 8080}}, periodSeconds: 1}}
+    startupProbe: {{tcpSocket: {{port: 8080}}, {PROBE}, failureThreshold: 300}}
+    livenessProbe: {{exec: {{command: [/bin/busybox, test, -f, /shared/go]}}, {PROBE}, failureThreshold: 1}}
+    readinessProbe: {{tcpSocket: {{port: 8080}}, {PROBE}}}
     volumeMounts: [{{name: shared, mountPath: /shared}}]
   volumes: [{{name: shared, hostPath: {{path: {}}}}}]
 "#,
@@ -111,7 +116,8 @@ spec:
     cluster.until_holds(events, "Startup probe failed: dial tcp ")?;
     cluster.until_holds(events, ":8080: connect: connection refused")?;
     fs::write(folder.join("go"), "")?;
-    cluster.until(&state, "Running true true 0")
+    cluster.until(&state, "Running true true 0")?;
+    cluster.shell("kubectl delete pod startup --now").map(drop)
 }
 
 /// The HTTP/2 frames that a minimal server of `grpc.health.v1.Health` sends: its settings, and the response to any request.
@@ -160,27 +166,35 @@ spec:
   - name: grpc
     image: {IMAGE}
     command: [/bin/busybox, nc, -ll, -p, "9000", -e, /shared/serve]
-    readinessProbe: {{grpc: {{port: 9000, service: web}}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1}}
+    readinessProbe: {{grpc: {{port: 9000, service: web}}, {PROBE}, failureThreshold: 1}}
     volumeMounts: [{{name: shared, mountPath: /shared}}]
+  volumes: [{{name: shared, hostPath: {{path: {}}}}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {{name: calls-https}}
+spec:
+  terminationGracePeriodSeconds: 1
+  containers:
   - name: https
     image: {IMAGE}
     command: [/bin/busybox, sleep, "3600"]
-    startupProbe: {{httpGet: {{scheme: HTTPS, host: 127.0.0.1, port: 6443, path: /livez}}, periodSeconds: 1}}
-    readinessProbe: {{httpGet: {{scheme: HTTPS, host: 127.0.0.1, port: 6443, path: /api/v1/nodes}}, periodSeconds: 1}}
-  volumes: [{{name: shared, hostPath: {{path: {}}}}}]
+    startupProbe: {{httpGet: {{scheme: HTTPS, host: 127.0.0.1, port: 6443, path: /livez}}, {PROBE}}}
+    readinessProbe: {{httpGet: {{scheme: HTTPS, host: 127.0.0.1, port: 6443, path: /api/v1/nodes}}, {PROBE}}}
 "#,
         folder.display()
     ))?;
-    let events = "kubectl get events --field-selector involvedObject.name=calls,reason=Unhealthy";
-    cluster.until_holds(events, "Readiness probe failed: service unhealthy (responded with \"NOT_SERVING\")")?;
+    // A pod gets only 25 warnings in a row. In one pod, those of the first container could displace those of the second.
+    let events = |pod| format!("kubectl get events --field-selector involvedObject.name={pod},reason=Unhealthy");
+    cluster
+        .until_holds(&events("calls"), "Readiness probe failed: service unhealthy (responded with \"NOT_SERVING\")")?;
     // The probe sends no client certificate, so the API server allows it to read `/livez` but not `/api/v1/nodes`.
-    cluster.until_holds(events, "Readiness probe failed: HTTP probe failed with statuscode: 40")?;
-    let state =
-        "kubectl get pod calls -o jsonpath='{range .status.containerStatuses[*]}{.name} {.started} {.ready};{end}'";
+    cluster.until_holds(&events("calls-https"), "Readiness probe failed: HTTP probe failed with statuscode: 40")?;
+    let state = "kubectl get pod calls calls-https -o jsonpath='{range .items[*].status.containerStatuses[*]}{.name} {.started} {.ready};{end}'";
     cluster.until(state, "grpc true false;https true false;")?;
     set_state(1)?;
     cluster.until(state, "grpc true true;https true false;")?;
-    cluster.shell("kubectl delete pod calls --now").map(drop)
+    cluster.shell("kubectl delete pod calls calls-https --now").map(drop)
 }
 
 pub(crate) fn a_pod_is_ready_only_while_its_readiness_gate_is_true(cluster: &Cluster) -> Result<()> {

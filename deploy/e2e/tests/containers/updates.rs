@@ -117,7 +117,8 @@ pub(crate) fn the_status_shows_each_step_of_the_start(cluster: &Cluster) -> Resu
     let (folder, seen) = (cluster.shared("told")?, cluster.path("told"));
     let wait = "until busybox test -f /shared/go; do busybox sleep 0.2; done";
     cluster.shell(&format!(
-        "timeout 90 kubectl get pods --field-selector metadata.name=told -w --no-headers >{seen} 2>/dev/null </dev/null &
+        "timeout 300 kubectl get pods --field-selector metadata.name=told -w --no-headers -v=6 >{seen} 2>{seen}.log </dev/null &
+        timeout 90 sh -c 'until grep -qs watch=true {seen}.log; do sleep 0.2; done'
         kubectl apply -f - <<'END'
 apiVersion: v1
 kind: Pod
@@ -129,8 +130,8 @@ spec:
   containers:
   - {{name: c, image: {IMAGE}, command: [/bin/sh, -c, '{wait}'], volumeMounts: [{{name: shared, mountPath: /shared}}]}}
 END
-        seen() {{ for turn in $(seq 300); do grep -q \"$1\" {seen} && break; sleep 0.2; done }}
-        seen Running; touch {folder}/go; seen Completed; kill %1",
+        seen() {{ for turn in $(seq 450); do grep -q \"$1\" {seen} && break; sleep 0.2; done }}
+        seen Running; touch {folder}/go; seen Completed; kill $!",
         seen = seen.display(),
         folder = folder.display(),
     ))?;

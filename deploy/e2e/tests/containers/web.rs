@@ -21,7 +21,7 @@ spec:
         image: {IMAGE}
         command: [/bin/busybox, httpd, -f, -p, "8080", -h, /www]
         ports: [{{name: http, containerPort: 8080}}]
-        readinessProbe: {{httpGet: {{port: http, path: /index.html}}, periodSeconds: 1}}
+        readinessProbe: {{httpGet: {{port: http, path: /index.html}}, periodSeconds: 1, timeoutSeconds: 60}}
 "#
     ))?;
     cluster.shell("kubectl rollout status deployment/web --timeout=90s")?;
