@@ -37,6 +37,7 @@ mod watch_custom;
 mod websocket;
 
 use self::negotiate::Output;
+use crate::admission::dynamic::{self, Dynamic};
 use crate::auth::tokens::Tokens;
 use crate::custom;
 use crate::filters::request_info::Verb;
@@ -159,9 +160,13 @@ impl Handlers {
             cx.warn(text.to_owned());
         }
         let outcome = call.dispatch(body).await;
-        if kind.key() == custom::DEFINITIONS && !info.verb().is_read() && outcome.is_ok() {
-            // The change applies to the next request of this client. After an error, the watch of the definitions loads it.
-            let _ = self.registry.load_definitions().boxed().await;
+        if !info.verb().is_read() && outcome.is_ok() {
+            // These changes apply to the next request of this client. After an error, the watch of the kind loads them.
+            if kind.key() == custom::DEFINITIONS {
+                let _ = self.registry.load_definitions().boxed().await;
+            } else if kind.info.group == dynamic::GROUP {
+                let _ = Dynamic::load(&self.registry).boxed().await;
+            }
         }
         match outcome {
             Ok(response) => response,

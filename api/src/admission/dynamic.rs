@@ -30,7 +30,7 @@ use std::collections::HashMap;
 pub(crate) use feed::Dynamic;
 pub(crate) use request::{Operation, Request};
 
-const GROUP: &str = "admissionregistration.k8s.io";
+pub(crate) const GROUP: &str = "admissionregistration.k8s.io";
 
 /// Admits the body of a request that stores no object of its kind, such as a Binding, an Eviction or a review.
 ///

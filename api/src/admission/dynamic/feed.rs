@@ -7,15 +7,16 @@ use crate::registry::Registry;
 use api_machinery::status::Status;
 use api_storage::{ListOptions, Stored, WatchOptions};
 use futures::future::join_all;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use std::convert::Infallible;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Default)]
 pub(crate) struct Dynamic {
     config: RwLock<Option<Arc<Config>>>,
+    /// Locked during a whole load, so that an older configuration never replaces a newer one.
     compiler: Mutex<Compiler>,
 }
 
@@ -29,6 +30,8 @@ impl Dynamic {
     /// # Errors
     /// An object cannot be read; the previous configuration stays in effect.
     pub(crate) async fn load(registry: &Registry) -> Result<(), Status> {
+        let this = registry.dynamic_admission();
+        let mut compiler = this.compiler.lock().await;
         let mut objects: [Vec<Arc<Stored>>; 6] = Default::default();
         for ((resource, plugin), objects) in RESOURCES.iter().zip(&mut objects) {
             let Some(kind) = registry.kinds().stored(GROUP, resource).filter(|_| registry.plugins().has(*plugin))
@@ -37,8 +40,7 @@ impl Dynamic {
             };
             *objects = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?.items;
         }
-        let this = registry.dynamic_admission();
-        let config = this.compiler.lock().compile(&objects).map_err(Status::internal_error)?;
+        let config = compiler.compile(&objects).map_err(Status::internal_error)?;
         *this.config.write() = config.map(Arc::new);
         Ok(())
     }

@@ -104,7 +104,8 @@ async fn the_example_injects_settings_into_labelled_pods() {
 
 #[tokio::test]
 async fn a_running_server_follows_policies_and_reports_wrong_types() {
-    let server = Server::start().await;
+    let store = Arc::new(MemoryStore::new());
+    let (server, other) = (Server::on(Arc::clone(&store), |it| it).await, Server::on(store, |it| it).await);
     let path = format!("{ADMISSION}/validatingadmissionpolicies");
     let rule =
         json!({"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]});
@@ -112,8 +113,8 @@ async fn a_running_server_follows_policies_and_reports_wrong_types() {
         "validations": [{"expression": "object.spec.replicas > 1"}, {"expression": "object.spec.replicas > '1'"}]}});
     let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     let checks = async {
-        server.post(&path, &policy).await.expect(201);
-        server.post(&format!("{ADMISSION}/validatingadmissionpolicybindings"), &binding).await.expect(201);
+        other.post(&path, &policy).await.expect(201);
+        other.post(&format!("{ADMISSION}/validatingadmissionpolicybindings"), &binding).await.expect(201);
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         loop {
             ticks.tick().await;

@@ -1,7 +1,6 @@
 //! Admission webhooks, with a real HTTPS server.
 
 use super::*;
-use crate::admission::dynamic::Dynamic;
 use crate::outbound::testing;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,13 +10,12 @@ pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(super) const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 impl Server {
-    /// Creates or replaces the object `test` of a resource of admissionregistration.k8s.io, and puts it into effect.
+    /// Creates or replaces the object `test` of a resource of admissionregistration.k8s.io. It is in effect at once.
     pub(super) async fn configure(&self, resource: &str, object: Value) {
         self.delete(&format!("{ADMISSION}/{resource}/test")).await;
         self.post(&format!("{ADMISSION}/{resource}"), &with(json!({"metadata": {"name": "test"}}), object))
             .await
             .expect(201);
-        Dynamic::load(self.handlers.registry()).await.unwrap();
     }
 
     async fn hooks(&self, phase: &str, hooks: &[Value]) {
