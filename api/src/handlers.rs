@@ -211,7 +211,7 @@ impl Call<'_> {
             return Err(Status::method_not_allowed());
         }
         negotiate::admit_object(&self.head.headers, on_collection && verb.is_read())?;
-        self.check_answerable()?;
+        self.check_accept_header()?;
         if let Some(computed) = computed {
             return self.computed(computed).await;
         }
@@ -248,7 +248,7 @@ impl Call<'_> {
         if subresource.name != "log" {
             negotiate::admit_object(&self.head.headers, false)?;
         }
-        self.check_answerable()?;
+        self.check_accept_header()?;
         match (subresource.name, info.verb()) {
             ("log", Verb::Get) => self.log().await,
             ("finalize", Verb::Update) => self.finalize(body).await,
@@ -264,7 +264,7 @@ impl Call<'_> {
     }
 
     /// Returns a 406 before the request is carried out if the client accepts no media type of the response.
-    fn check_answerable(&self) -> Result<(), Status> {
+    fn check_accept_header(&self) -> Result<(), Status> {
         match (self.cx.info.verb(), self.cx.info.subresource()) {
             (Verb::Watch, _) | (_, "log") => Ok(()),
             _ => self.output().map(drop),

@@ -177,7 +177,7 @@ pub enum Object {
     /// As it is stored.
     Stored(Arc<Stored>),
     /// The result of a dry run, or an object that is never stored (Scale, reviews).
-    Imagined(Value),
+    Unstored(Value),
 }
 
 impl Object {
@@ -185,7 +185,7 @@ impl Object {
     pub fn to_json(&self) -> Bytes {
         match self {
             Self::Stored(stored) => stored.to_json(),
-            Self::Imagined(value) => api_machinery::codec::encode(value),
+            Self::Unstored(value) => api_machinery::codec::encode(value),
         }
     }
 
@@ -196,7 +196,7 @@ impl Object {
     pub fn decode(&self) -> Result<Value, StorageError> {
         match self {
             Self::Stored(stored) => stored.decode(),
-            Self::Imagined(value) => Ok(value.clone()),
+            Self::Unstored(value) => Ok(value.clone()),
         }
     }
 }
@@ -217,7 +217,7 @@ impl Written {
         Self { object: Object::Stored(stored), warnings: Vec::new(), created }
     }
 
-    fn imagined(value: Value) -> Self {
-        Self { object: Object::Imagined(value), warnings: Vec::new(), created: false }
+    fn unstored(value: Value) -> Self {
+        Self { object: Object::Unstored(value), warnings: Vec::new(), created: false }
     }
 }

@@ -64,13 +64,13 @@ impl Registry {
         match object {
             Object::Stored(stored) => self.show(kind, stored).await.map(Object::Stored),
             // A dry run returns the object as a later read would.
-            Object::Imagined(object) => match kind.custom() {
+            Object::Unstored(object) => match kind.custom() {
                 Some(custom) if is_dry_run => {
                     let mut object = self.storable(kind, Cow::Owned(object)).await?.into_owned();
                     custom.convert(self, std::slice::from_mut(&mut object), &kind.api_version).await?;
-                    Ok(Object::Imagined(object))
+                    Ok(Object::Unstored(object))
                 }
-                _ => Ok(Object::Imagined(object)),
+                _ => Ok(Object::Unstored(object)),
             },
         }
     }

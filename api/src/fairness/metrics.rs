@@ -183,7 +183,7 @@ impl FlowMetrics {
     }
 
     /// Counts a request that did not have to wait.
-    pub(super) fn pass(&self) {
+    pub(super) fn skip_queue(&self) {
         self.wait_seconds.observe(0.0);
     }
 

@@ -50,7 +50,7 @@ impl Seat {
                 flow.metrics.leave_queue(width, seat.waited, true);
                 (seat.since, seat.is_running) = (now, true);
             }
-            None => flow.metrics.pass(),
+            None => flow.metrics.skip_queue(),
         }
         flow.metrics.run(width);
         metrics::in_flight(!verb.is_read()).inc();

@@ -38,7 +38,7 @@ impl Call<'_> {
                         stored.write_json(&mut out);
                         out
                     }
-                    Object::Imagined(_) => BytesMut::from(object.to_json()),
+                    Object::Unstored(_) => BytesMut::from(object.to_json()),
                 };
                 match self.form {
                     Some(form) => {

@@ -20,7 +20,7 @@ impl Call<'_> {
         let objects = kind.objects(&self.registry_cx(false), self.registry()).await;
         if !self.name().is_empty() {
             return match objects.into_iter().find(|object| meta::name(object) == self.name()) {
-                Some(object) => self.object(StatusCode::OK, &Object::Imagined(object)),
+                Some(object) => self.object(StatusCode::OK, &Object::Unstored(object)),
                 // kube-apiserver uses the singular here.
                 None => {
                     Err(Status::not_found(GroupResource { group: &info.group, resource: &info.singular }, self.name()))

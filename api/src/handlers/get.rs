@@ -24,7 +24,7 @@ impl Call<'_> {
         let stored = self.registry().show(self.kind, stored).await?;
         if self.cx.info.subresource() == "scale" {
             let object = stored.decode().map_err(|error| self.kind.status(&error, self.name()))?;
-            return self.object(StatusCode::OK, &Object::Imagined(subresource::scale_of(self.kind, &object)));
+            return self.object(StatusCode::OK, &Object::Unstored(subresource::scale_of(self.kind, &object)));
         }
         self.object(StatusCode::OK, &Object::Stored(stored))
     }

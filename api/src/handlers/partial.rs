@@ -30,7 +30,7 @@ pub(super) const fn event_key(version: MetaVersion, is_protobuf: bool) -> Encodi
 pub(super) fn object(version: MetaVersion, object: &Object) -> Bytes {
     match object {
         Object::Stored(object) => stored(version, object),
-        Object::Imagined(object) => codec::encode(&partial::from_value(version, object)),
+        Object::Unstored(object) => codec::encode(&partial::from_value(version, object)),
     }
 }
 

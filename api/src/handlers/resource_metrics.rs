@@ -60,7 +60,7 @@ impl Call<'_> {
             return self.computed_list(&mut objects);
         }
         let object = objects.next().ok_or_else(|| Status::not_found(self.kind.resource(), self.name()))?;
-        self.object(StatusCode::OK, &Object::Imagined(object))
+        self.object(StatusCode::OK, &Object::Unstored(object))
     }
 
     fn metrics_of(&self, object: &Stored, summary: &Summary) -> Option<Value> {

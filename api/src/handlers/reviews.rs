@@ -37,7 +37,7 @@ impl Call<'_> {
             "SelfSubjectRulesReview" => object["spec"] = json!({}),
             _ => {}
         }
-        self.object(StatusCode::CREATED, &Object::Imagined(object))
+        self.object(StatusCode::CREATED, &Object::Unstored(object))
     }
 
     async fn evaluate(&self, object: &Value) -> Result<Value, Status> {

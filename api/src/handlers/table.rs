@@ -57,7 +57,7 @@ impl Rows<'_> {
         let mut out = BytesMut::with_capacity(2048);
         let resource_version = match object {
             Object::Stored(stored) => stored.resource_version(),
-            Object::Imagined(object) => meta::resource_version(object).parse().unwrap_or(0),
+            Object::Unstored(object) => meta::resource_version(object).parse().unwrap_or(0),
         };
         let meta = ListMeta { resource_version, ..ListMeta::default() };
         table::write_head_with(self.version, &self.columns(), &meta, &mut out);
@@ -90,7 +90,7 @@ impl Rows<'_> {
             if at > 0 {
                 out.put_u8(b',');
             }
-            self.row(&Object::Imagined(object), &mut out)?;
+            self.row(&Object::Unstored(object), &mut out)?;
         }
         table::write_tail(&mut out);
         Ok(out)

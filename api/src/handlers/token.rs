@@ -67,7 +67,7 @@ impl Call<'_> {
             .map_err(|error| Status::internal_error(format!("failed to generate token: {error}")))?;
         value::set(&mut request, &["status", "token"], token);
         value::set(&mut request, &["status", "expirationTimestamp"], format_seconds(expires));
-        self.object(StatusCode::CREATED, &Object::Imagined(request))
+        self.object(StatusCode::CREATED, &Object::Unstored(request))
     }
 
     async fn look_up(&self, resource: &'static str, name: &str) -> Result<Arc<Stored>, Status> {

@@ -74,6 +74,6 @@ impl Registry {
         let written =
             self.update(kind, cx, name, Part::Main, |live| kind.apply(cx, Some(live), &config, force)).await?;
         let object = written.object.decode().map_err(|error| kind.status(&error, name))?;
-        Ok(Written { object: Object::Imagined(scale_of(kind, &object)), ..written })
+        Ok(Written { object: Object::Unstored(scale_of(kind, &object)), ..written })
     }
 }

@@ -98,9 +98,9 @@ impl Registry {
             Ok(_) => WriteOutcome::Done,
             Err(failure) => failure.outcome,
         };
-        settle(claims, outcome).await;
+        finish_claims(claims, outcome).await;
         let stored = stored.map_err(|failure| failure.status)?;
-        kind.settle_cache(&stored).await;
+        kind.wait_for_admission_cache(&stored).await;
         Ok(Written { warnings, object: self.show_result(kind, stored.object, cx.dry_run).await?, ..stored })
     }
 
@@ -121,7 +121,7 @@ impl Registry {
         match self.finish_new(kind, cx, object).await {
             Ok(warnings) => Ok((claims, warnings)),
             Err(status) => {
-                settle(claims, WriteOutcome::Failed).await;
+                finish_claims(claims, WriteOutcome::Failed).await;
                 Err(status)
             }
         }
@@ -154,7 +154,7 @@ impl Registry {
             if cx.dry_run {
                 return match store.get(scope, name, ReadRevision::Consistent).await {
                     Err(StorageError::NotFound { .. }) => {
-                        Ok(Written { created: true, ..Written::imagined(object.clone()) })
+                        Ok(Written { created: true, ..Written::unstored(object.clone()) })
                     }
                     Err(error) => Err(kind.status(&error, name).into()),
                     Ok(_) => Err(exists(kind, object).into()),
@@ -196,7 +196,7 @@ fn exists(kind: &Kind, object: &Value) -> Status {
 
 /// Commits or releases the claims of a write. If the outcome is unknown they remain for the repair loop, which checks
 /// whether the object was stored.
-pub(super) async fn settle(claims: Vec<Box<dyn Claim>>, outcome: WriteOutcome) {
+pub(super) async fn finish_claims(claims: Vec<Box<dyn Claim>>, outcome: WriteOutcome) {
     for claim in claims {
         match outcome {
             WriteOutcome::Done => claim.commit().await,

@@ -61,7 +61,7 @@ impl Registry {
                 }
             }
             let (change, last) = match decision? {
-                Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Imagined(value))),
+                Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Unstored(value))),
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
                 Decision::AlreadyPending if cx.dry_run => return Ok(Deleted::Pending(Object::Stored(stored))),
                 Decision::Delete(last) => (Change::Delete, last),
@@ -100,7 +100,7 @@ async fn consider(
 /// The response for an object that no longer exists. `last` is its last state if it differs from the stored one.
 fn gone(kind: &Kind, stored: Arc<Stored>, last: Option<Value>) -> Deleted {
     if kind.strategy.returns_deleted_object() {
-        return Deleted::GoneObject(last.map_or(Object::Stored(stored), Object::Imagined));
+        return Deleted::GoneObject(last.map_or(Object::Stored(stored), Object::Unstored));
     }
     Deleted::Gone(Box::new(success(kind, stored.name(), stored.uid())))
 }

@@ -150,7 +150,7 @@ impl Kind {
     }
 
     /// Waits until this server's admission sees a written object, if admission depends on the kind.
-    pub(super) async fn settle_cache(&self, written: &Written) {
+    pub(super) async fn wait_for_admission_cache(&self, written: &Written) {
         if let (true, Object::Stored(stored), Some(store)) =
             (self.strategy.guides_admission(), &written.object, &self.store)
         {

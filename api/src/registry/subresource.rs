@@ -68,7 +68,7 @@ impl Registry {
             })
             .await?;
         let object = written.object.decode().map_err(|error| kind.status(&error, name))?;
-        Ok(Written { object: Object::Imagined(scale_of(kind, &object)), ..written })
+        Ok(Written { object: Object::Unstored(scale_of(kind, &object)), ..written })
     }
 
     /// Binds a pod to a node (`pods/binding`).

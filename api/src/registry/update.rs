@@ -4,7 +4,7 @@
 //! An update is a function of the stored object. It begins with the cached one; if another client has changed the object in
 //! the meantime, all steps are repeated. Only a client that sends a resourceVersion gets the conflict.
 
-use super::create::{set_scope, settle};
+use super::create::{finish_claims, set_scope};
 use super::kind::Kind;
 use super::metadata;
 use super::ownership::validate_metadata;
@@ -75,11 +75,11 @@ impl Registry {
                 Err(_) => continue,
             };
             if cx.dry_run {
-                settle(claims, WriteOutcome::Failed).await;
+                finish_claims(claims, WriteOutcome::Failed).await;
                 if edit.refresh().await.map_err(fail)? {
                     continue;
                 }
-                let object = self.show_result(kind, super::Object::Imagined(value), true).await?;
+                let object = self.show_result(kind, super::Object::Unstored(value), true).await?;
                 return Ok(Written { object, warnings, created: false });
             }
             if !has_owners {
@@ -97,11 +97,11 @@ impl Registry {
                 Ok(None) => WriteOutcome::Failed,
                 Err(error) => WriteOutcome::of(error),
             };
-            settle(claims, outcome).await;
+            finish_claims(claims, outcome).await;
             match written {
                 Ok(Some(updated)) => {
                     let written = self.updated(kind, updated, released).await;
-                    kind.settle_cache(&written).await;
+                    kind.wait_for_admission_cache(&written).await;
                     return Ok(Written {
                         warnings,
                         object: self.show_result(kind, written.object, false).await?,
@@ -129,7 +129,7 @@ impl Registry {
         }
         self.after_delete(kind, &updated.object).await;
         match released {
-            Some(value) => Written::imagined(value),
+            Some(value) => Written::unstored(value),
             None => Written::stored(updated.object, false),
         }
     }
@@ -176,7 +176,7 @@ impl Registry {
                 Ok(Next { value: new, delete, warnings, claims, charges })
             }
             Err(status) => {
-                settle(claims, WriteOutcome::Failed).await;
+                finish_claims(claims, WriteOutcome::Failed).await;
                 Err(status)
             }
         }

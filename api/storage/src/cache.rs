@@ -23,7 +23,7 @@ use crate::error::StorageError;
 use crate::metrics::CacheMetrics;
 use crate::resource::Resource;
 use crate::stored::Stored;
-use change::Change;
+use change::ObjectChange;
 use imbl::OrdMap;
 use objects::{Members, Objects};
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ use store_types::mvccpb::event::EventType;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use topics::TopicKey;
-use window::{Ahead, Cursor, Taken, Window};
+use window::{ChangeBatch, Cursor, TakeOutcome, Window};
 
 /// Longest wait for a revision; `blockTimeout` of kube-apiserver's watch cache.
 pub(crate) const FRESHNESS_WAIT: Duration = Duration::from_secs(3);
@@ -240,10 +240,15 @@ impl Cache {
     }
 
     /// Takes the next changes. If there are none, also returns the revision up to which the watcher has now seen everything.
-    pub(crate) fn take(&self, subscription: &mut Subscription, taken: &mut Taken, waker: &Waker) -> (Ahead, i64) {
+    pub(crate) fn take(
+        &self,
+        subscription: &mut Subscription,
+        taken: &mut ChangeBatch,
+        waker: &Waker,
+    ) -> (TakeOutcome, i64) {
         let mut inner = self.inner.lock();
         if inner.epoch != subscription.epoch {
-            return (Ahead::Lost, 0);
+            return (TakeOutcome::Lost, 0);
         }
         let revision = inner.revision;
         (inner.window.take(&mut subscription.cursor, taken, waker), revision)
@@ -411,10 +416,10 @@ impl Inner {
             Decoded::Put(object) => {
                 let previous = self.objects.put(Arc::clone(&object));
                 let created = previous.is_none();
-                Change::put(object, previous, created, now)
+                ObjectChange::put(object, previous, created, now)
             }
             Decoded::Delete { key, revision } => match self.objects.delete(&key) {
-                Some(previous) => Change::delete(previous, revision, now),
+                Some(previous) => ObjectChange::delete(previous, revision, now),
                 None => return,
             },
         };

@@ -16,7 +16,7 @@ mod history;
 mod initial;
 mod timer;
 
-use crate::cache::window::{Ahead, Taken};
+use crate::cache::window::{ChangeBatch, TakeOutcome};
 use crate::cache::{Cache, Subscription};
 use crate::error::StorageError;
 use crate::hub::Hub;
@@ -179,10 +179,10 @@ impl Watch {
         let (State::Live(subscription), Some(cache)) = (&mut self.state, &self.source.cache) else {
             return Poll::Ready(true);
         };
-        let mut taken = Taken::new();
+        let mut taken = ChangeBatch::new();
         let (ahead, revision) = cache.take(subscription, &mut taken, context.waker());
         match ahead {
-            Ahead::Changes => {
+            TakeOutcome::Changes => {
                 // If the watch began at a revision that the cache had not reached, skip the changes up to it.
                 for change in taken.iter().filter(|change| change.revision() > self.revision) {
                     items.extend(change.item_for(&self.source.scope.predicate));
@@ -190,7 +190,7 @@ impl Watch {
                 self.revision = taken.last().map_or(0, |last| last.revision()).max(self.revision);
                 Poll::Ready(true)
             }
-            Ahead::Nothing => {
+            TakeOutcome::Nothing => {
                 if revision >= self.revision {
                     self.revision = revision;
                     if std::mem::take(&mut self.bookmark_due) {
@@ -200,7 +200,7 @@ impl Watch {
                 }
                 Poll::Pending
             }
-            Ahead::Lost => {
+            TakeOutcome::Lost => {
                 cache.unsubscribe(subscription);
                 cache.metrics.history_watches.inc();
                 self.state = State::Opening(self.source.open_history(self.revision));

@@ -25,7 +25,7 @@ pub(super) struct Claims {
 
 /// A name that is claimed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Taken {
+pub(super) struct StoredClaim {
     pub name: String,
     /// Revision of the claim.
     pub revision: i64,
@@ -89,7 +89,7 @@ impl Claims {
     }
 
     /// Rewrites the claim for this service in the current format, unless it has changed since it was read.
-    pub(super) async fn rewrite(&self, taken: &Taken, owner: &str) -> Result<(), StorageError> {
+    pub(super) async fn rewrite(&self, taken: &StoredClaim, owner: &str) -> Result<(), StorageError> {
         let exactly = Preconditions { resource_version: Some(taken.revision), uid: None };
         let change = |_: &Arc<Stored>, old: Value| {
             let mut value = self.object(&taken.name, owner);
@@ -119,14 +119,14 @@ impl Claims {
     }
 
     /// All claimed names.
-    pub(super) async fn all(&self) -> Result<Vec<Taken>, StorageError> {
+    pub(super) async fn all(&self) -> Result<Vec<StoredClaim>, StorageError> {
         let page = self.store.list(ListOptions::default()).await?;
         let read = |item: &Arc<Stored>| {
             let owner = owner_of(&item.decode()?);
             let is_labelled = item.label(MANAGED_BY.0) == Some(MANAGED_BY.1);
             let is_managed = is_labelled || owner.is_empty() || (self.labels)(item.name()).is_null();
             let name = item.name().to_owned();
-            Ok::<_, StorageError>(Taken { name, revision: item.resource_version(), owner, is_managed })
+            Ok::<_, StorageError>(StoredClaim { name, revision: item.resource_version(), owner, is_managed })
         };
         page.items.iter().map(read).collect()
     }

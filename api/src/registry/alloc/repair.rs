@@ -5,7 +5,7 @@
 //! for the wrong service or in the format of earlier versions is rewritten. An IPAddress that a client has created for
 //! another purpose is kept.
 
-use super::claims::{Claims, Taken};
+use super::claims::{Claims, StoredClaim};
 use crate::registry::Registry;
 use crate::resources::core::service::{addresses_of, node_ports_of};
 use api_machinery::meta;
@@ -72,7 +72,7 @@ fn add(owners: &mut Owners, name: String, owner: &str) {
 /// Corrects the claims of addresses or of ports. Returns the number of dropped claims.
 async fn reconcile(
     claims: &Claims,
-    taken: Vec<Taken>,
+    taken: Vec<StoredClaim>,
     mut owners: Owners,
     unowned: &mut Unowned,
 ) -> Result<usize, StorageError> {

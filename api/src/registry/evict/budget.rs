@@ -117,10 +117,10 @@ fn reduce(budget: &mut Value, pod: &str, now: &str) -> Result<(), Status> {
 fn explanation(budget: &Value, name: &str, healthy: i64, desired: i64) -> String {
     let conditions = items_at(budget, &["status", "conditions"]);
     let condition = conditions.iter().find(|condition| condition["type"] == CONDITION);
-    let told = condition
+    let condition = condition
         .filter(|condition| condition["status"] == "False" && !str_or_empty(condition, &["message"]).is_empty());
-    let (reason, message) =
-        told.map_or(("", ""), |told| (str_or_empty(told, &["reason"]), str_or_empty(told, &["message"])));
+    let (reason, message) = condition
+        .map_or(("", ""), |condition| (str_or_empty(condition, &["reason"]), str_or_empty(condition, &["message"])));
     match reason {
         "SyncFailed" => {
             format!(
@@ -130,7 +130,7 @@ fn explanation(budget: &Value, name: &str, healthy: i64, desired: i64) -> String
         _ if healthy <= desired => {
             format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
         }
-        _ if told.is_some() => {
+        _ if condition.is_some() => {
             format!("The disruption budget {name} does not allow evicting pods currently ({reason}): {message}")
         }
         _ => format!("The disruption budget {name} does not allow evicting pods currently"),

@@ -14,7 +14,7 @@ use api_machinery::time::format_seconds;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use smallvec::smallvec;
-use validation::Change;
+use validation::UpdatedPart;
 
 /// Types of conditions that only `approval` can set.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
@@ -99,11 +99,11 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
-        validation::validate_update(new, old, Change::Metadata)
+        validation::validate_update(new, old, UpdatedPart::Metadata)
     }
 
     fn validate_subresource_update(&self, cx: &Cx<'_>, new: &Value, old: &Value) -> ErrorList {
-        let change = if cx.subresource == Some("approval") { Change::Approval } else { Change::Status };
+        let change = if cx.subresource == Some("approval") { UpdatedPart::Approval } else { UpdatedPart::Status };
         validation::validate_update(new, old, change)
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
 /// One change of an object. All watchers that get the same event share one item, so it is encoded only once.
-pub(crate) struct Change {
+pub(crate) struct ObjectChange {
     /// Time when this process received the change.
     pub(crate) at: Instant,
     previous: Option<Arc<Stored>>,
@@ -19,7 +19,7 @@ pub(crate) struct Change {
     ends: OnceLock<Arc<WatchItem>>,
 }
 
-impl Change {
+impl ObjectChange {
     /// A created or updated object.
     pub(crate) fn put(object: Arc<Stored>, previous: Option<Arc<Stored>>, created: bool, at: Instant) -> Self {
         let natural = match created {

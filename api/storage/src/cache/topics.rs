@@ -3,7 +3,7 @@
 //! A change is added only to the logs that it concerns, and only their watchers are woken. So a watch of one node's pods
 //! costs nothing while other nodes' pods change. A log exists as long as it has subscribers.
 
-use super::change::Change;
+use super::change::ObjectChange;
 use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) enum TopicKey {
 }
 
 impl TopicKey {
-    pub(crate) fn concerns(&self, change: &Change, indexed_fields: &[&'static str]) -> bool {
+    pub(crate) fn concerns(&self, change: &ObjectChange, indexed_fields: &[&'static str]) -> bool {
         match self {
             Self::All => true,
             Self::Namespace(namespace) => change.object().namespace() == Some(namespace),
@@ -39,7 +39,7 @@ impl TopicKey {
 
 /// A log with numbered changes. Positions are never reused: `base` increases when the oldest change is removed.
 pub(crate) struct Topic {
-    pub(crate) log: VecDeque<Arc<Change>>,
+    pub(crate) log: VecDeque<Arc<ObjectChange>>,
     /// Position of the front of the log.
     pub(crate) base: u64,
     /// The log has every change after this revision that is still in the window.
@@ -103,7 +103,7 @@ impl Topic {
         *armed = Armed { round: self.round, at };
     }
 
-    fn push(&mut self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
+    fn push(&mut self, change: &Arc<ObjectChange>, wakers: &mut Vec<Waker>) {
         self.log.push_back(Arc::clone(change));
         if !self.waiting.is_empty() {
             wakers.append(&mut self.waiting);
@@ -145,12 +145,12 @@ impl Topics {
     }
 
     /// Appends a change to every log that it concerns, and moves the wakers of their watchers to `wakers`.
-    pub(crate) fn push(&mut self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
+    pub(crate) fn push(&mut self, change: &Arc<ObjectChange>, wakers: &mut Vec<Waker>) {
         self.for_each_concerned(change, |topic| topic.push(change, wakers));
     }
 
     /// Removes the oldest change of the window from every log that has it.
-    pub(crate) fn drop_oldest(&mut self, change: &Arc<Change>) {
+    pub(crate) fn drop_oldest(&mut self, change: &Arc<ObjectChange>) {
         self.for_each_concerned(change, |topic| {
             if topic.log.front().is_some_and(|front| Arc::ptr_eq(front, change)) {
                 topic.log.pop_front();
@@ -235,7 +235,7 @@ impl Topics {
         at
     }
 
-    fn for_each_concerned(&mut self, change: &Change, mut each: impl FnMut(&mut Topic)) {
+    fn for_each_concerned(&mut self, change: &ObjectChange, mut each: impl FnMut(&mut Topic)) {
         let slots = &mut self.slots;
         let mut visit = |at: Option<u32>| {
             if let Some(topic) = at.and_then(|at| slots[at as usize].as_mut()) {

@@ -3,7 +3,7 @@
 //! Cursors are ordered: `floor <= cursor <= end`. Changes are dropped without waiting for slow watchers. A watcher whose
 //! cursor falls below the floor continues from the store's history.
 
-use super::change::Change;
+use super::change::ObjectChange;
 use super::topics::{Armed, TopicKey, Topics};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ const TAKE_CHANGES_MAX: usize = 64;
 const TAKE_BYTES_MAX: usize = 64 * 1024;
 
 /// Changes taken by one watcher in one call.
-pub(crate) type Taken = SmallVec<[Arc<Change>; 8]>;
+pub(crate) type ChangeBatch = SmallVec<[Arc<ObjectChange>; 8]>;
 
 /// A watcher's position in the log of one topic. Must be released with [`Window::unsubscribe`].
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Cursor {
 
 /// Result of [`Window::take`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Ahead {
+pub(crate) enum TakeOutcome {
     /// Changes were taken.
     Changes,
     /// There are no new changes; the waker is registered.
@@ -50,7 +50,7 @@ pub(crate) enum Ahead {
 
 /// Recent changes, complete after revision `floor`.
 pub(crate) struct Window {
-    changes: VecDeque<Arc<Change>>,
+    changes: VecDeque<Arc<ObjectChange>>,
     floor: i64,
     bytes: usize,
     topics: Topics,
@@ -78,7 +78,7 @@ impl Window {
     }
 
     /// Appends a change. Call [`Self::trim`] after the last change of a revision.
-    pub(crate) fn push(&mut self, change: Change, wakers: &mut Vec<Waker>) {
+    pub(crate) fn push(&mut self, change: ObjectChange, wakers: &mut Vec<Waker>) {
         let change = Arc::new(change);
         self.bytes += change.bytes();
         self.topics.push(&change, wakers);
@@ -130,14 +130,14 @@ impl Window {
     }
 
     /// Moves the next changes to `taken`, whole revisions only. Registers the waker if there are none.
-    pub(crate) fn take(&mut self, cursor: &mut Cursor, taken: &mut Taken, waker: &Waker) -> Ahead {
+    pub(crate) fn take(&mut self, cursor: &mut Cursor, taken: &mut ChangeBatch, waker: &Waker) -> TakeOutcome {
         let topic = self.topics.topic(cursor.topic);
         if cursor.next < topic.base {
-            return Ahead::Lost;
+            return TakeOutcome::Lost;
         }
         if cursor.next == topic.end() {
             topic.arm(&mut cursor.armed, waker);
-            return Ahead::Nothing;
+            return TakeOutcome::Nothing;
         }
         let skip = (cursor.next - topic.base) as usize;
         let (mut last, mut bytes) = (None, 0);
@@ -151,7 +151,7 @@ impl Window {
             taken.push(Arc::clone(change));
         }
         cursor.next += taken.len() as u64;
-        Ahead::Changes
+        TakeOutcome::Changes
     }
 
     /// Collects all wakers, before the window is replaced.

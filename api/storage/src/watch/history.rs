@@ -1,7 +1,7 @@
 //! A watch on the store's history, for events that are no longer in the cache's window and for uncached resources.
 
 use super::Source;
-use crate::cache::change::Change;
+use crate::cache::change::ObjectChange;
 use crate::encryption::Reader;
 use crate::error::StorageError;
 use crate::hub::Hub;
@@ -117,7 +117,7 @@ impl History {
 }
 
 /// Converts an event of the store.
-fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<Change>, StorageError> {
+fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<ObjectChange>, StorageError> {
     let kv = event.kv.as_ref().expect("an event of the store has a key");
     let previous = event.prev_kv.as_ref().filter(|previous| !previous.key.is_empty());
     let previous = previous.map(|kv| reader.read(kv)).transpose()?;
@@ -128,8 +128,8 @@ fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<Cha
         return Err(StorageError::WatchExpired { requested: kv.mod_revision - 1, oldest: kv.mod_revision });
     }
     if deleted {
-        return Ok(previous.map(|previous| Change::delete(previous, kv.mod_revision, now)));
+        return Ok(previous.map(|previous| ObjectChange::delete(previous, kv.mod_revision, now)));
     }
     let object = reader.read(kv)?;
-    Ok(Some(Change::put(object, previous.filter(|_| !created), created, now)))
+    Ok(Some(ObjectChange::put(object, previous.filter(|_| !created), created, now)))
 }

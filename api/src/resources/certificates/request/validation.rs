@@ -45,7 +45,7 @@ const USAGES: &[&str] = &[
 
 /// The part of the object that an update may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum UpdatedPart {
     Metadata,
     /// The decision, with the subresource `approval`.
     Approval,
@@ -172,14 +172,14 @@ fn validate_conditions(object: &Value, old: Option<&Value>, errors: &mut ErrorLi
 const ONE_DECISION: &str =
     "must specify at most one of: `conditions[{\"type\": \"Approved\"}]`, `conditions[{\"type\": \"Denied\"}]`";
 
-pub(super) fn validate_update(new: &Value, old: &Value, change: Change) -> ErrorList {
+pub(super) fn validate_update(new: &Value, old: &Value, change: UpdatedPart) -> ErrorList {
     let mut errors = validate(new, Some(old));
     let path = Path::of(&["status", "conditions"]);
     let count = |object, kind: &str| kinds(object).filter(|one| *one == kind).count();
     for kind in FINAL.into_iter().filter(|kind| count(new, kind) < count(old, kind)) {
         errors.push(Error::forbidden(&path, format!("updates may not remove a condition of type \"{kind}\"")));
     }
-    if change != Change::Approval {
+    if change != UpdatedPart::Approval {
         for kind in DECISIONS.into_iter().filter(|kind| count(new, kind) > count(old, kind)) {
             errors.push(Error::forbidden(&path, format!("updates may not add a condition of type \"{kind}\"")));
         }
@@ -187,7 +187,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, change: Change) -> Error
     let certificate = |object: &Value| bytes(&object["status"], "certificate");
     if certificate(new) != certificate(old) {
         let path = Path::of(&["status", "certificate"]);
-        if change != Change::Status {
+        if change != UpdatedPart::Status {
             errors.push(Error::forbidden(&path, "updates may not set certificate content"));
         } else if !certificate(old).is_empty() {
             errors.push(Error::forbidden(&path, "updates may not modify existing certificate content"));

@@ -42,8 +42,10 @@ impl Rig {
     fn push_at(&mut self, name: &str, node: &str, revision: i64, padding_bytes: usize) -> i64 {
         self.revision = revision;
         let mut wakers = Vec::new();
-        self.window
-            .push(Change::put(stored(name, node, revision, padding_bytes), None, true, Instant::now()), &mut wakers);
+        self.window.push(
+            ObjectChange::put(stored(name, node, revision, padding_bytes), None, true, Instant::now()),
+            &mut wakers,
+        );
         self.window.trim(Instant::now());
         wakers.into_iter().for_each(Waker::wake);
         revision
@@ -53,11 +55,11 @@ impl Rig {
     fn take(&mut self, cursor: &mut Cursor, waker: &Waker) -> Option<Vec<i64>> {
         let mut revisions = Vec::new();
         loop {
-            let mut taken = Taken::new();
+            let mut taken = ChangeBatch::new();
             match self.window.take(cursor, &mut taken, waker) {
-                Ahead::Changes => revisions.extend(taken.iter().map(|change| change.revision())),
-                Ahead::Nothing => return Some(revisions),
-                Ahead::Lost => return None,
+                TakeOutcome::Changes => revisions.extend(taken.iter().map(|change| change.revision())),
+                TakeOutcome::Nothing => return Some(revisions),
+                TakeOutcome::Lost => return None,
             }
         }
     }
@@ -139,7 +141,7 @@ async fn a_changed_field_reaches_watchers_of_the_old_and_the_new_value() {
     let (mut old, mut new) =
         (rig.window.subscribe(&node("n1"), 10).unwrap(), rig.window.subscribe(&node("n2"), 10).unwrap());
     let previous = stored("a", "n1", 10, 0);
-    let change = Change::put(stored("a", "n2", 11, 0), Some(previous), false, Instant::now());
+    let change = ObjectChange::put(stored("a", "n2", 11, 0), Some(previous), false, Instant::now());
     rig.window.push(change, &mut Vec::new());
     assert_eq!(rig.take(&mut old, waker), Some(vec![11]));
     assert_eq!(rig.take(&mut new, waker), Some(vec![11]));
@@ -190,8 +192,8 @@ async fn a_batch_never_splits_a_revision() {
         }
     }
     for revision in [11, 12] {
-        let mut taken = Taken::new();
-        assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), Ahead::Changes);
+        let mut taken = ChangeBatch::new();
+        assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), TakeOutcome::Changes);
         assert_eq!(taken.len(), TAKE_CHANGES_MAX + 10);
         assert!(taken.iter().all(|change| change.revision() == revision));
     }
@@ -205,8 +207,8 @@ async fn a_watcher_takes_one_large_change_at_a_time() {
         rig.push_at("a", "", revision, if revision == 12 { 0 } else { TAKE_BYTES_MAX });
     }
     for wanted in [11, 12, 13, 14] {
-        let mut taken = Taken::new();
-        assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), Ahead::Changes);
+        let mut taken = ChangeBatch::new();
+        assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), TakeOutcome::Changes);
         assert_eq!(taken.iter().map(|change| change.revision()).collect::<Vec<_>>(), [wanted]);
     }
 }
