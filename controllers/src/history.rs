@@ -64,7 +64,7 @@ where
     let mut candidates = index.owned_by(uid(owner.meta()));
     candidates.extend(index.orphans_in(owner.meta().namespace.as_deref().unwrap_or_default()));
     let revisions = ownership::claim_all(owner, owners, Some(source.selector), candidates, api).await?;
-    settle(owner, find(owner, source, revisions), api).await
+    write_current(owner, find(owner, source, revisions), api).await
 }
 
 /// Finds the revision with the workload's template.
@@ -104,7 +104,7 @@ fn find<O: Resource<DynamicType = ()>>(
 }
 
 /// Creates or renumbers the current revision.
-async fn settle<O: Resource<DynamicType = ()>>(
+async fn write_current<O: Resource<DynamicType = ()>>(
     owner: &O,
     found: Found,
     api: &Api<ControllerRevision>,

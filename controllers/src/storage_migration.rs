@@ -31,7 +31,9 @@ pub fn start(context: &Context) {
     worker::start(&queue, 1, &context.supervisor, move |key| {
         let (client, migration) = (client.clone(), migrations.index().get(&key));
         async move {
-            match migration.filter(|migration| !holds(migration, "Succeeded") && !holds(migration, "Failed")) {
+            match migration
+                .filter(|migration| !has_condition(migration, "Succeeded") && !has_condition(migration, "Failed"))
+            {
                 Some(migration) => Migration { client, object: migration.as_ref().clone() }.run().await,
                 None => Ok(Next::Wait),
             }
@@ -65,7 +67,7 @@ impl Migration {
             None => Some("resource does not exist in discovery".to_owned()),
         };
         let type_ = if failure.is_some() { "Failed" } else { "Succeeded" };
-        self.enter(type_, &format!("StorageVersionMigration{type_}"), failure.unwrap_or_default()).await?;
+        self.set_condition(type_, &format!("StorageVersionMigration{type_}"), failure.unwrap_or_default()).await?;
         Ok(Next::Wait)
     }
 
@@ -82,7 +84,7 @@ impl Migration {
             let status = self.object.status.get_or_insert_default();
             status.resource_version = status.resource_version.take().or(list.metadata.resource_version);
             // This fails if the migration was deleted, or has ended without the informer showing it yet.
-            self.enter("Running", "StorageVersionMigrationInProgress", String::new()).await?;
+            self.set_condition("Running", "StorageVersionMigrationInProgress", String::new()).await?;
             for meta in list.items.into_iter().map(|object| object.metadata) {
                 // An object that another client has written since the list is migrated already.
                 let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": meta.resource_version } }));
@@ -106,8 +108,8 @@ impl Migration {
     }
 
     /// Sets a condition to true and writes the status. An end sets `Running` to false.
-    async fn enter(&mut self, type_: &str, reason: &str, message: String) -> Result<(), Error> {
-        if !holds(&self.object, type_) {
+    async fn set_condition(&mut self, type_: &str, reason: &str, message: String) -> Result<(), Error> {
+        if !has_condition(&self.object, type_) {
             let conditions = self.object.status.get_or_insert_default().conditions.get_or_insert_default();
             conditions.retain(|condition| condition.type_ != type_);
             for running in conditions.iter_mut().filter(|condition| condition.type_ == "Running") {
@@ -135,7 +137,7 @@ impl Migration {
     }
 }
 
-fn holds(migration: &StorageVersionMigration, type_: &str) -> bool {
+fn has_condition(migration: &StorageVersionMigration, type_: &str) -> bool {
     let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
 }
