@@ -4,7 +4,7 @@
 //! those of `linux/netfilter/nfnetlink_conntrack.h`.
 
 use crate::route::Protocol;
-use crate::table::Change;
+use crate::table::RouteChange;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
 use std::collections::{HashMap, HashSet};
@@ -40,8 +40,8 @@ const RESPONSE_MAX: Duration = Duration::from_secs(10);
 type Valid = HashMap<SocketAddr, HashSet<SocketAddr>>;
 
 /// Must be called after the rules were changed, so that the next packet finds the new ones.
-pub(crate) async fn clean(changes: &[Change]) -> io::Result<()> {
-    let backends = |change: &Change| {
+pub(crate) async fn clean(changes: &[RouteChange]) -> io::Result<()> {
+    let backends = |change: &RouteChange| {
         change.new.iter().flat_map(|route| route.all_backends()).map(|backend| backend.address).collect()
     };
     let udp = changes.iter().filter(|change| change.frontend.protocol == Protocol::Udp);

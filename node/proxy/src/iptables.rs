@@ -5,7 +5,7 @@
 
 use crate::command::{Error, run};
 use crate::route::{Backend, Family, Frontend, MASQUERADE_MARK, Protocol, Route};
-use crate::table::Change;
+use crate::table::RouteChange;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -38,11 +38,11 @@ impl Iptables {
     }
 
     /// Applies the changes. After an error this value is out of date and must be replaced.
-    pub(crate) async fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
+    pub(crate) async fn apply(&mut self, changes: &[RouteChange]) -> Result<(), Error> {
         let mut is_list_changed = !self.is_installed;
         let [mut nat, mut filter] = if self.is_installed { Default::default() } else { base(self.family).await? };
         self.is_installed = true;
-        for Change { frontend, new, .. } in changes {
+        for RouteChange { frontend, new, .. } in changes {
             for part in ["", "A", "E"] {
                 nat.chains.insert(chain(frontend, part), false);
             }

@@ -4,7 +4,7 @@ use crate::command::Error;
 use crate::iptables::{self, Iptables};
 use crate::nftables::{self, Nftables};
 use crate::route::Family;
-use crate::table::{Change, Table};
+use crate::table::{RouteChange, Table};
 use crate::{Mode, Options, conntrack, host};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ impl Kernel {
     }
 
     /// Applies the latest changes of the table. The first call, and the one after an error, replace all rules.
-    pub(crate) async fn apply(&mut self, mut changes: Vec<Change>, table: &Table) -> Result<(), Error> {
+    pub(crate) async fn apply(&mut self, mut changes: Vec<RouteChange>, table: &Table) -> Result<(), Error> {
         if self.mode == Mode::Userspace {
             return Ok(());
         }

@@ -8,7 +8,7 @@ mod items;
 
 use crate::command::{Error, run};
 use crate::route::{Family, Route};
-use crate::table::Change;
+use crate::table::RouteChange;
 use ipnet::IpNet;
 use items::Items;
 use std::collections::{BTreeMap, HashMap};
@@ -32,7 +32,7 @@ impl Nftables {
     }
 
     /// Applies the changes in one transaction. After an error this value is out of date and must be replaced.
-    pub(crate) async fn apply(&mut self, changes: &[Change]) -> Result<(), Error> {
+    pub(crate) async fn apply(&mut self, changes: &[RouteChange]) -> Result<(), Error> {
         execute(&self.script(changes)).await
     }
 
@@ -40,7 +40,7 @@ impl Nftables {
         has_chain(&format!("{} {TABLE} services", self.family)).await
     }
 
-    fn script(&mut self, changes: &[Change]) -> String {
+    fn script(&mut self, changes: &[RouteChange]) -> String {
         let (mut old, mut new) = (Items::default(), Items::default());
         let mut had_hairpin = BTreeMap::new();
         for change in changes {

@@ -5,7 +5,7 @@ mod tcp;
 mod udp;
 
 use crate::route::{Frontend, Protocol};
-use crate::table::Change;
+use crate::table::RouteChange;
 use crate::{Options, host};
 use balancer::Balancer;
 use daemon::Supervisor;
@@ -56,7 +56,7 @@ impl Sockets {
         *self = Self::new(options, &self.supervisor);
     }
 
-    pub(crate) fn apply(&mut self, Change { frontend, new, .. }: Change) {
+    pub(crate) fn apply(&mut self, RouteChange { frontend, new, .. }: RouteChange) {
         let address = frontend.address;
         match (new, self.listeners.get(&frontend)) {
             (None, _) => drop(self.listeners.remove(&frontend)),

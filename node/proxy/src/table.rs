@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// The routes of a frontend before and after a change.
 #[derive(Clone, Debug)]
-pub(crate) struct Change {
+pub(crate) struct RouteChange {
     pub(crate) frontend: Frontend,
     pub(crate) old: Option<Arc<Route>>,
     pub(crate) new: Option<Arc<Route>>,
@@ -49,15 +49,15 @@ impl Table {
         }
     }
 
-    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+    pub(crate) fn take_changes(&mut self) -> Vec<RouteChange> {
         let before = std::mem::take(&mut self.before).into_iter();
-        let changes = before.map(|(frontend, old)| Change { frontend, old, new: self.get(frontend) });
+        let changes = before.map(|(frontend, old)| RouteChange { frontend, old, new: self.get(frontend) });
         changes.filter(|change| change.old != change.new).collect()
     }
 
     /// All routes, as changes of an empty table.
-    pub(crate) fn all(&self) -> Vec<Change> {
-        self.claims.keys().map(|&frontend| Change { frontend, old: None, new: self.get(frontend) }).collect()
+    pub(crate) fn all(&self) -> Vec<RouteChange> {
+        self.claims.keys().map(|&frontend| RouteChange { frontend, old: None, new: self.get(frontend) }).collect()
     }
 
     fn get(&self, frontend: Frontend) -> Option<Arc<Route>> {
@@ -66,7 +66,7 @@ impl Table {
     }
 }
 
-impl Change {
+impl RouteChange {
     /// The change as it appears to a mechanism that serves only some routes.
     pub(crate) fn only(&self, is_served: impl Fn(&Route) -> bool) -> Option<Self> {
         let [old, new] = [&self.old, &self.new].map(|route| route.clone().filter(|route| is_served(route)));
