@@ -174,7 +174,7 @@ pub(crate) async fn monitor(
         let alarm = pb::AlarmRequest { action: action as i32, member_id, alarm: pb::AlarmType::Nospace as i32 };
         match replica.propose(Operation::Alarm(alarm)).await {
             Ok(_) if state == Space::Short => {
-                tracing::error!("the disk is almost full: writes that add data are refused until there is more space");
+                tracing::error!("the disk is almost full: writes that add data are rejected until there is more space");
             }
             Ok(_) => {
                 tracing::info!("there is enough disk space again: writes are accepted");

@@ -191,7 +191,7 @@ impl LocalStore {
 }
 
 fn unexpected() -> Error {
-    Error::new(Code::Internal, "etcdserver: the answer does not fit the request")
+    Error::new(Code::Internal, "etcdserver: the response does not match the request")
 }
 
 /// True if a transaction only reads: then it needs no entry in the log.

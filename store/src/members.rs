@@ -6,7 +6,7 @@ use store_client::Result;
 use crate::config::DEFAULT_PEER_URL;
 use crate::error::StartError;
 use crate::peer::PeerListener;
-use crate::raft::{Change, Node, Replica};
+use crate::raft::{MemberChange, Node, Replica};
 
 /// Changes the members. Cheap to clone.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ impl Members {
     /// # Errors
     /// Those of etcd, for example "unhealthy cluster" if the change could cost the quorum.
     pub async fn add(&self, name: &str, peer_urls: Vec<String>, promote: bool) -> Result<u64> {
-        self.replica.change_members(Change::Add { name: name.to_owned(), peer_urls, promote }).await
+        self.replica.change_members(MemberChange::Add { name: name.to_owned(), peer_urls, promote }).await
     }
 
     /// Removes a member for ever.
@@ -66,7 +66,7 @@ impl Members {
     /// # Errors
     /// As for [`Self::add`].
     pub async fn remove(&self, id: u64) -> Result<()> {
-        self.replica.change_members(Change::Remove { id }).await.map(drop)
+        self.replica.change_members(MemberChange::Remove { id }).await.map(drop)
     }
 
     /// Makes a learner a voter.
@@ -74,7 +74,7 @@ impl Members {
     /// # Errors
     /// As for [`Self::add`]; "can only promote a learner member which is in sync with leader".
     pub async fn promote(&self, id: u64) -> Result<()> {
-        self.replica.change_members(Change::Promote { id }).await.map(drop)
+        self.replica.change_members(MemberChange::Promote { id }).await.map(drop)
     }
 
     /// Changes the URLs at which the others reach a member.
@@ -82,7 +82,7 @@ impl Members {
     /// # Errors
     /// As for [`Self::add`].
     pub async fn update(&self, id: u64, peer_urls: Vec<String>) -> Result<()> {
-        self.replica.change_members(Change::Update { id, peer_urls }).await.map(drop)
+        self.replica.change_members(MemberChange::Update { id, peer_urls }).await.map(drop)
     }
 
     /// Moves the leadership to a member.
@@ -90,6 +90,6 @@ impl Members {
     /// # Errors
     /// "bad leader transferee" for a learner; "unhealthy cluster" if the member does not respond.
     pub async fn lead(&self, id: u64) -> Result<()> {
-        self.replica.change_members(Change::Lead { id }).await.map(drop)
+        self.replica.change_members(MemberChange::Lead { id }).await.map(drop)
     }
 }

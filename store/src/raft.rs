@@ -39,7 +39,7 @@ mod suite;
 pub(crate) mod types;
 
 pub(crate) use known_cluster::KnownCluster;
-pub(crate) use membership::Change;
+pub(crate) use membership::MemberChange;
 pub(crate) use offline::{RESTORED_POSITION, create_log, recover_offline};
 pub(crate) use replica::{Finding, PreparedReplica, Replica, outcome_in_term};
 pub(crate) use types::Node;

@@ -34,7 +34,7 @@ impl Gauges {
             (
                 gauge(
                     "raftsman_store_rejected_candidates_total",
-                    "Votes that were refused or not requested because the candidate lacks committed entries.",
+                    "Votes that were denied or not requested because the candidate lacks committed entries.",
                 ),
                 |replica| signed(replica.rejected_candidates()),
             ),

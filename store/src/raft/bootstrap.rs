@@ -11,7 +11,7 @@
 //! therefore come to an end, whichever members are wiped, started or unreachable. The price is that all members must be
 //! reachable once, when the cluster is new; from then on a majority is enough.
 //!
-//! A member that joins a running cluster takes part once the leader has bound it to its log (`Change::Start`), which happens
+//! A member that joins a running cluster takes part once the leader has bound it to its log (`MemberChange::Start`), which happens
 //! once in the life of the member.
 
 mod decision;

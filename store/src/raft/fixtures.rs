@@ -10,7 +10,7 @@ use store_types::{Command, CommandResponse, Operation};
 use super::codec::{encode, encode_commands, encode_in};
 use super::forward::{ForwardRequest, ForwardResponse, LeaseRequest, WireError};
 use super::known_cluster::KnownCluster;
-use super::membership::Change;
+use super::membership::MemberChange;
 use super::message_id::MessageId;
 use super::network::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, encode_append};
 use super::records::{LogIdRecord, VoteRecord, encode_payload, encode_stored_membership};
@@ -109,12 +109,15 @@ fn messages() -> Vec<(&'static str, Bytes)> {
         ("log/membership-3", encode_payload(&Payload::Membership(joined.clone()))),
         ("row/membership-3", encode_stored_membership(&StoredMembership::new(Some(id()), joined.clone()))),
         ("known-cluster", encode(&KnownCluster::new(7, &StoredMembership::new(Some(id()), joined)))),
-        ("change/add", change(Change::Add { name: "c".into(), peer_urls: vec!["http://c".into()], promote: true })),
-        ("change/remove", change(Change::Remove { id: 1 })),
-        ("change/update", change(Change::Update { id: 1, peer_urls: vec!["http://a".into()] })),
-        ("change/promote", change(Change::Promote { id: 1 })),
-        ("change/start", change(Change::Start { id: 1, name: "a".into(), log_id: 5 })),
-        ("change/lead", change(Change::Lead { id: 1 })),
+        (
+            "change/add",
+            change(MemberChange::Add { name: "c".into(), peer_urls: vec!["http://c".into()], promote: true }),
+        ),
+        ("change/remove", change(MemberChange::Remove { id: 1 })),
+        ("change/update", change(MemberChange::Update { id: 1, peer_urls: vec!["http://a".into()] })),
+        ("change/promote", change(MemberChange::Promote { id: 1 })),
+        ("change/start", change(MemberChange::Start { id: 1, name: "a".into(), log_id: 5 })),
+        ("change/lead", change(MemberChange::Lead { id: 1 })),
         ("change-answer", encode(&Ok::<_, WireError>(Changed { id: 1, index: 8 }))),
     ]
 }

@@ -88,7 +88,7 @@ pub(super) async fn send(
     let answer = transport.call(&leader, Method::Propose, codec::encode_in(version, &message), limit).await;
     let forwarded = match answer {
         Ok(answer) => codec::decode_in::<ForwardResponse>(&answer)
-            .map_err(|_| Error::new(Code::Internal, "etcdserver: malformed answer of the leader")),
+            .map_err(|_| Error::new(Code::Internal, "etcdserver: malformed response from the leader")),
         Err(CallError::Rejected(reason)) => Err(Error::new(Code::Unavailable, format!("etcdserver: {reason}"))),
         // It may or may not have been delivered.
         Err(CallError::Unreachable(_) | CallError::Timeout) => Err(Error::TIMEOUT),

@@ -23,7 +23,7 @@ const URLS_MAX: usize = 16;
 
 /// A change of the members. Members send it to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Change {
+pub(crate) enum MemberChange {
     /// Adds a member; `promote` makes it a voter as soon as it has caught up.
     Add { name: String, peer_urls: Vec<String>, promote: bool },
     /// Removes a member for ever.
@@ -38,7 +38,7 @@ pub(crate) enum Change {
     Lead { id: u64 },
 }
 
-impl Change {
+impl MemberChange {
     /// The member that it is about; 0 for one that has no id yet.
     pub(super) fn member(&self) -> u64 {
         match self {
@@ -52,7 +52,7 @@ impl Change {
     }
 
     /// True if a repeated change fails with this error because its first attempt succeeded.
-    pub(super) fn is_settled(&self, error: &Error) -> bool {
+    pub(super) fn was_applied(&self, error: &Error) -> bool {
         match self {
             Self::Remove { .. } => *error == Error::MEMBER_NOT_FOUND,
             Self::Promote { .. } => *error == Error::MEMBER_NOT_LEARNER,
@@ -139,10 +139,10 @@ pub(super) fn next_id(view: &View<'_>) -> u64 {
 ///
 /// # Errors
 /// The change is invalid, or it could cost the quorum.
-pub(super) fn plan(change: &Change, view: &View<'_>) -> Result<Step, Error> {
+pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error> {
     let nodes = |id: u64, node: Node| BTreeMap::from([(id, node)]);
     match change {
-        Change::Add { name, peer_urls, promote } => {
+        MemberChange::Add { name, peer_urls, promote } => {
             check_urls(peer_urls)?;
             if name.len() > TEXT_BYTES_MAX {
                 return Err(Error::REQUEST_TOO_LARGE);
@@ -163,8 +163,8 @@ pub(super) fn plan(change: &Change, view: &View<'_>) -> Result<Step, Error> {
             let node = Node { name: name.clone(), peer_urls: peer_urls.clone(), joined };
             Ok(Step::Change(ChangeMembers::AddNodes(nodes(next_id(view), node))))
         }
-        Change::Remove { id } => plan_removal(*id, view),
-        Change::Update { id, peer_urls } => {
+        MemberChange::Remove { id } => plan_removal(*id, view),
+        MemberChange::Update { id, peer_urls } => {
             check_urls(peer_urls)?;
             let node = view.node(*id)?;
             if view.has_url_of(peer_urls, Some(*id)) {
@@ -176,7 +176,7 @@ pub(super) fn plan(change: &Change, view: &View<'_>) -> Result<Step, Error> {
             let node = Node { peer_urls: peer_urls.clone(), ..node.clone() };
             Ok(Step::Change(ChangeMembers::SetNodes(nodes(*id, node))))
         }
-        Change::Promote { id } => {
+        MemberChange::Promote { id } => {
             view.node(*id)?;
             if view.voters().contains(id) {
                 return Err(Error::MEMBER_NOT_LEARNER);
@@ -186,7 +186,7 @@ pub(super) fn plan(change: &Change, view: &View<'_>) -> Result<Step, Error> {
             }
             Ok(Step::Change(ChangeMembers::AddVoterIds(BTreeSet::from([*id]))))
         }
-        Change::Start { id, name, log_id } => {
+        MemberChange::Start { id, name, log_id } => {
             let node = view.node(*id)?;
             match node.joined {
                 Some(joined) if joined.log_id == *log_id => Ok(Step::Done),
@@ -198,10 +198,10 @@ pub(super) fn plan(change: &Change, view: &View<'_>) -> Result<Step, Error> {
                 _ => Err(log_lost()),
             }
         }
-        Change::Lead { id } if *id == view.own => Ok(Step::Done),
-        Change::Lead { id } if !view.voters().contains(id) => Err(Error::BAD_LEADER_TRANSFEREE),
-        Change::Lead { id } if !view.responds(*id) => Err(Error::UNHEALTHY),
-        Change::Lead { .. } => Ok(Step::Transfer),
+        MemberChange::Lead { id } if *id == view.own => Ok(Step::Done),
+        MemberChange::Lead { id } if !view.voters().contains(id) => Err(Error::BAD_LEADER_TRANSFEREE),
+        MemberChange::Lead { id } if !view.responds(*id) => Err(Error::UNHEALTHY),
+        MemberChange::Lead { .. } => Ok(Step::Transfer),
     }
 }
 

@@ -133,7 +133,7 @@ impl Proposer {
         let proposed = batch.clone();
         let responder = Callback::new(move |result: ClientWriteResult<TypeConfig>| {
             drop(permit);
-            answer_all(answers, result, &proposed);
+            respond_to_all(answers, result, &proposed);
         });
         // A failure means that consensus has stopped: the responder is dropped and the clients see that.
         let _ = match expected {
@@ -143,7 +143,7 @@ impl Proposer {
     }
 }
 
-fn answer_all(
+fn respond_to_all(
     answers: Vec<oneshot::Sender<ProposalResponse>>,
     result: ClientWriteResult<TypeConfig>,
     proposed: &Batch,

@@ -10,14 +10,14 @@ use tonic::{Request, Response};
 use super::proto::cluster_server;
 use super::services::{GrpcResult, Services};
 use super::status::status;
-use crate::raft::Change;
+use crate::raft::MemberChange;
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for Services {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {
         let pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner } = request.into_inner();
         // The member reports its name when it starts.
-        let change = Change::Add { name: String::new(), peer_urls, promote: !is_learner };
+        let change = MemberChange::Add { name: String::new(), peer_urls, promote: !is_learner };
         let id = self.store.replica().change_members(change).await.map_err(status)?;
         let members = self.store.members().await;
         let member = members.iter().find(|member| member.id == id).cloned();
@@ -25,13 +25,13 @@ impl cluster_server::Cluster for Services {
     }
 
     async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> GrpcResult<pb::MemberRemoveResponse> {
-        let members = self.change(Change::Remove { id: request.into_inner().id }).await?;
+        let members = self.change(MemberChange::Remove { id: request.into_inner().id }).await?;
         Ok(Response::new(pb::MemberRemoveResponse { header: Some(self.store.header(0)), members }))
     }
 
     async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> GrpcResult<pb::MemberUpdateResponse> {
         let pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls } = request.into_inner();
-        let members = self.change(Change::Update { id, peer_urls }).await?;
+        let members = self.change(MemberChange::Update { id, peer_urls }).await?;
         Ok(Response::new(pb::MemberUpdateResponse { header: Some(self.store.header(0)), members }))
     }
 
@@ -43,14 +43,14 @@ impl cluster_server::Cluster for Services {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> GrpcResult<pb::MemberPromoteResponse> {
-        let members = self.change(Change::Promote { id: request.into_inner().id }).await?;
+        let members = self.change(MemberChange::Promote { id: request.into_inner().id }).await?;
         Ok(Response::new(pb::MemberPromoteResponse { header: Some(self.store.header(0)), members }))
     }
 }
 
 impl Services {
     /// Changes the members and returns all of them.
-    async fn change(&self, change: Change) -> Result<Vec<pb::Member>, tonic::Status> {
+    async fn change(&self, change: MemberChange) -> Result<Vec<pb::Member>, tonic::Status> {
         self.store.replica().change_members(change).await.map_err(status)?;
         Ok(self.store.members().await)
     }

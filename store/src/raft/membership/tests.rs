@@ -3,7 +3,12 @@ use super::*;
 const LAST: u64 = 100_000;
 
 /// Members 1 to `voters`, then learners. Member 1 leads. `responding` has the others that respond, with their last entries.
-fn check(voters: u64, learners: &[(u64, Joined)], responding: &[(u64, u64)], change: Change) -> Result<Step, Error> {
+fn check(
+    voters: u64,
+    learners: &[(u64, Joined)],
+    responding: &[(u64, u64)],
+    change: MemberChange,
+) -> Result<Step, Error> {
     let node = |id: u64, joined| Node { name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:1")], joined };
     let mut nodes: BTreeMap<u64, Node> = (1..=voters).map(|id| (id, node(id, None))).collect();
     nodes.extend(learners.iter().map(|(id, joined)| (*id, node(*id, Some(*joined)))));
@@ -19,8 +24,8 @@ fn check(voters: u64, learners: &[(u64, Joined)], responding: &[(u64, u64)], cha
     plan(&change, &view)
 }
 
-fn add(url: &str, promote: bool) -> Change {
-    Change::Add { name: String::new(), peer_urls: vec![url.to_owned()], promote }
+fn add(url: &str, promote: bool) -> MemberChange {
+    MemberChange::Add { name: String::new(), peer_urls: vec![url.to_owned()], promote }
 }
 
 fn joined(log_id: u64, promote: bool) -> Joined {
@@ -61,7 +66,7 @@ fn urls_are_checked_and_belong_to_one_member() {
         assert_eq!(check(1, &[], &[], add(url, true)), Err(Error::MEMBER_BAD_URLS), "{url}");
     }
     assert_eq!(check(1, &[], &[], add("http://m1:1", true)), Err(Error::PEER_URL_EXISTS));
-    let update = |id, url: &str| Change::Update { id, peer_urls: vec![url.to_owned()] };
+    let update = |id, url: &str| MemberChange::Update { id, peer_urls: vec![url.to_owned()] };
     assert_eq!(check(2, &[], &[], update(2, "http://m1:1")), Err(Error::PEER_URL_EXISTS));
     assert_eq!(check(2, &[], &[], update(2, "http://m2:1")), Ok(Step::Done));
     assert!(matches!(check(2, &[], &[], update(2, "http://m2:2")), Ok(Step::Change(ChangeMembers::SetNodes(_)))));
@@ -70,7 +75,7 @@ fn urls_are_checked_and_belong_to_one_member() {
 
 #[test]
 fn a_member_is_removed_only_if_the_others_are_a_quorum_without_it() {
-    let remove = |id| Change::Remove { id };
+    let remove = |id| MemberChange::Remove { id };
     assert_eq!(check(1, &[], &[], remove(1)), Err(Error::NOT_ENOUGH_STARTED));
     assert_eq!(check(1, &[], &[], remove(2)), Err(Error::MEMBER_NOT_FOUND));
     for id in [1, 2, 3] {
@@ -86,7 +91,7 @@ fn a_member_is_removed_only_if_the_others_are_a_quorum_without_it() {
 
 #[test]
 fn a_learner_is_promoted_when_it_has_caught_up() {
-    let (learner, promote) = ([(9, joined(5, false))], |id| Change::Promote { id });
+    let (learner, promote) = ([(9, joined(5, false))], |id| MemberChange::Promote { id });
     assert!(check(1, &learner, &[(9, LAST - LAG_ENTRIES_MAX)], promote(9)).is_ok());
     for responding in [&[(9, LAST - LAG_ENTRIES_MAX - 1)][..], &[]] {
         assert_eq!(check(1, &learner, responding, promote(9)), Err(Error::LEARNER_NOT_READY));
@@ -97,7 +102,7 @@ fn a_learner_is_promoted_when_it_has_caught_up() {
 
 #[test]
 fn an_added_member_starts_with_one_log_only() {
-    let start = |id, log_id| Change::Start { id, name: "new".into(), log_id };
+    let start = |id, log_id| MemberChange::Start { id, name: "new".into(), log_id };
     let started = check(1, &[(9, joined(0, true))], &[], start(9, 5));
     let Ok(Step::Change(ChangeMembers::SetNodes(nodes))) = started else { panic!("{started:?}") };
     assert_eq!((&*nodes[&9].name, nodes[&9].joined), ("new", Some(joined(5, true))));
@@ -109,7 +114,7 @@ fn an_added_member_starts_with_one_log_only() {
 
 #[test]
 fn the_leadership_moves_only_to_a_voter_that_responds() {
-    let lead = |id| check(3, &[(9, joined(5, true))], &[(2, LAST), (9, LAST)], Change::Lead { id });
+    let lead = |id| check(3, &[(9, joined(5, true))], &[(2, LAST), (9, LAST)], MemberChange::Lead { id });
     assert_eq!(lead(1), Ok(Step::Done));
     assert_eq!(lead(2), Ok(Step::Transfer));
     assert_eq!(lead(3), Err(Error::UNHEALTHY));

@@ -18,7 +18,7 @@ use crate::error::Removed;
 use crate::peer::{CallError, Method, Target};
 use crate::raft::codec;
 use crate::raft::forward::WireError;
-use crate::raft::membership::{Change, ChangeMembers, Step, View, plan};
+use crate::raft::membership::{ChangeMembers, MemberChange, Step, View, plan};
 use crate::raft::records::VERSION_WITH_JOINED;
 
 /// How often the leader checks for learners that have caught up, and a member without a leader if it was removed.
@@ -29,7 +29,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// A request to change the members.
 #[derive(Serialize, Deserialize)]
 pub(in crate::raft) struct ChangeRequest {
-    pub(in crate::raft) change: Change,
+    pub(in crate::raft) change: MemberChange,
     /// True if a follower may pass the request on to the leader.
     pub(in crate::raft) may_forward: bool,
 }
@@ -46,11 +46,11 @@ impl Replica {
     ///
     /// # Errors
     /// See [`crate::raft::membership::plan`]; "request timed out" if the outcome is unknown.
-    pub(crate) async fn change_members(&self, change: Change) -> Result<u64, Error> {
+    pub(crate) async fn change_members(&self, change: MemberChange) -> Result<u64, Error> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         // Only added members need the new version. A lost one must be removed first, since it keeps the cluster from agreeing on a
         // version, which otherwise takes moments.
-        while matches!(change, Change::Add { .. }) && self.state.cluster_version() < VERSION_WITH_JOINED {
+        while matches!(change, MemberChange::Add { .. }) && self.state.cluster_version() < VERSION_WITH_JOINED {
             if Instant::now() >= deadline {
                 return Err(Error::NOT_CAPABLE);
             }
@@ -67,7 +67,7 @@ impl Replica {
                     let applied = timeout_at(deadline, self.state.wait_applied(changed.index)).await;
                     return applied.map(|()| changed.id).map_err(|_| Error::TIMEOUT);
                 }
-                Err(error) if is_repeated && change.is_settled(&error) => return Ok(change.member()),
+                Err(error) if is_repeated && change.was_applied(&error) => return Ok(change.member()),
                 Err(error) if error != Error::NOT_LEADER => return Err(error),
                 Err(_) if Instant::now() >= deadline => return Err(Error::TIMEOUT),
                 // A leader that stepped down may have begun with the change.
@@ -80,7 +80,7 @@ impl Replica {
     async fn send_change(
         &self,
         target: &Target,
-        change: &Change,
+        change: &MemberChange,
         may_forward: bool,
         deadline: Instant,
     ) -> Result<Changed, Error> {
@@ -96,7 +96,7 @@ impl Replica {
     }
 
     /// Handles the request of another member.
-    pub(super) async fn answer_change(&self, request: &Bytes) -> Result<Bytes, String> {
+    pub(super) async fn handle_change(&self, request: &Bytes) -> Result<Bytes, String> {
         let ChangeRequest { change, may_forward } = codec::decode(request).map_err(|error| error.to_string())?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let outcome = match self.leadership.leader() {
@@ -107,7 +107,7 @@ impl Replica {
     }
 
     /// Changes the members as the leader.
-    async fn change_members_here(&self, change: &Change, deadline: Instant) -> Result<Changed, Error> {
+    async fn change_members_here(&self, change: &MemberChange, deadline: Instant) -> Result<Changed, Error> {
         let _one_at_a_time = timeout_at(deadline, self.changing_members.lock()).await.map_err(|_| Error::TIMEOUT)?;
         loop {
             if !self.leadership.is_leader() {
@@ -174,7 +174,7 @@ impl Replica {
     /// # Errors
     /// "not leader"; "bad leader transferee" if the other one is no voter; "unhealthy cluster" if it does not respond.
     pub(crate) async fn move_leader(&self, id: u64) -> Result<(), Error> {
-        self.change_members_here(&Change::Lead { id }, Instant::now() + REQUEST_TIMEOUT).await.map(drop)
+        self.change_members_here(&MemberChange::Lead { id }, Instant::now() + REQUEST_TIMEOUT).await.map(drop)
     }
 
     async fn transfer_to(&self, id: u64, deadline: Instant) -> Result<(), Error> {
@@ -192,7 +192,7 @@ impl Replica {
     /// Registers the log of a member that joins a running cluster, which then takes part in consensus.
     pub(super) async fn join(&self) -> Result<(), String> {
         let id = self.identity.member_id;
-        let change = Change::Start { id, name: self.name.clone(), log_id: self.log.id() };
+        let change = MemberChange::Start { id, name: self.name.clone(), log_id: self.log.id() };
         loop {
             for target in self.peers.all() {
                 let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -225,7 +225,7 @@ impl Replica {
             }
             let round = async {
                 if self.leadership.is_leader() {
-                    self.settle_members().await;
+                    self.complete_member_changes().await;
                     return Ok(());
                 }
                 let is_alone = self.leadership.leader_id().is_none() && self.bootstrap.is_done();
@@ -269,7 +269,7 @@ impl Replica {
     }
 
     /// Promotes learners that have caught up, and completes a change whose leader was lost.
-    async fn settle_members(&self) {
+    async fn complete_member_changes(&self) {
         self.end_alarms_of_removed_members().await;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (promotable, is_joint) =
@@ -279,7 +279,7 @@ impl Replica {
                 tracing::info!(%error, "failed to complete a change of the members; retrying");
             }
         } else if let Some(id) = promotable
-            && let Err(error) = self.change_members_here(&Change::Promote { id }, deadline).await
+            && let Err(error) = self.change_members_here(&MemberChange::Promote { id }, deadline).await
         {
             tracing::info!(member = format!("{id:x}"), %error, "failed to promote a learner; retrying");
         }

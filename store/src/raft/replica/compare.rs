@@ -59,7 +59,7 @@ impl Replica {
     }
 
     /// Answers the question of the leader.
-    pub(super) async fn answer_compare(&self, request: &Bytes) -> Result<Bytes, String> {
+    pub(super) async fn handle_compare(&self, request: &Bytes) -> Result<Bytes, String> {
         let question: Question = codec::decode(request).map_err(|error| error.to_string())?;
         let finding = match question {
             Question::Suspend => {

@@ -13,7 +13,7 @@ use crate::raft::proposal::ProposalResponse;
 
 impl Replica {
     /// Proposes commands of another member.
-    pub(super) async fn answer_forwarded(&self, request: &Bytes) -> Result<Bytes, String> {
+    pub(super) async fn handle_forwarded(&self, request: &Bytes) -> Result<Bytes, String> {
         let message: ForwardRequest = codec::decode_in(request).map_err(|error| error.to_string())?;
         if message.id.is_some_and(|id| !self.received.is_new(id)) && !planted(Bug::ProposeRepeatedMessage) {
             return Err("the message was received before; its first copy decides".into());
@@ -38,13 +38,13 @@ impl Replica {
     }
 
     /// An index that covers everything that is committed now.
-    pub(super) async fn answer_read_index(&self) -> Result<Bytes, String> {
+    pub(super) async fn handle_read_index(&self) -> Result<Bytes, String> {
         let index = self.read_index().await.map_err(|error| error.message.into_owned())?;
         Ok(codec::encode(&index))
     }
 
     /// Handles a question about a lease.
-    pub(super) async fn answer_lease(&self, request: &Bytes) -> Result<Bytes, String> {
+    pub(super) async fn handle_lease(&self, request: &Bytes) -> Result<Bytes, String> {
         let question: LeaseRequest = codec::decode(request).map_err(|error| error.to_string())?;
         let answer: Result<Option<i64>, WireError> = self.lease_here(question).await.map_err(WireError::from);
         Ok(codec::encode(&answer))

@@ -51,14 +51,14 @@ impl Handler for Replica {
                 }
                 answer
             }
-            Method::Propose => self.answer_forwarded(&request).await,
+            Method::Propose => self.handle_forwarded(&request).await,
             Method::ReadIndex if self.state.is_suspended() => Err("the database of this member is damaged".into()),
-            Method::ReadIndex => self.answer_read_index().await,
-            Method::Lease => self.answer_lease(&request).await,
+            Method::ReadIndex => self.handle_read_index().await,
+            Method::Lease => self.handle_lease(&request).await,
             Method::Describe => Ok(codec::encode(&self.client_urls)),
-            Method::Compare => self.answer_compare(&request).await,
+            Method::Compare => self.handle_compare(&request).await,
             Method::Members => Ok(codec::encode(&self.known_cluster())),
-            Method::ChangeMembers => self.answer_change(&request).await,
+            Method::ChangeMembers => self.handle_change(&request).await,
             Method::Greet => self.bootstrap.handle_greeting(from, &request, self.acknowledged_by(from)),
         }
     }
