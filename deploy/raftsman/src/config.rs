@@ -582,34 +582,11 @@ pub(crate) fn list(text: &str) -> Vec<String> {
 /// # Errors
 /// The text is no duration; the error names the flag.
 pub(crate) fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
-    let malformed = || anyhow::anyhow!("{flag}: {text:?} is not a duration such as 5m");
-    let part = |number: &str, unit: &str| {
-        let nanoseconds = match unit {
-            "h" => 3_600_000_000_000,
-            "m" => 60_000_000_000,
-            "s" => 1_000_000_000,
-            "ms" => 1_000_000,
-            "us" => 1_000,
-            "ns" => 1,
-            _ => return None,
-        };
-        number.parse::<u64>().ok()?.checked_mul(nanoseconds)
-    };
-    let is_digit = |character: char| character.is_ascii_digit();
-    if text.is_empty() {
-        return Err(malformed());
-    }
-    if text.chars().all(is_digit) {
-        return part(text, "h").map(Duration::from_nanos).ok_or_else(malformed);
-    }
-    let (mut total, mut rest) = (0_u64, text);
-    while !rest.is_empty() {
-        let (number, unit) = rest.split_at(rest.find(|character| !is_digit(character)).ok_or_else(malformed)?);
-        let (unit, next) = unit.split_at(unit.find(is_digit).unwrap_or(unit.len()));
-        total = part(number, unit).and_then(|part| total.checked_add(part)).ok_or_else(malformed)?;
-        rest = next;
-    }
-    Ok(Duration::from_nanos(total))
+    let unit = if text.bytes().all(|byte| byte.is_ascii_digit()) { "h" } else { "" };
+    // Longer durations could overflow when they are added to a time.
+    api_machinery::duration::parse(&format!("{text}{unit}"))
+        .filter(|duration| u64::try_from(duration.as_nanos()).is_ok())
+        .with_context(|| format!("{flag}: {text:?} is not a duration such as 5m"))
 }
 
 /// Reads the name of a log format.
@@ -689,12 +666,19 @@ mod tests {
 
     #[test]
     fn durations_have_units_or_are_hours() {
-        let cases =
-            [("5m", 300_000), ("1h30m", 5_400_000), ("0", 0), ("2", 7_200_000), ("45s", 45_000), ("1s50ms", 1_050)];
+        let cases = [
+            ("5m", 300_000),
+            ("1h30m", 5_400_000),
+            ("0", 0),
+            ("2", 7_200_000),
+            ("45s", 45_000),
+            ("1s50ms", 1_050),
+            ("1.5h", 5_400_000),
+        ];
         for (text, milliseconds) in cases {
             assert_eq!(parse_duration("--x", text).unwrap(), Duration::from_millis(milliseconds), "{text}");
         }
-        for text in ["", "5x", "m", "5m3", "5\u{e4}", "99999999999999999999", "9999999999999999999h"] {
+        for text in ["", "5x", "m", "5m3", "5\u{e4}", "99999999999999999999", "9999999999999999999h", "9999999999h"] {
             let error = parse_duration("--x", text).unwrap_err().to_string();
             assert!(error.starts_with("--x: "), "{error}");
         }
