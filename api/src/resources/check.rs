@@ -2,7 +2,7 @@
 
 mod references;
 
-use crate::resources::value::quantity;
+use crate::resources::value::{list, quantity, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::quantity::Quantity;
 use api_machinery::schema::Schema;
@@ -69,6 +69,14 @@ pub(crate) fn label_selector(selector: &Value, path: &Path, errors: &mut ErrorLi
 /// True if the selector matches these labels. Also true for an empty selector, which is reported elsewhere.
 pub(crate) fn selects(selector: &LabelSelector, labels: &Value) -> bool {
     selector.is_everything() || selector.matches(|key| labels[key].as_str())
+}
+
+/// Reports a list that has other values besides `*`.
+pub(crate) fn wildcard_alone(rule: &Value, key: &'static str, what: &str, path: &Path, errors: &mut ErrorList) {
+    if list(rule, key).len() > 1 && texts(rule, key).any(|value| value == "*") {
+        let text = format!("if '*' is present, must not specify other {what}");
+        errors.push(Error::invalid(&path.child(key), rule[key].clone(), text));
+    }
 }
 
 /// An observed generation must not be negative.

@@ -3,7 +3,7 @@
 //! They come from the range in the server's settings. If it is full, or a client requests an address outside of it, the
 //! ranges of further ServiceCIDR objects are used once their condition `Ready` is true.
 
-use super::claims::{Claims, Held};
+use super::claims::{Claims, Held, MANAGED_BY};
 use super::range::Range;
 use crate::registry::strategy::Claim;
 use api_machinery::value;
@@ -17,8 +17,6 @@ use std::net::IpAddr;
 const RANDOM_PICKS_MAX: u32 = 8;
 /// Further ranges that are used; the others are ignored.
 const FURTHER_RANGES_MAX: usize = 64;
-/// Labels of the IPAddress of a service.
-pub(super) const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 
 /// Allocates cluster addresses.
 #[derive(Clone, Debug)]

@@ -1,7 +1,6 @@
 //! Claims as stored objects: a name is taken if its object exists. Each object refers to its service, as IPAddress in
 //! `networking.k8s.io/v1` does.
 
-use super::addresses::MANAGED_BY;
 use crate::registry::strategy::Claim;
 use api_machinery::time::format_seconds;
 use api_machinery::value;
@@ -12,6 +11,9 @@ use api_storage::{
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use std::sync::Arc;
+
+/// Label of the IPAddress of a service.
+pub(super) const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 
 /// The claims of all addresses, or of all ports.
 #[derive(Clone, Debug)]

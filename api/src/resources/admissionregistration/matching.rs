@@ -66,14 +66,6 @@ pub(super) fn validate_mutable(resources: &Value, path: &Path, errors: &mut Erro
     }
 }
 
-/// Reports a list that has other values besides `*`.
-fn validate_wildcard(rule: &Value, key: &'static str, what: &str, path: &Path, errors: &mut ErrorList) {
-    if list(rule, key).len() > 1 && texts(rule, key).any(|value| value == "*") {
-        let text = format!("if '*' is present, must not specify other {what}");
-        errors.push(Error::invalid(&path.child(key), rule[key].clone(), text));
-    }
-}
-
 /// Validates a RuleWithOperations.
 pub(super) fn validate_rule(rule: &Value, path: &Path, errors: &mut ErrorList) {
     let require = |key: &'static str, errors: &mut ErrorList| {
@@ -82,15 +74,15 @@ pub(super) fn validate_rule(rule: &Value, path: &Path, errors: &mut ErrorList) {
         }
     };
     require("operations", errors);
-    validate_wildcard(rule, "operations", "operations", path, errors);
+    check::wildcard_alone(rule, "operations", "operations", path, errors);
     for (index, operation) in texts(rule, "operations").enumerate() {
         let known = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
         check::one_of(operation, &known, &path.child("operations").index(index), errors);
     }
     require("apiGroups", errors);
-    validate_wildcard(rule, "apiGroups", "API groups", path, errors);
+    check::wildcard_alone(rule, "apiGroups", "API groups", path, errors);
     require("apiVersions", errors);
-    validate_wildcard(rule, "apiVersions", "API versions", path, errors);
+    check::wildcard_alone(rule, "apiVersions", "API versions", path, errors);
     for (index, version) in texts(rule, "apiVersions").enumerate() {
         check::required(version, &path.child("apiVersions").index(index), errors);
     }

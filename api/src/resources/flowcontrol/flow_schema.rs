@@ -190,19 +190,11 @@ fn has_wildcard(rule: &Value, key: &str) -> bool {
     texts(rule, key).any(|value| value == "*")
 }
 
-/// Reports a list that has other values besides `*`.
-fn validate_wildcard(rule: &Value, key: &'static str, what: &str, path: &Path, errors: &mut ErrorList) {
-    if list(rule, key).len() > 1 && has_wildcard(rule, key) {
-        let text = format!("if '*' is present, must not specify other {what}");
-        errors.push(Error::invalid(&path.child(key), rule[key].clone(), text));
-    }
-}
-
 fn validate_verbs(rule: &Value, path: &Path, errors: &mut ErrorList) {
     if list(rule, "verbs").is_empty() {
         errors.push(Error::required(&path.child("verbs"), "verbs must contain at least one value"));
     } else if has_wildcard(rule, "verbs") {
-        validate_wildcard(rule, "verbs", "verbs", path, errors);
+        check::wildcard_alone(rule, "verbs", "verbs", path, errors);
     } else if texts(rule, "verbs").any(|verb| !VERBS.contains(&verb)) {
         errors.push(Error::not_supported(&path.child("verbs"), rule["verbs"].clone(), VERBS));
     }
@@ -215,14 +207,14 @@ fn validate_resources(rule: &Value, path: &Path, errors: &mut ErrorList) {
             let text = format!("resource rules must supply at least one {one}");
             errors.push(Error::required(&path.child(key), text));
         }
-        validate_wildcard(rule, key, many, path, errors);
+        check::wildcard_alone(rule, key, many, path, errors);
     }
     let namespaces = path.child("namespaces");
     if list(rule, "namespaces").is_empty() && !flag(rule, "clusterScope") {
         let text = "resource rules that are not cluster scoped must supply at least one namespace";
         errors.push(Error::required(&namespaces, text));
     } else if has_wildcard(rule, "namespaces") {
-        validate_wildcard(rule, "namespaces", "namespaces", path, errors);
+        check::wildcard_alone(rule, "namespaces", "namespaces", path, errors);
     } else {
         for (index, namespace) in texts(rule, "namespaces").enumerate() {
             for complaint in names::is_dns1123_label(namespace) {
@@ -239,7 +231,7 @@ fn validate_urls(rule: &Value, path: &Path, errors: &mut ErrorList) {
     if list(rule, key).is_empty() {
         errors.push(Error::required(&path.child(key), "nonResourceURLs must contain at least one value"));
     } else if has_wildcard(rule, key) {
-        validate_wildcard(rule, key, "non-resource URLs", path, errors);
+        check::wildcard_alone(rule, key, "non-resource URLs", path, errors);
     } else {
         for (index, url) in texts(rule, key).enumerate() {
             if let Some(problem) = url_problem(url) {

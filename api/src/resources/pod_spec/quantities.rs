@@ -198,7 +198,7 @@ pub(super) fn is_huge_pages(name: &str) -> bool {
 }
 
 /// True if the name is valid for an extended resource.
-fn is_extended(name: &str) -> bool {
+pub(crate) fn is_extended(name: &str) -> bool {
     let native = !name.contains('/') || name.contains("kubernetes.io/");
     !native && !name.starts_with("requests.") && names::is_qualified_name(&format!("requests.{name}")).is_empty()
 }

@@ -5,9 +5,9 @@ use super::rules::{self, CONFIGS_MAX, items};
 use crate::registry::strategy::{Column, Cx, KindInfo, Strategy};
 use crate::resources::cells;
 use crate::resources::lifecycle::{bump_generation, set_generation};
+use crate::resources::pod_spec::quantities::is_extended;
 use crate::resources::value::{child, has, name, same, text};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::names;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -65,14 +65,6 @@ fn validate(spec: &Value, old: Option<&Value>) -> ErrorList {
         errors.push(Error::invalid(&path, resource, "must be a valid extended resource name"));
     }
     errors
-}
-
-/// True if the resource has a domain that does not belong to Kubernetes, as `example.com/gpu`.
-fn is_extended(name: &str) -> bool {
-    name.contains('/')
-        && !name.contains("kubernetes.io/")
-        && !name.starts_with("requests.")
-        && names::is_qualified_name(&format!("requests.{name}")).is_empty()
 }
 
 #[cfg(test)]
