@@ -1,6 +1,7 @@
 //! Computes the values of `fieldRef` and `resourceFieldRef`. Pure.
 
 use crate::options::Capacity;
+use api_machinery::gotext::quote;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use k8s_openapi::apimachinery::pkg::api::resource;
@@ -98,24 +99,6 @@ fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-fn quote(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => quoted.push_str("\\\""),
-            '\\' => quoted.push_str("\\\\"),
-            '\n' => quoted.push_str("\\n"),
-            '\t' => quoted.push_str("\\t"),
-            '\r' => quoted.push_str("\\r"),
-            c if c.is_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,6 +110,12 @@ mod tests {
             "spec": {"nodeName": "node-1", "serviceAccountName": "robot", "containers": [{"name": "c",
                 "resources": {"limits": {"cpu": "1500m"}, "requests": {"memory": "64Mi"}}}]}}))
         .unwrap()
+    }
+
+    #[test]
+    fn values_of_maps_are_escaped_as_by_the_kubelet() {
+        let map = BTreeMap::from([("a".to_owned(), "\u{c}\u{85}\u{a0}".to_owned())]);
+        assert_eq!(format_map(Some(&map)), r#"a="\f\u0085\u00a0""#);
     }
 
     #[test]
