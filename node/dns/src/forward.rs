@@ -1,6 +1,6 @@
 //! Forwards queries for other domains. Responses are not cached, so that one pod cannot affect those that another one gets.
 
-use crate::server::{Transport, read_message, write_message};
+use crate::transport::{Transport, read_message, write_message};
 use crate::zone::prefix_in;
 use crate::{Informers, Options};
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -9,6 +9,7 @@ mod reverse;
 mod server;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod zone;
 
 pub use server::start;

@@ -1,7 +1,7 @@
 //! Builds the response to a query.
 
 use crate::forward::Forwarder;
-use crate::server::Transport;
+use crate::transport::Transport;
 use crate::zone::{Lookup, RECORDS_MAX, Record, Zone};
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{CNAME, OPT, PTR, RData, SOA, SRV, TXT};

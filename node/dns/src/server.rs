@@ -2,6 +2,7 @@
 
 use crate::forward::Forwarder;
 use crate::resolver::Resolver;
+use crate::transport::{Transport, read_message, write_message};
 use crate::zone::Zone;
 use crate::{Informers, Options};
 use daemon::Supervisor;
@@ -11,7 +12,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
@@ -23,12 +23,6 @@ const QUERY_BYTES_MAX: usize = 1232;
 const EXCHANGE_MAX: Duration = Duration::from_secs(15);
 /// The machine's name servers change when it joins another network.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
-    Udp,
-    Tcp,
-}
 
 /// Starts the server. It responds with SERVFAIL for the cluster's domain until the informers are synced.
 ///
@@ -93,19 +87,4 @@ async fn exchange(stream: &mut TcpStream, resolver: &Resolver) -> io::Result<()>
     let query = read_message(stream, QUERY_BYTES_MAX).await?;
     let response = resolver.respond(&query, Transport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
     write_message(stream, &response).await
-}
-
-pub(crate) async fn read_message(stream: &mut TcpStream, bytes_max: usize) -> io::Result<Vec<u8>> {
-    let length = usize::from(stream.read_u16().await?);
-    if length > bytes_max {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    let mut message = vec![0; length];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-pub(crate) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }

@@ -1,6 +1,6 @@
 use crate::forward::Forwarder;
 use crate::resolver::Resolver;
-use crate::server::Transport::{self, Tcp, Udp};
+use crate::transport::Transport::{self, Tcp, Udp};
 use crate::zone::Zone;
 use crate::{Informers, Options, start};
 use api_client::{Informer, Key};
