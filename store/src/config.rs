@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::inputs::Inputs;
-use crate::local_store::REQUEST_BYTES_MAX;
 use crate::peer::Transport;
 
 /// Peer URL that is reported for a member without `listen_peer_urls`; no member connects to it.
 pub const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
+/// Largest request unless configured: etcd's default. Larger ones fail with "request is too large".
+pub const REQUEST_BYTES_MAX: usize = store_mvcc::check::REQUEST_BYTES_MAX;
 /// Largest value of `request_bytes_max`. Entries of the log and messages between members stay well below their own limits.
 pub const REQUEST_BYTES_LIMIT: usize = 10 << 20;
 

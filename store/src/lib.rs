@@ -46,10 +46,10 @@ use simulation::{rpc, watch_channel};
 #[cfg(not(simulation))]
 use tokio::sync::watch as watch_channel;
 
-pub use config::{Config, ConnectionLimits, DiskLimits, Tls};
+pub use config::{Config, ConnectionLimits, DiskLimits, REQUEST_BYTES_MAX, Tls};
 pub use error::StartError;
 pub use inputs::Inputs;
-pub use local_store::{COMPATIBLE_VERSION, REQUEST_BYTES_MAX};
+pub use local_store::COMPATIBLE_VERSION;
 pub use member::{Member, Status, start};
 pub use members::Members;
 pub use overview::{MemberOverview, Overview};

@@ -18,9 +18,6 @@ use crate::raft::Replica;
 use crate::state::client_error;
 use crate::watch;
 
-/// Largest request unless configured: etcd's default. Larger ones fail with "request is too large".
-pub const REQUEST_BYTES_MAX: usize = 3 << 19;
-
 /// The version in [`pb::StatusResponse::version`], from which clients detect features: the first release of etcd whose
 /// progress notifications never overtake events, so clients request them. Clients do not use features that etcd added later
 /// (RangeStream in 3.7).

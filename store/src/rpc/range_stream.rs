@@ -13,7 +13,8 @@ use store_types::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tonic::Status;
 
 use super::status::status;
-use crate::local_store::{LocalStore, REQUEST_BYTES_MAX};
+use crate::config::REQUEST_BYTES_MAX;
+use crate::local_store::LocalStore;
 
 /// Rows of the first chunk, as in etcd.
 const FIRST_CHUNK_ROWS: usize = 10;
