@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_is_there_after_a_restart_and_the_rest_is_not() {
+    fn only_flushed_data_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let backend = Backend::open(directory.path()).unwrap();
         write(&backend.generation(), 1);

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_without_scheme_or_port_are_refused() {
+    fn urls_without_scheme_or_port_are_rejected() {
         for url in ["127.0.0.1:1", "http://host", "http://:1", "http://host:port"] {
             assert!(ListenUrl::parse(url).is_err(), "{url}");
         }

@@ -67,7 +67,7 @@ async fn get(path: &str, headers: &HeaderMap) -> Value {
 
 // proves: AM-42
 #[tokio::test]
-async fn the_old_documents_list_what_is_served_with_its_verbs() {
+async fn legacy_discovery_lists_the_served_resources_with_their_verbs() {
     let none = HeaderMap::new();
     assert_eq!(get("/api", &none).await["versions"], json!(["v1"]));
     let groups = get("/apis", &none).await;
@@ -96,7 +96,7 @@ async fn the_old_documents_list_what_is_served_with_its_verbs() {
 
 // proves: AM-42
 #[tokio::test]
-async fn clients_that_ask_get_everything_in_one_document() {
+async fn aggregated_discovery_has_all_groups_in_one_document() {
     let kubectl = accept(
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
          application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json",
@@ -123,7 +123,7 @@ fn a_client_that_has_the_document_gets_304() {
 }
 
 #[tokio::test]
-async fn fields_come_in_the_order_of_upstreams_types() {
+async fn fields_have_the_same_order_as_in_kube_apiserver() {
     let discovery = discovery();
     let text = async |path: &str| {
         let response = discovery.answer(path, &HeaderMap::new()).expect("acceptable").expect("a document");
@@ -146,7 +146,7 @@ async fn fields_come_in_the_order_of_upstreams_types() {
 
 // proves: AM-42
 #[tokio::test]
-async fn a_document_comes_as_json_or_yaml_and_paths_of_the_router_know_no_wildcard() {
+async fn documents_are_served_as_json_or_yaml_and_other_media_types_get_406() {
     let ask = async |path: &str, text: &'static str| {
         let response = discovery().answer(path, &accept(text)).map_err(|status| status.message)?.expect("a document");
         let media_type = response.headers()[::http::header::CONTENT_TYPE].to_str().expect("text").to_owned();

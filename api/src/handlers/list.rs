@@ -171,7 +171,7 @@ mod tests {
 
     // proves: AM-15
     #[test]
-    fn options_that_contradict_each_other_are_refused_with_upstreams_texts() {
+    fn contradictory_options_get_the_messages_of_kube_apiserver() {
         let list = [
             (
                 "resourceVersionMatch=Exact",

@@ -164,7 +164,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_container_is_chosen_or_asked_for_with_upstreams_texts() {
+    fn an_unknown_or_ambiguous_container_gets_the_messages_of_kube_apiserver() {
         let one = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}]}});
         assert_eq!(choose_container(&one, "").expect("the only one"), "a");
         let wrong = choose_container(&one, "x").expect_err("unknown");

@@ -263,7 +263,7 @@ mod tests {
 
     // proves: AM-26
     #[test]
-    fn the_best_form_that_is_spoken_wins() {
+    fn the_preferred_supported_media_type_is_selected() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,\
             application/json";
         let cases = [
@@ -301,7 +301,7 @@ mod tests {
 
     // proves: AM-30
     #[test]
-    fn what_is_not_spoken_is_refused_with_the_list_of_what_is() {
+    fn an_unsupported_media_type_is_rejected_with_the_supported_ones() {
         for accept in [
             "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io",
             "text/html",
@@ -319,7 +319,7 @@ mod tests {
 
     // proves: AM-30
     #[test]
-    fn the_router_refuses_what_a_path_never_answers_with() {
+    fn the_router_rejects_media_types_that_a_path_never_returns() {
         let admitted = |accept: &'static str, on_collection| {
             let headers = [(ACCEPT, accept.parse().expect("a header"))].into_iter().collect();
             admit_object(&headers, on_collection).map_err(|status| status.message)
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_streams_what_is_preferred_or_nothing() {
+    fn a_watch_is_rejected_if_the_preferred_media_type_cannot_be_streamed() {
         let ask = |accept: &'static str| {
             output(&[(ACCEPT, accept.parse().expect("a header"))].into_iter().collect()).and_then(stream)
         };

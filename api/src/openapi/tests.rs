@@ -37,7 +37,7 @@ async fn the_index_leads_to_documents_that_never_change_under_their_hash() {
 
 // proves: AM-44
 #[tokio::test]
-async fn a_document_has_what_kubectl_looks_for() {
+async fn a_document_has_the_parts_that_kubectl_needs() {
     let document = json(get(&openapi(), "/openapi/v3/api/v1", &HeaderMap::new())).await;
     let patch = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}"]["patch"];
     assert_eq!(
@@ -62,7 +62,7 @@ async fn a_document_has_what_kubectl_looks_for() {
 
 // proves: AM-44
 #[tokio::test]
-async fn every_reference_in_a_document_leads_somewhere() {
+async fn every_reference_in_a_document_resolves() {
     let openapi = openapi();
     for group in ["api/v1", "apis/authentication.k8s.io/v1"] {
         let document = json(get(&openapi, &format!("/openapi/v3/{group}"), &HeaderMap::new())).await;

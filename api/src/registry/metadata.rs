@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_is_dated_ahead_and_counts_as_a_generation() {
+    fn a_deletion_sets_a_future_timestamp_and_increases_the_generation() {
         let mut object = json!({"metadata": {"name": "a", "generation": 1}});
         mark_deleting(&mut object, noon(), 30);
         assert_eq!(object["metadata"]["deletionTimestamp"], "2026-11-21T12:00:30Z");

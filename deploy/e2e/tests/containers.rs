@@ -23,8 +23,6 @@ mod kubelet_config;
 mod logs;
 #[path = "containers/machines.rs"]
 mod machines;
-#[path = "containers/materials.rs"]
-mod materials;
 #[path = "containers/probes.rs"]
 mod probes;
 #[path = "containers/resources.rs"]
@@ -33,6 +31,8 @@ mod resources;
 mod restarts;
 #[path = "containers/services.rs"]
 mod services;
+#[path = "containers/setup.rs"]
+mod setup;
 #[path = "containers/streams.rs"]
 mod streams;
 #[path = "containers/survival.rs"]
@@ -62,10 +62,10 @@ const SCENARIOS: &[Scenario] = &[
     ("a Deployment serves pages", web::a_deployment_serves_pages),
     ("network: Services and DNS", services::pods_reach_services_and_the_api_server_by_name),
     ("network: the shop", services::the_shop_of_the_readme_works),
-    ("environment and volumes", materials::containers_get_their_environment_and_volumes),
+    ("environment and volumes", setup::containers_get_their_environment_and_volumes),
     ("StatefulSet with volumes", volumes::a_stateful_set_keeps_the_data_of_its_pods),
     ("PersistentVolumes of an administrator", volumes::static_volumes_are_bound_and_mounted),
-    ("unsupported volumes and missing secrets", materials::unsupported_volumes_and_missing_secrets_are_reported),
+    ("unsupported volumes and missing secrets", setup::unsupported_volumes_and_missing_secrets_are_reported),
     ("restart of a failed container", restarts::a_failed_container_is_restarted),
     ("exit code and reason of a container", restarts::the_status_has_the_exit_code_and_reason_of_a_container),
     ("readiness probe with a command", probes::readiness_follows_an_exec_probe),

@@ -634,7 +634,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_key_is_refused_by_name() {
+    fn an_unknown_key_is_rejected_by_name() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.toml");
         std::fs::write(&path, "secure-port = 7443\nsecure-prot = 1\n").unwrap();
@@ -693,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_cannot_be_used_are_refused() {
+    fn values_that_cannot_be_used_are_rejected() {
         for text in [
             "backup-interval = \"daily\"",
             "backup-count = 0",

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_does_not_notice_that_its_socket_is_looked_for() {
+    async fn checking_a_socket_opens_no_connection() {
         let folder = tempfile::tempdir().unwrap();
         assert!(!is_open(folder.path(), "x.sock"));
         let listener = bind(folder.path(), "x.sock", 0o600).unwrap();

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_folder_does_not_offer_is_rejected() {
+    fn claims_with_features_that_a_folder_lacks_are_rejected() {
         for spec in [
             json!({"volumeMode": "Block"}),
             json!({"accessModes": ["ReadWriteMany"]}),

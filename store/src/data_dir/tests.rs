@@ -13,7 +13,7 @@ fn found(log_id: u64) -> StorageStatus {
 }
 
 #[test]
-fn a_data_directory_in_use_or_of_another_member_is_refused() {
+fn a_data_directory_in_use_or_of_another_member_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let claimed = claim(&config(directory.path(), "a")).unwrap();
     assert!(matches!(claim(&config(directory.path(), "a")), Err(StartError::DataDirInUse(_))));
@@ -23,7 +23,7 @@ fn a_data_directory_in_use_or_of_another_member_is_refused() {
 }
 
 #[test]
-fn a_directory_without_its_log_is_refused() {
+fn a_directory_without_its_log_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let claimed = claim(&config(directory.path(), "a")).unwrap();
     claimed.1.check(found(5)).unwrap();
@@ -34,7 +34,7 @@ fn a_directory_without_its_log_is_refused() {
 }
 
 #[test]
-fn a_directory_whose_state_lacks_purged_entries_is_refused() {
+fn a_directory_whose_state_lacks_purged_entries_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (_lock, file) = claim(&config(directory.path(), "a")).unwrap();
     let purged = StorageStatus { log_is_empty: false, purged_index: Some(9), ..found(5) };

@@ -208,7 +208,7 @@ async fn the_services_of_etcd_change_members_and_return_its_errors() {
 }
 
 #[tokio::test]
-async fn a_removal_that_could_cost_the_quorum_is_refused() {
+async fn a_removal_that_could_cost_the_quorum_is_rejected() {
     let mut cluster = Cluster::start(|_| {}).await;
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     let other = cluster.id(3 - leader - away);

@@ -94,7 +94,7 @@ fn json_patches_that_do_not_apply_are_rejected() {
 
 // proves: AM-07
 #[test]
-fn json_patches_are_lenient_where_upstreams_library_is() {
+fn json_patches_are_as_lenient_as_in_kube_apiserver() {
     let cases = [
         (json!({"a": 1}), json!([{"op": "replace", "path": "/x", "value": 1}]), json!({"a": 1, "x": 1})),
         (json!({"a": 1}), json!([{"op": "copy", "from": "/x", "path": "/b"}]), json!({"a": 1, "b": null})),
@@ -331,7 +331,7 @@ fn strategic_patches_order_and_retain() {
 
 // proves: AM-07
 #[test]
-fn strategic_patches_that_do_not_fit_say_why() {
+fn invalid_strategic_patches_are_rejected_with_the_reason() {
     let original = pod(json!({"containers": [{"name": "a"}]}));
     let cases = [
         (
@@ -425,7 +425,7 @@ fn a_strategic_patch_of_a_very_long_list_takes_linear_time() {
 
 /// Does not end in reasonable time if the work is not bounded: hundreds of millions of items.
 #[test]
-fn a_strategic_patch_that_names_an_item_again_and_again_is_refused() {
+fn a_strategic_patch_that_repeats_an_item_too_often_is_rejected() {
     let env: Value = (0..30_000).map(|number| json!({"name": number.to_string()})).collect();
     let original = pod(json!({"containers": [{"name": "a", "env": env}]}));
     for change in ["env", "$setElementOrder/env"] {

@@ -22,7 +22,7 @@ fn decode(kind: &GroupVersionKind, body: &str, validation: FieldValidation) -> R
 }
 
 #[test]
-fn wrong_types_are_refused_in_the_words_of_go() {
+fn wrong_types_get_the_messages_of_go() {
     let pod = |spec: Value| conform("", "Pod", json!({ "spec": spec })).unwrap_err();
     let cases = [
         (
@@ -177,7 +177,7 @@ fn values_become_canonical() {
 
 // proves: AM-11
 #[test]
-fn field_validation_ignores_warns_or_refuses() {
+fn field_validation_ignores_warns_or_rejects() {
     let deployment = gvk("apps", "Deployment");
     let body = r#"{"kind":"Deployment","apiVersion":"apps/v1","spec":{"foo":1,"replicas":1,"replicas":2}}"#;
     let ignored = decode(&deployment, body, FieldValidation::Ignore).unwrap();
@@ -197,7 +197,7 @@ fn field_validation_ignores_warns_or_refuses() {
 }
 
 #[test]
-fn a_body_of_another_kind_is_refused() {
+fn a_body_of_another_kind_is_rejected() {
     let config_map = gvk("", "ConfigMap");
     let refused = |body: &str| decode(&config_map, body, FieldValidation::Warn).unwrap_err();
     assert_eq!(
@@ -242,7 +242,7 @@ fn a_bad_patch_result_is_invalid_with_the_patch_as_value() {
 }
 
 #[test]
-fn what_a_strategic_patch_made_is_refused_in_the_words_of_the_converter() {
+fn an_invalid_result_of_a_strategic_patch_gets_the_message_of_the_converter() {
     let read = |spec: Value| {
         let mut object = json!({ "spec": spec });
         let definition = Schema::built_in().kind("apps", "v1", "Deployment").unwrap();
@@ -272,7 +272,7 @@ fn what_a_strategic_patch_made_is_refused_in_the_words_of_the_converter() {
 }
 
 #[test]
-fn a_node_that_is_in_no_user_namespace_says_so() {
+fn a_node_keeps_running_in_user_namespace_if_it_is_false() {
     let told = json!({"runningInUserNamespace": false, "machineID": "m"});
     let mut node = json!({"status": {"nodeInfo": told}});
     Schema::built_in().kind("", "v1", "Node").unwrap().conform(Schema::built_in(), &mut node).unwrap();

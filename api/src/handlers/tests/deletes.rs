@@ -75,7 +75,7 @@ async fn propagation_sets_the_finalizers_of_garbage_collection() {
 
 // proves: AM-04
 #[tokio::test]
-async fn a_pod_on_a_node_gets_its_grace_and_later_deletions_can_only_shorten_it() {
+async fn a_pod_on_a_node_gets_a_grace_period_that_later_deletions_can_only_shorten() {
     let server = Server::start().await;
     let path = format!("{PODS}/p");
     let mut object = pod("p");
@@ -95,7 +95,7 @@ async fn a_pod_on_a_node_gets_its_grace_and_later_deletions_can_only_shorten_it(
 
 // proves: AM-04
 #[tokio::test]
-async fn a_pod_without_a_node_goes_at_once() {
+async fn a_pod_without_a_node_is_deleted_at_once() {
     let server = Server::start().await;
     server.post(PODS, &pod("p")).await.expect(201);
     assert_eq!(server.delete(&format!("{PODS}/p")).await.expect(200)["kind"], "Pod");
@@ -121,7 +121,7 @@ async fn a_collection_is_deleted_by_selector() {
 }
 
 #[tokio::test]
-async fn a_namespace_waits_for_its_finalizer_and_takes_nothing_new() {
+async fn a_terminating_namespace_waits_for_its_finalizer_and_rejects_new_objects() {
     let server = Server::start().await;
     let namespace = json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "n", "generation": 9}});
     server.post("/api/v1/namespaces", &namespace).await.expect(201);
@@ -146,7 +146,7 @@ async fn a_namespace_waits_for_its_finalizer_and_takes_nothing_new() {
 
 // proves: AM-05
 #[tokio::test]
-async fn a_pod_that_goes_at_once_is_answered_as_one_without_grace() {
+async fn a_pod_that_is_deleted_at_once_is_returned_without_a_grace_period() {
     let server = Server::start().await;
     server.post(PODS, &pod("a")).await.expect(201);
     let gone = server.delete(&format!("{PODS}/a")).await.expect(200);
@@ -167,7 +167,7 @@ async fn a_pod_that_goes_at_once_is_answered_as_one_without_grace() {
 
 // proves: AM-05
 #[tokio::test]
-async fn events_and_ending_namespaces_take_no_propagation() {
+async fn events_and_terminating_namespaces_ignore_the_propagation_policy() {
     let server = Server::start().await;
     let events = "/api/v1/namespaces/default/events";
     let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});

@@ -121,7 +121,7 @@ async fn a_log_is_passed_on_while_it_is_written() {
 }
 
 #[tokio::test]
-async fn an_agents_refusal_becomes_a_status_and_a_redirect_is_not_followed() {
+async fn an_error_of_an_agent_becomes_a_status_and_a_redirect_is_not_followed() {
     for (answer, code, reason) in [
         ("HTTP/1.1 400 Bad Request\r\ncontent-length: 4\r\n\r\nnope", 400, "BadRequest"),
         ("HTTP/1.1 500 Internal Server Error\r\ncontent-length: 4\r\n\r\nnope", 500, "InternalError"),
@@ -164,7 +164,7 @@ async fn a_node_that_does_not_respond_ends_a_request_unless_it_follows_the_log()
 }
 
 #[tokio::test]
-async fn an_agent_with_a_strangers_certificate_is_not_believed() {
+async fn an_agent_with_a_certificate_of_another_ca_is_not_trusted() {
     let (ca, stranger) = (Ca::new(), Ca::new());
     let (_answers, received) = mpsc::channel(1);
     let (port, _served) = agent(&stranger, received).await;

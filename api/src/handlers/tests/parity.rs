@@ -11,7 +11,7 @@ use serde_json::json;
 
 // proves: AM-06
 #[tokio::test]
-async fn what_an_update_or_a_patch_may_not_touch_is_refused_with_upstreams_code_and_text() {
+async fn changes_of_immutable_fields_get_the_codes_and_messages_of_kube_apiserver() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let path = format!("{MAPS}/a");
@@ -57,7 +57,7 @@ async fn what_an_update_or_a_patch_may_not_touch_is_refused_with_upstreams_code_
 }
 
 #[tokio::test]
-async fn options_are_refused_with_upstreams_texts() {
+async fn invalid_options_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let path = format!("{MAPS}/a");
@@ -97,7 +97,7 @@ async fn options_are_refused_with_upstreams_texts() {
 }
 
 #[tokio::test]
-async fn endpoints_warn_that_slices_have_taken_their_place() {
+async fn endpoints_cause_a_deprecation_warning() {
     let server = Server::start().await;
     let answer = server.get("/api/v1/endpoints").await;
     assert_eq!(answer.warnings, ["v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"]);
@@ -106,7 +106,7 @@ async fn endpoints_warn_that_slices_have_taken_their_place() {
 
 // proves: AM-33
 #[tokio::test]
-async fn reviews_and_bindings_answer_as_upstream_does() {
+async fn reviews_and_bindings_get_the_responses_of_kube_apiserver() {
     let server = Server::start().await;
     let access = "/apis/authorization.k8s.io/v1";
     let refusal = server.post(&format!("{access}/selfsubjectaccessreviews"), &json!({"spec": {}})).await.refusal();
@@ -143,7 +143,7 @@ async fn reviews_and_bindings_answer_as_upstream_does() {
 
 // proves: AM-06
 #[tokio::test]
-async fn a_cause_comes_once_and_a_generation_that_nobody_counts_is_kept() {
+async fn causes_are_not_repeated_and_an_unmanaged_generation_is_kept() {
     let server = Server::start().await;
     let mut object = map("a");
     object["metadata"]["generation"] = json!(9);
@@ -161,7 +161,7 @@ async fn a_cause_comes_once_and_a_generation_that_nobody_counts_is_kept() {
 
 // proves: AM-30
 #[tokio::test]
-async fn what_cannot_be_answered_is_not_done() {
+async fn a_request_with_an_unsupported_media_type_has_no_effect() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let path = format!("{MAPS}/a");
@@ -175,7 +175,7 @@ async fn what_cannot_be_answered_is_not_done() {
 
 // proves: AM-15
 #[tokio::test]
-async fn what_may_be_of_any_age_comes_in_one_page_and_a_deleted_collection_says_its_revision() {
+async fn a_list_at_version_0_has_one_page_and_a_deleted_collection_has_a_version() {
     let server = Server::start().await;
     for name in ["a", "b", "c"] {
         server.post(MAPS, &map(name)).await.expect(201);
@@ -191,7 +191,7 @@ async fn what_may_be_of_any_age_comes_in_one_page_and_a_deleted_collection_says_
 }
 
 #[tokio::test]
-async fn a_binding_binds_at_its_old_place_too() {
+async fn a_binding_also_works_at_its_legacy_path() {
     let server = Server::start().await;
     let pods = "/api/v1/namespaces/default/pods";
     server.post(pods, &super::pod("a")).await.expect(201);
@@ -236,7 +236,7 @@ async fn an_owner_that_is_named_twice_is_kept_once_and_warned_of() {
 
 // proves: AM-02
 #[tokio::test]
-async fn a_name_that_is_taken_is_told_as_a_generated_one_wherever_there_is_a_base() {
+async fn a_name_conflict_has_another_message_if_generate_name_is_set() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let mut second = map("a");
@@ -250,7 +250,7 @@ async fn a_name_that_is_taken_is_told_as_a_generated_one_wherever_there_is_a_bas
 
 // proves: AM-15
 #[tokio::test]
-async fn a_get_at_no_revision_is_upstreams_own_mistake() {
+async fn a_get_with_an_invalid_resource_version_gets_500_as_in_kube_apiserver() {
     let server = Server::start().await;
     let refused = server.get(&format!("{MAPS}/a?resourceVersion=x")).await.expect(500);
     let text = "resourceVersion: Invalid value: \"x\": strconv.ParseUint: parsing \"x\": invalid syntax";
@@ -297,7 +297,7 @@ async fn an_owner_that_a_patch_names_twice_is_kept_once() {
 
 // proves: AM-01
 #[tokio::test]
-async fn a_long_list_says_that_it_is_long_and_is_no_shorter_than_it_says() {
+async fn the_size_hint_of_a_long_list_is_a_lower_bound_that_enables_compression() {
     let server = Server::start().await;
     for name in ["a", "b", "c", "d"] {
         let mut object = map(name);
@@ -349,7 +349,7 @@ async fn an_unread_list_counts_the_objects_that_only_it_keeps_in_memory() {
 
 // proves: AM-30
 #[tokio::test]
-async fn metadata_of_the_wrong_form_is_refused_with_upstreams_name_of_the_type() {
+async fn malformed_metadata_is_rejected_with_the_name_of_the_go_type() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let list = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";

@@ -28,7 +28,7 @@ async fn every_type_of_patch_changes_the_object() {
 
 // proves: AM-07
 #[tokio::test]
-async fn refused_patches_are_worded_as_upstream_words_them() {
+async fn invalid_patches_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let path = format!("{MAPS}/a");
@@ -55,7 +55,7 @@ async fn a_patch_that_changes_nothing_writes_nothing() {
 }
 
 #[tokio::test]
-async fn patches_that_meet_other_writers_are_applied_again() {
+async fn patches_are_applied_again_after_a_write_conflict() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
     let path = format!("{MAPS}/a");

@@ -66,7 +66,7 @@ async fn every_response_in_protobuf_contains_the_same_as_in_json() {
 
 // proves: AM-27
 #[tokio::test]
-async fn a_long_list_has_the_length_that_its_first_bytes_say() {
+async fn a_long_list_has_the_length_that_its_prefix_declares() {
     let server = Server::start().await;
     for number in 0..20 {
         let data = "x".repeat(number * 1_000);

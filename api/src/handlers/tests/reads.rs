@@ -122,7 +122,7 @@ async fn pages_show_one_revision_and_count_what_remains() {
 
 // proves: AM-15
 #[tokio::test]
-async fn every_form_of_resource_version_is_understood() {
+async fn every_form_of_resource_version_is_supported() {
     let server = with_maps(&["a"]).await;
     let revision = |list: &Value| list["metadata"]["resourceVersion"].as_str().expect("one").to_owned();
     let before = revision(&server.get(MAPS).await.expect(200));
@@ -142,7 +142,7 @@ async fn every_form_of_resource_version_is_understood() {
 
 // proves: AM-15
 #[tokio::test(start_paused = true)]
-async fn a_revision_from_the_future_is_waited_for_and_then_refused() {
+async fn a_revision_from_the_future_is_waited_for_and_then_rejected() {
     let server = with_maps(&["a"]).await;
     server.get(MAPS).await.expect(200);
     let answer = server.get(&format!("{MAPS}?resourceVersion=999999&resourceVersionMatch=NotOlderThan")).await;
@@ -167,7 +167,7 @@ async fn a_large_list_is_streamed_and_whole() {
 }
 
 #[tokio::test]
-async fn paths_that_are_not_served_are_not_found_and_verbs_that_are_not_are_not_allowed() {
+async fn unknown_paths_get_404_and_unsupported_verbs_405() {
     let server = Server::start().await;
     for (method, path, code) in [
         (Method::GET, "/api/v1/namespaces/default/widgets", 404),

@@ -16,7 +16,7 @@ fn service(name: &str, spec: Value) -> Value {
 
 // proves: AM-49
 #[tokio::test]
-async fn every_service_gets_an_address_of_its_own_and_gives_it_back() {
+async fn every_service_gets_a_unique_address_that_its_deletion_releases() {
     let server = Server::start().await;
     let first = server.post(SERVICES, &service("a", json!({}))).await.expect(201);
     let second = server.post(SERVICES, &service("b", json!({}))).await.expect(201);
@@ -45,7 +45,7 @@ async fn every_service_gets_an_address_of_its_own_and_gives_it_back() {
 
 // proves: AM-49
 #[tokio::test]
-async fn node_ports_are_given_kept_and_taken_back() {
+async fn node_ports_are_allocated_kept_and_released() {
     let server = Server::start().await;
     let first = server.post(SERVICES, &service("a", json!({"type": "NodePort"}))).await.expect(201);
     let port = first["spec"]["ports"][0]["nodePort"].as_i64().expect("a port");
@@ -68,7 +68,7 @@ async fn node_ports_are_given_kept_and_taken_back() {
 
 // proves: AM-49
 #[tokio::test]
-async fn a_refused_service_keeps_nothing() {
+async fn a_rejected_service_keeps_no_address_or_port() {
     let server = Server::start().await;
     let wrong = json!({"clusterIP": "10.96.0.77", "ports": [{"port": 0}]});
     assert_eq!(server.post(SERVICES, &service("a", wrong)).await.code, 422);

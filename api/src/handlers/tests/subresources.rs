@@ -65,7 +65,7 @@ async fn the_table_of_a_scale_has_columns_of_its_own() {
 }
 
 #[tokio::test]
-async fn an_eviction_deletes_a_pod_and_says_so_in_its_status() {
+async fn an_eviction_deletes_a_pod_and_records_it_in_the_status() {
     let server = Server::start().await;
     let mut bound = pod("p");
     bound["spec"]["nodeName"] = "n".into();
@@ -159,7 +159,7 @@ async fn a_token_is_issued_and_recognized_until_its_pod_is_gone() {
 }
 
 #[tokio::test]
-async fn logs_are_refused_with_upstreams_texts() {
+async fn invalid_requests_for_logs_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     server.post(PODS, &pod("p")).await.expect(201);
     assert_eq!(server.get(&format!("{PODS}/p/log")).await.code, 204);
@@ -172,7 +172,7 @@ async fn logs_are_refused_with_upstreams_texts() {
 
 // proves: SE-13
 #[tokio::test]
-async fn reviews_are_answered_and_not_stored() {
+async fn reviews_are_evaluated_and_not_stored() {
     let server = Server::start().await;
     let authorization = "/apis/authorization.k8s.io/v1";
     let of = |kind: &str, spec: serde_json::Value| json!({"kind": kind, "apiVersion": "authorization.k8s.io/v1", "spec": spec});

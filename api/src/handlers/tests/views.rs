@@ -10,7 +10,7 @@ const PARTIAL_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g
 
 // proves: AM-30
 #[tokio::test]
-async fn a_table_has_the_columns_of_the_kind_and_a_row_an_object() {
+async fn a_table_has_the_columns_of_the_kind_and_one_row_per_object() {
     let server = Server::start().await;
     let pods = "/api/v1/namespaces/default/pods";
     server.post(pods, &pod("p")).await.expect(201);
@@ -53,7 +53,7 @@ async fn every_kind_that_is_stored_prints_as_a_table_with_a_cell_for_every_colum
 
 // proves: AM-30
 #[tokio::test]
-async fn metadata_alone_is_served_of_objects_and_of_lists() {
+async fn objects_and_lists_are_served_as_partial_metadata() {
     let server = Server::start().await;
     let created = server.post(MAPS, &map("a")).await.expect(201);
     let one = server.get_as(&format!("{MAPS}/a"), PARTIAL).await.expect(200);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 // proves: AM-01
 // proves: AM-06
 #[tokio::test]
-async fn an_object_lives_from_create_to_delete() {
+async fn an_object_can_be_read_from_its_creation_until_its_deletion() {
     let server = Server::start().await;
     let path = format!("{MAPS}/a");
     let created = server.post(MAPS, &map("a")).await.expect(201);
@@ -36,7 +36,7 @@ async fn an_object_lives_from_create_to_delete() {
 
 // proves: AM-31
 #[tokio::test]
-async fn refused_creates_are_worded_as_upstream_words_them() {
+async fn invalid_creates_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     server.post(MAPS, &map("there")).await.expect(201);
     let with = |change: &dyn Fn(&mut serde_json::Value)| {
@@ -92,7 +92,7 @@ async fn refused_creates_are_worded_as_upstream_words_them() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_no_objects_are_refused() {
+async fn bodies_that_are_no_objects_are_rejected() {
     let server = Server::start().await;
     for (body, media_type, code) in [
         ("{", "application/json", 400),
@@ -110,7 +110,7 @@ async fn bodies_that_are_no_objects_are_refused() {
 
 // proves: AM-26
 #[tokio::test]
-async fn yaml_comes_in_and_goes_out() {
+async fn requests_and_responses_can_be_yaml() {
     let server = Server::start().await;
     let body = "kind: ConfigMap\napiVersion: v1\nmetadata:\n  name: yam\ndata:\n  k: \"1\"\n";
     let headers = [("content-type", "application/yaml"), ("accept", "application/yaml")];
@@ -128,7 +128,7 @@ fn colliding(base: &str) -> String {
 
 // proves: AM-02
 #[tokio::test]
-async fn a_generated_name_that_is_taken_is_generated_again_and_after_eight_times_given_up() {
+async fn a_unique_name_is_generated_in_at_most_eight_attempts() {
     let server = Server::with(|registry| registry.with_name_generator(colliding)).await;
     let generated = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"generateName": "g-"}});
     let first = server.post(MAPS, &generated).await.expect(201);
@@ -145,7 +145,7 @@ async fn a_generated_name_that_is_taken_is_generated_again_and_after_eight_times
 }
 
 #[tokio::test]
-async fn admission_refuses_an_object_without_a_name_by_what_its_name_is_to_begin_with() {
+async fn errors_of_admission_show_generate_name_if_the_object_has_no_name() {
     let server = Server::start().await;
     let mut pod = super::pod("p");
     pod["metadata"] = json!({"generateName": "web-"});
@@ -193,7 +193,7 @@ async fn an_update_that_changes_nothing_writes_nothing() {
 }
 
 #[tokio::test]
-async fn refused_updates_are_worded_as_upstream_words_them() {
+async fn invalid_updates_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     let path = format!("{MAPS}/a");
     assert_eq!(
@@ -209,7 +209,7 @@ async fn refused_updates_are_worded_as_upstream_words_them() {
 
 // proves: AM-06
 #[tokio::test]
-async fn the_generation_counts_changes_of_what_is_wanted() {
+async fn the_generation_counts_changes_of_the_spec() {
     let server = Server::start().await;
     let all = "/apis/apps/v1/namespaces/default/deployments";
     let path = format!("{all}/d");
@@ -250,7 +250,7 @@ async fn a_dry_run_does_everything_but_store() {
 
 // proves: AM-11
 #[tokio::test]
-async fn unknown_fields_are_dropped_warned_about_or_refused() {
+async fn unknown_fields_are_dropped_warned_about_or_rejected() {
     let server = Server::start().await;
     let mut object = map("a");
     object["dota"] = json!({"k": "v"});
@@ -317,7 +317,7 @@ async fn an_update_creates_where_the_kind_allows_it() {
 }
 
 #[tokio::test]
-async fn a_pod_gets_what_admission_adds() {
+async fn admission_adds_fields_to_a_new_pod() {
     let server = Server::start().await;
     let mut object = pod("p");
     object["spec"]["priorityClassName"] = "system-node-critical".into();

@@ -220,7 +220,7 @@ mod tests {
 
     // proves: AM-36, AG-10
     #[test]
-    fn unhealthy_pods_are_free_if_the_application_is_healthy_or_the_policy_says_so() {
+    fn unhealthy_pods_can_be_evicted_if_the_application_is_healthy_or_the_policy_allows_it() {
         let healthy = budget(json!({"desiredHealthy": 2, "currentHealthy": 2}));
         let mut always = budget(json!({"desiredHealthy": 2}));
         always["spec"]["unhealthyPodEvictionPolicy"] = json!("AlwaysAllow");

@@ -90,7 +90,7 @@ async fn pages_of_a_selection_have_no_remaining_item_count() {
 
 // proves: AM-14
 #[tokio::test]
-async fn an_expired_token_is_answered_with_one_that_continues_inconsistently() {
+async fn the_error_for_an_expired_token_has_one_that_continues_inconsistently() {
     for fixture in Fixture::both() {
         for name in ["a", "b", "c"] {
             fixture.create(name).await;

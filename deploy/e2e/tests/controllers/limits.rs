@@ -18,7 +18,7 @@ fn pod(name: &str, spec: &Value) -> Value {
 
 // proves: EX-18, CT-11
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_objects_make_room_in_a_quota() -> Result<()> {
+async fn deleted_objects_release_capacity_of_a_quota() -> Result<()> {
     let server = Server::start(1).await?;
     let client = server.client().await?;
     let quotas: Api<ResourceQuota> = Api::namespaced(client.clone(), "default");

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_empty_is_refused_and_left_alone() {
+    fn a_directory_that_is_not_empty_is_rejected_and_left_alone() {
         let folder = tempfile::tempdir().unwrap();
         let target = folder.path().join("data");
         fs::create_dir(&target).unwrap();

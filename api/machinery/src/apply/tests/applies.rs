@@ -51,7 +51,7 @@ fn conflicts_with_updates_name_the_version() {
 
 // proves: AM-08
 #[test]
-fn fields_of_an_object_without_owners_belong_to_nobody_in_particular() {
+fn fields_without_owners_belong_to_the_manager_before_first_apply() {
     let mut object = Object::config_map();
     object.live = Some(map(&json!({"a": "1", "b": "2"})));
     let error = object.try_apply("two", &map(&json!({"a": "2"})), false).expect_err("a conflict");

@@ -78,7 +78,7 @@ fn embedded_messages_and_types_of_their_own_look_as_in_json() {
 }
 
 #[test]
-fn broken_bytes_are_refused_and_never_panic() {
+fn broken_bytes_are_rejected_and_never_panic() {
     let good = envelope("v1", "ConfigMap", &bytes(1, &bytes(1, b"a")));
     let kind = expected("", "ConfigMap");
     assert_eq!(decode(Schema::built_in(), b"{}", &kind), Err(Error::NoMagic));
