@@ -38,11 +38,11 @@ impl Mark {
 
 /// The changes of one key that are not compacted, in ascending order. Most keys have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct KeyHistory {
     marks: SmallVec<[Mark; 1]>,
 }
 
-impl History {
+impl KeyHistory {
     /// Appends a change; it must be newer than all others.
     pub fn push(&mut self, mark: Mark) {
         debug_assert!(self.newest().is_none_or(|newest| newest.revision < mark.revision));
@@ -91,8 +91,8 @@ mod tests {
     use super::*;
 
     /// A history with puts at revisions 2 and 3, a deletion at 5 and a put at 7.
-    fn two_lives() -> History {
-        let mut history = History::default();
+    fn two_lives() -> KeyHistory {
+        let mut history = KeyHistory::default();
         for main in [2, 3] {
             history.push(Mark::put(history.newest(), Revision::new(main, 0), 0));
         }
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_key_deleted_before_the_compacted_revision_is_removed() {
-        let mut history = History::default();
+        let mut history = KeyHistory::default();
         history.push(Mark::put(None, Revision::new(2, 0), 0));
         history.push(Mark::tombstone(Revision::new(3, 0)));
         assert!(history.compact(3, |_| {}));

@@ -1,6 +1,6 @@
-//! Index of all keys in order, each with its [`History`]. It alone determines which rows a read returns.
+//! Index of all keys in order, each with its [`KeyHistory`]. It alone determines which rows a read returns.
 
-use crate::history::{History, Mark};
+use crate::history::{KeyHistory, Mark};
 use crate::revision::Revision;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use store_types::KeyRange;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
-    keys: BTreeMap<Bytes, History>,
+    keys: BTreeMap<Bytes, KeyHistory>,
 }
 
 impl Index {
@@ -18,7 +18,7 @@ impl Index {
         self.keys.len()
     }
 
-    pub(crate) fn history(&self, key: &[u8]) -> Option<&History> {
+    pub(crate) fn history(&self, key: &[u8]) -> Option<&KeyHistory> {
         self.keys.get(key)
     }
 
@@ -70,7 +70,7 @@ impl Index {
         &'a self,
         range: &KeyRange,
         from: Option<&Bytes>,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a History)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Bytes, &'a KeyHistory)> + use<'a> {
         let start = from.unwrap_or(range.start()).as_ref();
         let (one, many) = match range {
             KeyRange::One(key) => (from.is_none().then(|| self.keys.get_key_value(key.as_ref())).flatten(), None),
@@ -107,7 +107,7 @@ impl Index {
     }
 
     fn push_new(&mut self, key: &[u8], mark: Mark) {
-        let mut history = History::default();
+        let mut history = KeyHistory::default();
         history.push(mark);
         // Copy the key: it is a slice of the much larger request buffer, which would otherwise stay in memory.
         self.keys.insert(Bytes::copy_from_slice(key), history);

@@ -32,7 +32,7 @@ const NOT_JOINED: &str = "cannot join the cluster";
 const STARTED_BEFORE: &str = "has started before";
 
 #[derive(Clone, Copy, Debug)]
-enum Change {
+enum Action {
     /// Adds a member that becomes a voter by itself.
     Add,
     /// Adds a learner, and promotes it when it has caught up.
@@ -73,26 +73,26 @@ impl Operator {
     async fn change(&mut self) -> Result<usize, String> {
         let members = self.members();
         let voters = members.iter().filter(|member| member.is_voter).count();
-        let changes: &[Change] = if voters < VOTERS_MIN {
-            &[Change::Add, Change::AddLearner]
+        let changes: &[Action] = if voters < VOTERS_MIN {
+            &[Action::Add, Action::AddLearner]
         } else if members.len() >= MEMBERS_MAX {
-            &[Change::Remove, Change::Replace]
+            &[Action::Remove, Action::Replace]
         } else {
-            &[Change::Add, Change::AddLearner, Change::Remove, Change::Replace, Change::Replace, Change::Lead]
+            &[Action::Add, Action::AddLearner, Action::Remove, Action::Replace, Action::Replace, Action::Lead]
         };
         let change = *changes.choose(&mut self.random).ok_or("there are no changes")?;
         let member = *self.cluster.with_role(Role::Member).choose(&mut self.random).ok_or("there are no members")?;
         let trace = self.cluster.trace.clone();
         trace.add("change", [change as u64, member as u64]);
         match change {
-            Change::Add => self.add(true).await?,
-            Change::AddLearner => self.add(false).await?,
-            Change::Remove => {
+            Action::Add => self.add(true).await?,
+            Action::AddLearner => self.add(false).await?,
+            Action::Remove => {
                 trace.note(format_args!("remove m{member}"));
                 self.cluster.set_role(member, Role::Leaving);
                 self.remove(member).await;
             }
-            Change::Replace => {
+            Action::Replace => {
                 trace.note(format_args!("m{member} has lost its disk: replace it"));
                 self.cluster.set_role(member, Role::Gone);
                 self.cluster.crash(member);
@@ -100,7 +100,7 @@ impl Operator {
                 self.remove(member).await;
                 self.add(true).await?;
             }
-            Change::Lead => {
+            Action::Lead => {
                 trace.note(format_args!("move the leadership to m{member}"));
                 let id = self.find(member).map_or(0, |member| member.id);
                 self.request(move |members| async move { members.lead(id).await }).await;

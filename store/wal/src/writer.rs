@@ -135,12 +135,12 @@ impl Writer {
         }
         batch.finish();
         self.flush()?;
-        self.settle(appends, &places);
+        self.update_index(appends, &places);
         Ok(())
     }
 
     /// Updates index and bounds after the batch is on disk, and retires purged segments.
-    fn settle(&mut self, appends: &[Append], places: &[Slot]) {
+    fn update_index(&mut self, appends: &[Append], places: &[Slot]) {
         let mut places = places.iter();
         let mut segments = self.shared.segments.lock();
         let mut purged = false;

@@ -1,7 +1,7 @@
 //! Checks the types of an applied configuration, with the messages of structured-merge-diff.
 
 use super::Kind;
-use super::fields::{Room, shown_identity};
+use super::fields::{TextLimit, shown_identity};
 use super::types::Type;
 use crate::gotext;
 use crate::schema::{Definition, Field, Scalar, Schema, Shape};
@@ -15,7 +15,7 @@ const ERRORS_MAX: usize = 100;
 #[derive(Debug)]
 pub(super) struct Errors {
     texts: Vec<String>,
-    room: Room,
+    limit: TextLimit,
 }
 
 impl Errors {
@@ -32,10 +32,10 @@ impl Errors {
     }
 
     fn add(&mut self, at: &At<'_>, text: String) {
-        if !self.room.is_full() {
+        if !self.limit.is_full() {
             let path = at.path();
             let text = if path.is_empty() { text } else { format!("{path}: {text}") };
-            self.room.take(text.len());
+            self.limit.take(text.len());
             self.texts.push(text);
         }
     }
@@ -69,7 +69,7 @@ impl At<'_> {
 
 impl Kind<'_> {
     pub(super) fn check(&self, config: &Value) -> Errors {
-        let mut errors = Errors { texts: Vec::new(), room: Room::for_texts(ERRORS_MAX) };
+        let mut errors = Errors { texts: Vec::new(), limit: TextLimit::for_texts(ERRORS_MAX) };
         let root = At { parent: None, step: Step::Root };
         check_struct(self.schema, self.definition, config, &root, &mut errors);
         errors

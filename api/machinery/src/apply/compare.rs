@@ -36,7 +36,7 @@ struct Part {
 }
 
 #[derive(Default)]
-struct Change {
+struct NodeDifference {
     changed: Part,
     removed: Part,
 }
@@ -132,8 +132,8 @@ impl Kind<'_> {
 }
 
 impl Difference {
-    fn push(&mut self, step: Step, change: Change) {
-        let Change { changed, removed } = change;
+    fn push(&mut self, step: Step, change: NodeDifference) {
+        let NodeDifference { changed, removed } = change;
         if removed.contained || !removed.below.is_empty() {
             self.removed.push(step.clone(), removed.contained, removed.below);
         }
@@ -206,7 +206,7 @@ fn identified<'v>(schema: &Schema, of: Type<'_>, items: &'v [Value]) -> Vec<(Box
     identified
 }
 
-fn compare(schema: &Schema, of: Type<'_>, old: Old<'_>, new: Option<&Value>) -> Change {
+fn compare(schema: &Schema, of: Type<'_>, old: Old<'_>, new: Option<&Value>) -> NodeDifference {
     let old_value = match old {
         Old::Value(value) => Some(value),
         _ => None,
@@ -241,7 +241,7 @@ fn compare(schema: &Schema, of: Type<'_>, old: Old<'_>, new: Option<&Value>) -> 
         }
         _ => return whole(old, new),
     }
-    Change {
+    NodeDifference {
         changed: Part { contained: matches!(old, Old::Absent), below: difference.changed },
         removed: Part { contained: new.is_none(), below: difference.removed },
     }
@@ -284,8 +284,8 @@ fn compare_structs(
 }
 
 /// Compares values that are owned as a whole.
-fn whole(old: Old<'_>, new: Option<&Value>) -> Change {
-    let mut change = Change::default();
+fn whole(old: Old<'_>, new: Option<&Value>) -> NodeDifference {
+    let mut change = NodeDifference::default();
     match (old, new) {
         (Old::Value(_), None) => change.removed.contained = true,
         (Old::Value(old), Some(new)) => change.changed.contained = old != new,
@@ -325,7 +325,7 @@ fn compare_items(schema: &Schema, of: Type<'_>, old: &[Value], new: &[Value], di
         let only_new = if let [(_, only)] = new { Some(*only) } else { None };
         let mut change = match (only_old, only_new) {
             (Old::Value(old), Some(new)) if old == new => continue,
-            (Old::Absent, None) => Change::default(),
+            (Old::Absent, None) => NodeDifference::default(),
             _ => compare(schema, below, only_old, only_new),
         };
         match (old.len() > 1, new.len() > 1) {

@@ -1,7 +1,7 @@
 //! Conflicts: fields with another value that other managers own.
 
 use super::Kind;
-use super::fields::{FieldSet, Room};
+use super::fields::{FieldSet, TextLimit};
 use super::managers::{Manager, Operation};
 use crate::gotext::quote;
 use crate::status::{Cause, Details, Status, reason};
@@ -42,12 +42,12 @@ impl Conflicts {
     /// 409 with a cause for each field.
     pub(super) fn status(mut self, kind: &Kind<'_>) -> Status {
         self.0.sort_by(|a, b| a.owner.cmp(&b.owner));
-        let mut room = Room::for_texts(CONFLICTS_MAX);
+        let mut limit = TextLimit::for_texts(CONFLICTS_MAX);
         let mut causes = Vec::new();
         let mut lines = Vec::new();
         for Conflict { owner, fields } in &self.0 {
             lines.push(format!("conflicts with {owner}:"));
-            for path in fields.paths(kind.schema, kind.root(), &mut room) {
+            for path in fields.paths(kind.schema, kind.root(), &mut limit) {
                 lines.push(format!("- {path}"));
                 let message = format!("conflict with {owner}");
                 causes.push(Cause { reason: "FieldManagerConflict".into(), message, field: path });

@@ -155,40 +155,40 @@ impl FieldSet {
     }
 
     /// Paths in kube-apiserver's notation, such as `.spec.containers[name="web"].image`: of the fields at one level first,
-    /// then of those below, as long as there is room.
-    pub(super) fn paths(&self, schema: &Schema, of: Type<'_>, room: &mut Room) -> Vec<String> {
+    /// then of those below, until the limit is reached.
+    pub(super) fn paths(&self, schema: &Schema, of: Type<'_>, limit: &mut TextLimit) -> Vec<String> {
         let mut paths = Vec::new();
-        self.add_paths(schema, of, "", room, &mut paths);
+        self.add_paths(schema, of, "", limit, &mut paths);
         paths
     }
 
-    fn add_paths(&self, schema: &Schema, of: Type<'_>, prefix: &str, room: &mut Room, paths: &mut Vec<String>) {
+    fn add_paths(&self, schema: &Schema, of: Type<'_>, prefix: &str, limit: &mut TextLimit, paths: &mut Vec<String>) {
         let path = |node: &Node| format!("{prefix}{}", shown(of, &node.step));
         for node in self.nodes.iter().filter(|node| node.contained) {
-            if room.is_full() {
+            if limit.is_full() {
                 return;
             }
             let path = path(node);
-            room.take(path.len());
+            limit.take(path.len());
             paths.push(path);
         }
         for node in self.nodes.iter().filter(|node| !node.below.is_empty()) {
-            if room.is_full() {
+            if limit.is_full() {
                 return;
             }
-            node.below.add_paths(schema, below(schema, of, &node.step), &path(node), room, paths);
+            node.below.add_paths(schema, below(schema, of, &node.step), &path(node), limit, paths);
         }
     }
 }
 
 /// Limits the texts of an error message. Each path repeats the keys above its field, which can be as long as the request.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct TextLimit {
     texts: usize,
     bytes: usize,
 }
 
-impl Room {
+impl TextLimit {
     pub(super) fn for_texts(texts: usize) -> Self {
         Self { texts, bytes: ERRORS_BYTES_MAX }
     }

@@ -4,7 +4,7 @@ mod applies;
 mod lists;
 mod updates;
 
-use super::fields::Room;
+use super::fields::TextLimit;
 use super::{Author, Kind, Rejection, apply, record};
 use crate::meta;
 use crate::schema::Schema;
@@ -86,7 +86,7 @@ impl Object {
         let line = |entry: &Value| {
             let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
             let fields = self.kind.decode(&entry["fieldsV1"]);
-            let paths = fields.paths(self.kind.schema, self.kind.root(), &mut Room::for_texts(100)).join(" ");
+            let paths = fields.paths(self.kind.schema, self.kind.root(), &mut TextLimit::for_texts(100)).join(" ");
             let time = text("time");
             let second = time.get(17..19).unwrap_or("-");
             format!("{} {} {second}: {paths}", text("manager"), text("operation"))

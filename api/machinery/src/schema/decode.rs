@@ -63,7 +63,7 @@ pub fn decode_body(
     if !decoded.value.is_object() && !decoded.value.is_null() {
         return Err(Status::bad_request(not_an_object(&decoded.value, expected, body)));
     }
-    says_what_it_is(&decoded.value).map_err(|error| undecodable(&error, expected, body))?;
+    check_type_meta(&decoded.value).map_err(|error| undecodable(&error, expected, body))?;
     let order = |complaints: Vec<String>| match format {
         Format::Json => codec::in_document_order(body, complaints),
         Format::Yaml => complaints,
@@ -254,7 +254,7 @@ fn limited(mut complaints: Vec<String>) -> Vec<String> {
 }
 
 /// Checks that `kind` and `apiVersion` are strings, and that `apiVersion` is a valid group and version.
-fn says_what_it_is(value: &Value) -> Result<(), DecodeError> {
+fn check_type_meta(value: &Value) -> Result<(), DecodeError> {
     for name in ["kind", "apiVersion"] {
         match value.get(name) {
             None | Some(Value::Null | Value::String(_)) => {}
