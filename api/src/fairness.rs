@@ -1,9 +1,9 @@
 //! API Priority and Fairness: shares the server's capacity among its clients by the stored FlowSchemas and
 //! PriorityLevelConfigurations, so that a busy client cannot slow down the others.
 //!
-//! A request belongs to the first flow schema that matches it, and takes seats of that schema's priority level while it is
-//! handled. If none is free it waits in a queue, or gets 429. The group `system:masters` belongs to the exempt level and never
-//! waits. The decisions are in `api_machinery::flowcontrol`; this module adds the clock, locks and metrics.
+//! A request belongs to the first flow schema that matches it, and takes seats (units of concurrency) of that schema's priority
+//! level while it is handled. If none is free it waits in a queue, or gets 429. The group `system:masters` belongs to the exempt
+//! level and never waits. The decisions are in `api_machinery::flowcontrol`; this module adds clock, locks and metrics.
 //!
 //! An ordinary request costs one classification and two short locks of its priority level.
 
@@ -36,7 +36,7 @@ pub(crate) use watches::Watching;
 
 /// Seats of all priority levels together: kube-apiserver's sum of the limits for reads and writes.
 pub const SEATS: u32 = (READS_IN_FLIGHT_MAX + WRITES_IN_FLIGHT_MAX) as u32;
-/// The part of its deadline for which a request waits for a seat, as in kube-apiserver.
+/// Divisor of a request's deadline: it waits a quarter of that time for a seat, as in kube-apiserver.
 const WAIT_PART: u32 = 4;
 /// The time for which a watch waits for a seat: the same part of kube-apiserver's default deadline.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(15);

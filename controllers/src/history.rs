@@ -39,7 +39,7 @@ pub(crate) struct History {
 enum Found {
     /// The current template has no revision yet; it gets this one. The others are the old ones.
     Missing(Box<ControllerRevision>, Vec<Arc<ControllerRevision>>),
-    /// It has one; the number is set if it must change, because the workload returned to an older template.
+    /// The current template has a revision. It gets the new number if the workload returned to an older template.
     Current(History, Option<i64>),
 }
 

@@ -107,7 +107,7 @@ impl Migration {
         definitions.patch_status(name(&metadata), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
     }
 
-    /// Sets a condition to true and writes the status. An end sets `Running` to false.
+    /// Sets a condition to true and writes the status. `Succeeded` and `Failed` set `Running` to false.
     async fn set_condition(&mut self, type_: &str, reason: &str, message: String) -> Result<(), Error> {
         if !has_condition(&self.object, type_) {
             let conditions = self.object.status.get_or_insert_default().conditions.get_or_insert_default();

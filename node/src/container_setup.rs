@@ -133,7 +133,7 @@ impl ContainerSetup {
             Ok::<_, ConfigError>((sources, self.fetcher.services(namespace, links).await?))
         };
         let (sources, services) = match tokio::time::timeout(API_MAX, fetched).await {
-            // A static pod only lacks the variables of services then.
+            // A static pod also starts without the API server; it then lacks only the variables of Services.
             Ok(Err(_)) | Err(_) if is_static(pod) => Default::default(),
             fetched => fetched??,
         };

@@ -29,7 +29,7 @@ const BLOCK_BYTES: u64 = 64 * 1024;
 /// Longest piece of a line that is held in memory. containerd writes lines of at most 16 KiB and a prefix.
 const PIECE_BYTES_MAX: usize = 32 * 1024;
 
-/// Most lines in a termination message from a log (kubelet: `MaxContainerTerminationMessageLogLines`).
+/// Maximum number of lines in a termination message from a log (kubelet: `MaxContainerTerminationMessageLogLines`).
 const TERMINATION_LINES_MAX: usize = 80;
 /// Longest termination message from a log; the beginning of a longer one is dropped (kubelet:
 /// `MaxContainerTerminationMessageLogLength`).
@@ -225,6 +225,7 @@ struct Reader {
     follow: bool,
     /// Lines until the end of a tail. The container may write more while it is read.
     left_lines: Option<u64>,
+    /// True if the container has ended, so that the next end of the file ends the stream.
     is_last_read: bool,
     /// True if the path leads to another file now: the runtime no longer writes to the open one.
     is_moved: bool,

@@ -26,7 +26,7 @@ const START: TaskKind = TaskKind { name: "node start", on_error: OnError::Log };
 const START_RETRY: Duration = Duration::from_secs(30);
 /// Longest time that [`start_real`] waits for the first attempt.
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(60);
-/// Most pods of one node (kubelet: `maxPods`).
+/// Maximum number of pods of one node (kubelet: `maxPods`).
 const PODS_MAX: u64 = 110;
 
 /// The container runtime of a node.

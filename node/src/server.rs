@@ -36,7 +36,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
 const SERVER: TaskKind = TaskKind { name: "node server", on_error: OnError::Log };
-/// Most concurrent connections. Above this, [`least_needed`] selects one to close.
+/// Maximum number of concurrent connections. Above this, [`least_needed`] selects one to close.
 const CONNECTIONS_MAX: usize = 256;
 /// Concurrent requests of an HTTP/2 connection, and the bytes of their bodies. They are in memory while their review waits.
 const STREAMS_MAX: u32 = 32;

@@ -266,7 +266,7 @@ mod tests {
         backend.generation().flush().unwrap();
         write(&backend.generation(), 2);
         let copy = backend.transient("copy");
-        // A file-level copy is what a crash leaves: nothing that only memory knew.
+        // A copy of the files simulates a crash: it lacks the data that was only in memory.
         fs::create_dir(&copy).unwrap();
         for entry in fs::read_dir(&backend.generation().path).unwrap() {
             let entry = entry.unwrap();

@@ -18,7 +18,7 @@ use crate::raft::{Finding, Replica};
 
 /// Pause between two parts. With 10 million keys, all are compared within 17 minutes, for less than 1 % of a core.
 const PIECE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A part is skipped until the next pass if a member could not compare it so many times.
+/// A part is skipped until the next scan if a member has failed to compare it this often.
 const ATTEMPTS_MAX: u32 = 3;
 /// Consecutive comparisons that must show the same difference before anything is done about it.
 const CONFIRMATIONS: u32 = 2;
@@ -77,7 +77,7 @@ pub(crate) async fn run(replica: Arc<Replica>, interval: Duration, stop: Cancell
     }
 }
 
-/// Compares the next part. Returns true if the pass is over.
+/// Compares the next part. Returns true if the scan is complete.
 async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
     let (state, from) = (Arc::clone(replica.state()), progress.next);
     let Ok(hashed) = crate::blocking::run(move || state.next_piece(from)).await else { return false };
@@ -175,7 +175,7 @@ fn judge(findings: &[(u64, Finding)]) -> Verdict {
     let majority = by_hash.iter().find(|(_, members)| members.len() > findings.len() / 2).map(|(hash, _)| *hash);
     match majority {
         Some(right) => damaged.extend(by_hash.iter().filter(|(hash, _)| **hash != right).flat_map(|(_, odd)| odd)),
-        // A member that did not answer could have the right database, and the leader a wrong one.
+        // A member that did not respond could have the right database, and the leader a wrong one.
         None if unknown > 0 => return Verdict::Unclear,
         None if by_hash.len() <= 1 => {}
         None => return Verdict::Split,

@@ -15,7 +15,7 @@ use crate::raft::Replica;
 const FLUSH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The state is flushed this often even if the log grows slowly, so that a restart has little to replay.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(300);
-/// A flush is also due when the log behind the flushed state takes this many times `flush_log_bytes` on disk. Every write takes
+/// A flush is also due when the log after the flushed state takes this many times `flush_log_bytes` on disk. Every write takes
 /// whole blocks of 4 KiB, so small writes that are synced one by one fill the disk long before they add up to `flush_log_bytes`. With
 /// a lower factor, they would cause a flush every few seconds.
 const DISK_BYTES_FACTOR: u64 = 4;
@@ -69,7 +69,7 @@ pub(crate) async fn flush(replica: Arc<Replica>, log_bytes: u64, stop: Cancellat
     }
 }
 
-/// True if the log holds more than `disk_bytes` behind the flushed state, and a flush would change that.
+/// True if the log holds more than `disk_bytes` after the flushed state, and a flush would change that.
 fn has_unflushed(replica: &Replica, disk_bytes: u64) -> bool {
     let flushed = replica.state().flushed().last_log_id.map_or(0, |id| id.index);
     replica.log().before_last(disk_bytes).min(replica.state().applied_index()) > flushed

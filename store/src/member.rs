@@ -77,7 +77,7 @@ pub struct Status {
 /// in. If the two are different, requests cannot delay heartbeats.
 ///
 /// # Errors
-/// One line for the operator, see [`StartError`]. Nothing is left running.
+/// See [`StartError`]. No task is left running.
 pub fn start(config: Config, supervisor: &Supervisor) -> BoxFuture<'_, Result<Member, StartError>> {
     // Boxed, because each crate that awaits an `async fn` compiles it again with all that it calls.
     start_member(config, supervisor).boxed()
@@ -96,7 +96,7 @@ async fn start_member(config: Config, supervisor: &Supervisor) -> Result<Member,
     let metrics_listeners = rpc::bind(&config.listen_metrics_urls).await?;
     let metrics_addresses = rpc::addresses(&metrics_listeners);
     let client_addresses = rpc::addresses(&client_listeners);
-    // A supervisor of its own: the member can be stopped without the process.
+    // The member has its own supervisor, so that it can stop while the process continues.
     let (process, stage) = (supervisor, supervisor.child());
     let consensus = start_consensus(config.clone(), identity_file, peer_tls, stage.clone());
     let started = match supervisor.runtime() {
@@ -133,7 +133,7 @@ fn is_in_use(config: &Config) -> Result<bool, StartError> {
     data_dir::is_in_use(&config.data_dir).map_err(|error| StartError::DataDir { path: config.data_dir.clone(), error })
 }
 
-/// Starts everything that requests must not delay.
+/// Starts Raft, the listener for other members and the maintenance tasks. Requests must not delay them.
 async fn start_consensus(
     config: Config,
     identity_file: IdentityFile,
@@ -156,7 +156,7 @@ async fn start_consensus(
     peers.open(&config.listen_peer_urls).await?;
     let replica = prepared.run(&supervisor).await?;
     if config.listen_peer_urls.is_empty() && config.transport.is_none() {
-        // Other members have joined since this one was alone.
+        // A member that began alone has no configured peer URLs, but needs a socket if others have joined.
         peers.open(&replica.own_peer_urls().await).await?;
     }
     replica.ready_alone(ALONE_READY_TIMEOUT).await.map_err(StartError::Raft)?;
@@ -235,7 +235,7 @@ impl Member {
         self.peers.addresses.lock().clone()
     }
 
-    /// Makes the state durable as it is and purges the log that it covers; also done in the background.
+    /// Writes the current state to disk and purges the log that it covers; also done in the background.
     ///
     /// # Errors
     /// Consensus has stopped.

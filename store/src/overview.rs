@@ -1,4 +1,4 @@
-//! The members of the cluster as one of them sees them: who leads, and how far the others are behind.
+//! The members of the cluster as one of them sees them: the leader, and the lag of the others.
 
 use std::sync::Arc;
 

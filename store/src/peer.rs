@@ -120,7 +120,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Calls `target` and waits for the response, at most `limit`.
     async fn call(&self, target: &Target, method: Method, request: Bytes, limit: Duration) -> Result<Bytes, CallError>;
 
-    /// True if the member's machine answers within `limit` that nothing accepts connections there: its process has ended.
+    /// True if the member's machine reports within `limit` that nothing accepts connections there: its process has ended.
     async fn is_refused(&self, target: &Target, limit: Duration) -> bool;
 
     /// Sets the handler of calls to this member. gRPC has its own listener and ignores it.

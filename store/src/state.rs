@@ -45,7 +45,7 @@ pub(crate) struct State {
     applied: watch::Sender<Option<LogId>>,
     /// Counts compactions, so that the sweep wakes.
     compactions: watch::Sender<u64>,
-    /// The count up to which all rows are swept.
+    /// Number of compactions whose rows have all been deleted.
     swept: watch::Sender<u64>,
     watch_progress_notify_interval: Duration,
     running: AtomicBool,
@@ -142,6 +142,7 @@ impl State {
         &self.backend
     }
 
+    /// The database in use. Installing a snapshot replaces it with a new generation.
     pub(crate) fn generation(&self) -> Arc<Generation> {
         self.backend.generation()
     }
@@ -151,7 +152,7 @@ impl State {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// True while an alarm is active, so that some commands are refused.
+    /// True while an alarm is active, so that some commands are rejected.
     pub(crate) fn is_alarmed(&self) -> bool {
         self.alarmed.load(Ordering::Relaxed)
     }
@@ -161,7 +162,7 @@ impl State {
         !self.suspended.send_replace(true)
     }
 
-    /// Marks the database as intact. Returns false if it was.
+    /// Marks the database as intact. Returns false if it was not marked as damaged.
     pub(crate) fn resume(&self) -> bool {
         self.suspended.send_replace(false)
     }
@@ -213,7 +214,7 @@ impl State {
         self.position().into_meta()
     }
 
-    /// Makes the state durable as it is; returns its position. Blocks.
+    /// Writes the current state to disk and returns its position. Blocks.
     pub(crate) fn flush(&self) -> io::Result<SnapshotMeta> {
         // Read first: what is applied meanwhile may or may not be flushed.
         let (generation, position) = (self.generation(), self.position());
@@ -255,7 +256,7 @@ impl State {
         let _ = applied.wait_for(|applied| applied.is_some_and(|id| id.index >= index)).await;
     }
 
-    /// Follows what is applied.
+    /// Reports the last applied entry whenever it changes.
     pub(crate) fn subscribe_applied(&self) -> watch::Receiver<Option<LogId>> {
         self.applied.subscribe()
     }
@@ -265,7 +266,7 @@ impl State {
         self.running.load(Ordering::Acquire)
     }
 
-    /// From now on, openraft asks for snapshots in order to send them.
+    /// Marks the end of the start. After it, openraft requests snapshots only in order to send them.
     pub(crate) fn mark_running(&self) {
         self.running.store(true, Ordering::Release);
     }

@@ -56,7 +56,7 @@ pub fn claims_of_pod(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
 /// Checks that an ephemeral claim was created for the pod.
 ///
 /// # Errors
-/// It was not. The message is that of Kubernetes.
+/// The pod does not own the claim. The message is that of Kubernetes.
 pub fn check_owner(claim: &PersistentVolumeClaim, pod: &Pod) -> Result<(), String> {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     if owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref()) {

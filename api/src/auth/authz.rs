@@ -99,7 +99,7 @@ impl Authorizer {
     }
 
     /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache
-    /// has caught up. Returns true if the request is such a one.
+    /// has caught up. Returns true for such a request.
     async fn catch_up(&self, attributes: &Attributes<'_>) -> bool {
         let is_unrelated = matches!(self.authorize_node(attributes), Some(Err(denial)) if denial.is_unrelated);
         if is_unrelated && let Some(nodes) = &self.nodes {

@@ -72,7 +72,7 @@ impl Level {
         self.timer.now()
     }
 
-    /// The most seats of one request.
+    /// Maximum number of seats of one request.
     pub(super) fn request_seats_max(&self) -> u32 {
         self.request_seats_max.load(Ordering::Relaxed)
     }

@@ -34,7 +34,7 @@ impl Call<'_> {
         }
     }
 
-    /// Warns if the client leaves it to the kind what happens to dependents.
+    /// Warns if the client relies on the kind's default for the deletion of dependents.
     pub(super) fn warn_of_orphans(&self, options: &DeleteOptions) {
         if options.propagation.is_none()
             && options.orphan_dependents.is_none()

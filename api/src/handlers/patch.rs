@@ -34,6 +34,7 @@ impl Call<'_> {
         self.reserve_memory(patch.memory_bytes())?;
         let (expected, validation) = (self.body_kind(), options.field_validation);
         let cx = self.registry_cx(options.dry_run);
+        // `form` is set if the kind is stored under another group or version.
         let change = |current: &Value| {
             let mut shown = Cow::Borrowed(current);
             if let Some(form) = self.form {

@@ -16,7 +16,7 @@ use api_storage::{Change, Outcome, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// How a deletion ended.
+/// The outcome of a deletion.
 #[derive(Debug)]
 pub enum Deleted {
     /// The object is gone (or would be, in a dry run), and the response is a Status.

@@ -1,6 +1,6 @@
 //! Checks if progress notifications of the store are reliable.
 //!
-//! etcd before 3.4.31 and 3.5.13 may answer a progress request with a revision whose events it has not yet delivered
+//! etcd before 3.4.31 and 3.5.13 may respond to a progress request with a revision whose events it has not yet delivered
 //! (etcd#15220), and relying on it loses events. kube-apiserver also checks the etcd version.
 
 use store_client::Store;

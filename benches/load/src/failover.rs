@@ -1,6 +1,6 @@
 //! `load failover`: how long writes stop when the leader is killed, and whether a leader stays when nothing fails.
 //!
-//! A member that lives gets a small put every few milliseconds, whether or not earlier ones were answered. Writes have
+//! A running member gets a small put every few milliseconds, whether or not earlier ones have completed. Writes have
 //! resumed with the first success of a put that was sent after the kill.
 
 mod member;

@@ -122,7 +122,8 @@ impl Controller {
             attached.extend(attachment.status.iter().filter(|status| status.attached).map(|_| volume.unique_name()));
         }
         if let Some(node) = node.as_ref().filter(|_| attached != reported) {
-            // Before detaching, so that the kubelet mounts no more. The version proves that `volumesInUse` was current.
+            // The status is written before detaching, so that the kubelet starts no new mounts. The patch fails if the node
+            // has changed, because `volumesInUse` may then be outdated.
             let list: Value = attached.iter().map(|name| json!({ "name": name, "devicePath": "" })).collect();
             let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": list } });
             Api::<Node>::all(self.client.clone())

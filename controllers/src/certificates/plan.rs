@@ -42,7 +42,7 @@ const FIRST_CERTIFICATE: Permission = Permission {
 pub struct Order {
     /// The request in PEM.
     pub request: Vec<u8>,
-    /// Usages in the words of the certificates API.
+    /// Key usages, with their names in the certificates API.
     pub usages: Vec<String>,
     pub valid_for: SignedDuration,
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "podcertificaterequestcleaner";
-/// All requests are answered much faster.
+/// All requests are decided much faster.
 const KEPT: Duration = Duration::from_secs(15 * 60);
 
 pub(super) fn start(context: &Context) {

@@ -85,7 +85,7 @@ impl Controller {
     }
 
     pub(super) async fn reconcile(&self, key: Key, now: Timestamp) -> Result<Next, kube::Error> {
-        // Both also for a CronJob that is gone: writes are remembered until they are seen.
+        // Both are checked even if the CronJob is gone, because writes are remembered until they are seen.
         let (jobs_are_seen, status_is_seen) = (self.jobs.are_seen(&key), self.statuses.are_seen(&key));
         if !jobs_are_seen || !status_is_seen {
             return Ok(Next::After(STALE_RETRY));

@@ -29,7 +29,7 @@ const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailab
 /// The decision about the pod of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// It does not, and an existing pod is deleted.
+    /// The node gets no pod, and an existing pod is deleted.
     No,
     /// It keeps an existing pod but gets no new one.
     Keep,

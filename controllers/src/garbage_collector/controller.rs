@@ -30,7 +30,7 @@ const EVENTS_NAME: &str = "garbage-collector-controller";
 const WORKERS: usize = 20;
 /// Time between two discovery requests (kube-controller-manager: 30 s).
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// The same until the first request has succeeded, and until the lists of new kinds have arrived.
+/// The interval until the first request has succeeded, and until the lists of new kinds have arrived.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// Missing owners that are remembered. When there are more, all are forgotten (kube-controller-manager: 500).
 const ABSENT_MAX: usize = 500;

@@ -130,7 +130,7 @@ impl Controller {
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
-        // Both also for a Job that is gone: writes are remembered until they are seen.
+        // Both are checked even if the Job is gone, because writes are remembered until they are seen.
         let (pods_are_seen, status_is_seen) = (self.pods.are_seen(&key), self.writes.are_seen(&key));
         let is_current = pods_are_seen && status_is_seen;
         let job = self.context.informers.jobs.index().get(&key).filter(|job| end_of(job).is_none());

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The limit of failures if the spec has none, as in kube-apiserver.
 const BACKOFF_LIMIT: i32 = 6;
 
-/// Why a Job has succeeded or failed.
+/// The reason for the success or failure of a Job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct End {
     pub is_success: bool,

@@ -106,7 +106,7 @@ fn unbound_claim_step(state: &ClaimState<'_>) -> (ClaimStep, Option<Note>) {
         (_, Some(class)) if class.provisioner.starts_with(BUILT_IN) => {
             failed(format!("no volume plugin matched name: {}", class.provisioner))
         }
-        // Upstream's provisioners do this. The built-in one runs on the node itself.
+        // External provisioners do this. The built-in one runs on the node itself.
         (_, Some(_)) if state.is_node_gone => (ClaimStep::ForgetNode, None),
         (_, Some(class)) => {
             let provisioner = class.provisioner.clone();

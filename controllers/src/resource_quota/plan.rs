@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// How the objects of a kind are counted for a quota.
+/// The method of counting the objects of a kind for a quota.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Counting {
     /// The quota does not limit the kind.

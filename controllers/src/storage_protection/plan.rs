@@ -1,4 +1,4 @@
-//! Decides whether an object is used, and what happens to its finalizer.
+//! Decides about the finalizers that keep claims, volumes and VolumeAttributesClasses while they are in use. Pure.
 
 use crate::objects::{is_terminating, name, uid};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
@@ -60,7 +60,7 @@ pub(super) fn is_bound(volume: &PersistentVolume) -> bool {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
 }
 
-/// The VolumeAttributesClasses that a claim has or gets.
+/// The VolumeAttributesClasses that a claim has or is being changed to.
 pub(super) fn classes_of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
     let status = claim.status.as_ref();
     let names = [

@@ -43,7 +43,7 @@ fn leader(servers: &Servers) -> Result<usize> {
     servers.index_of(leader["name"].as_str().unwrap_or_default())
 }
 
-/// Waits until pods get so many certificates of the cluster CA, and returns them.
+/// Waits until pods get this number of certificates of the cluster CA, and returns them.
 async fn until_published(kubeconfig: &Path, count: usize) -> Result<String> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -48,7 +48,7 @@ const BACKUP_AFTER: f64 = 0.75;
 /// Revisions that stay in front of the compaction, for watchers that lag.
 const REVISIONS_KEPT: i64 = 2_000;
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Broken promises that a failure lists.
+/// Maximum number of violations that a failed test prints.
 const VIOLATIONS_SHOWN_MAX: usize = 20;
 
 fn setting<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str, default: T) -> Result<T> {

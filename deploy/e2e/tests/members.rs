@@ -70,7 +70,7 @@ async fn write(writer: usize, store: RemoteStore, stop: Arc<AtomicBool>) -> Resu
     }
 }
 
-/// Waits until the cluster has so many members with a vote, all of which respond.
+/// Waits until the cluster has this number of members with a vote, all of which respond.
 async fn until_voters(members: &Members, contact: usize, count: usize) -> Result<()> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {

@@ -47,7 +47,7 @@ struct Save {
 struct Verify {
     /// The backup, or a snapshot of etcd
     file: PathBuf,
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }

@@ -32,7 +32,7 @@ pub(crate) struct Arguments {
 enum Command {
     /// Show all certificates and keys; fails if one expires soon
     Check {
-        /// How to print
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Output,
     },

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 const MANIFEST: &str = include_str!("../../manifests/hello.yaml");
 /// The label of the Deployment's pods.
 const SELECTOR: &str = "app=hello";
+/// The label of simulated nodes.
 const SIMULATED_NODES: &str = "type=hollow";
 /// How long the node, the Deployment and the page may take together.
 const DEMO_TIMEOUT: Duration = Duration::from_secs(120);

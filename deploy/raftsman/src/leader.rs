@@ -17,7 +17,7 @@ pub(crate) struct Arguments {
 enum Command {
     /// Make a member the leader, for example before the present one stops
     Move {
-        /// Its name or id
+        /// Name or id of the member
         member: String,
     },
 }

@@ -25,7 +25,7 @@ pub(crate) struct Common {
     /// The data directory of a running server or store [default: /var/lib/raftsman or that of deploy/up]
     #[arg(long, global = true)]
     data_dir: Option<PathBuf>,
-    /// How to print
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Output,
 }
@@ -47,17 +47,17 @@ enum Command {
     },
     /// Give a learner a vote. Servers that join get it by themselves
     Promote {
-        /// Its name or id
+        /// Name or id of the member
         member: String,
     },
     /// Remove a member for ever. Its server stops
     Remove {
-        /// Its name or id
+        /// Name or id of the member
         member: String,
     },
     /// Remove a member that is lost, and create a token with which its replacement joins
     Replace {
-        /// Its name or id
+        /// Name or id of the member
         member: String,
         /// Time for which the token is valid, at most 24h
         #[arg(long, default_value = "1h")]

@@ -92,7 +92,7 @@ pub(crate) struct Pair {
 }
 
 impl Pki {
-    /// Opens an existing folder; refuses keys that others can read.
+    /// Opens an existing folder; rejects keys that others can read.
     ///
     /// # Errors
     /// There is no CA, or a key file can be read by others.
@@ -243,7 +243,7 @@ impl Pki {
             let name = path.file_stem().and_then(|name| name.to_str()).context("a file name is not UTF-8")?;
             let failed = || format!("cannot read {}", path.display());
             let content = read::split(&files::read(&path)?);
-            // Behind the certificate of a leaf is a copy of one of an authority.
+            // A leaf certificate is followed by a copy of a CA certificate.
             let count = if AUTHORITIES.contains(&name) { content.len() } else { 1 };
             for pem in content.iter().take(count) {
                 certificates.push((name.to_owned(), Facts::of(pem).with_context(failed)?));

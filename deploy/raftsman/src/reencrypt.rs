@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     /// The data directory of a running server [default: /var/lib/raftsman or that of deploy/up]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }

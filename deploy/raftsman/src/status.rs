@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(crate) const SOCKET: &str = "status.sock";
 /// A server responds within seconds, also when other servers or its own API do not.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Most bytes of a response; a member takes about 100.
+/// Maximum size of a response; a member takes about 100.
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Flags of `raftsman status`.
@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     /// The server's data directory [default: /var/lib/raftsman or that of deploy/up]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }

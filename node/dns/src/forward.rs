@@ -17,7 +17,7 @@ use tokio::net::{TcpStream, UdpSocket};
 const PORT: u16 = 53;
 /// Time for one server. Clients usually wait for 5 s.
 const RESPONSE_MAX: Duration = Duration::from_secs(2);
-/// Most servers that get one query.
+/// Maximum number of servers that get one query.
 const ATTEMPTS_MAX: usize = 3;
 /// Longest response over UDP. A longer one is passed on as truncated.
 const DATAGRAM_BYTES_MAX: usize = 4096;

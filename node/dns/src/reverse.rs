@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-/// Most Services that one query examines.
+/// Maximum number of Services that one query examines.
 const SERVICES_MAX: usize = 16;
 
 /// The Services by their cluster addresses and by those of their endpoints with a host name. A Service is listed once for each

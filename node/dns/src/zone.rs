@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 const SPECIFICATION_VERSION: &str = "1.1.0";
-/// Most records in a response. More do not fit into a message.
+/// Maximum number of records in a response. More do not fit into a message.
 pub(crate) const RECORDS_MAX: usize = 4096;
-/// Most endpoints that one query examines.
+/// Maximum number of endpoints that one query examines.
 const ENDPOINTS_MAX: usize = 16_384;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 /// Time for which an endpoint is avoided after a failure.
 const PENALTY: Duration = Duration::from_secs(10);
-/// Most failed endpoints that are remembered.
+/// Maximum number of failed endpoints that are remembered.
 const FAILED_MAX: usize = 4096;
-/// Most endpoints that are tried for one request.
+/// Maximum number of endpoints that are tried for one request.
 const ATTEMPTS_MAX: usize = 3;
 
 pub(crate) struct Endpoints {

@@ -5,7 +5,7 @@ use ipnet::IpNet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-/// Most backends of one frontend; further ones get no connections. A power of two.
+/// Maximum number of backends of one frontend; further ones get no connections. A power of two.
 pub(crate) const BACKENDS_MAX: usize = 8192;
 /// Bit of the packet mark that requests masquerading. CNI plugins leave it to kube-proxy.
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;

@@ -20,7 +20,7 @@ use tokio_util::sync::DropGuard;
 /// Limits for TCP connections and UDP flows together. Further ones are closed or dropped.
 const FLOWS_MAX: usize = 16_384;
 const FLOWS_PER_CLIENT_MAX: usize = 2048;
-/// Most frontends with a socket, so that open files are left for the store.
+/// Maximum number of frontends with a socket, so that open files are left for the store.
 const LISTENERS_MAX: usize = 16_384;
 
 pub(crate) struct Sockets {

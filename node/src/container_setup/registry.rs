@@ -12,7 +12,7 @@ use std::collections::HashSet;
 const DEFAULT_REGISTRY: &str = "docker.io";
 const DEFAULT_REGISTRY_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 
-/// Most bytes of the credentials for one image. Each is tried until one succeeds, so a pod has use for a few short ones.
+/// Maximum size of the credentials for one image. Each is tried until one succeeds, so a pod needs only a few short ones.
 const CREDENTIALS_BYTES_MAX: usize = 1 << 20;
 
 impl ContainerSetup {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Most bytes of the objects that a pod's volumes, or the environment of one container, refer to.
+/// Maximum size of the objects that a pod's volumes, or the environment of one container, refer to.
 const BYTES_MAX: usize = 64 << 20;
 /// Objects that are longer together need a slot, because all pods of a node fetch theirs at the same time after a start.
 const SMALL_BYTES_MAX: usize = 1 << 20;
@@ -20,7 +20,7 @@ const SLOT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Services that are listed at a time: each can have more than a megabyte.
 const SERVICES_PAGE: u32 = 50;
-/// Most ports of a namespace's services. Each becomes seven variables, and the kernel accepts an environment of 6 MiB.
+/// Maximum number of ports of a namespace's services. Each becomes seven variables, and the kernel accepts an environment of 6 MiB.
 const SERVICE_PORTS_MAX: usize = 20_000;
 
 /// The objects cannot be fetched.

@@ -34,7 +34,7 @@ pub(super) struct Threshold {
     pub(super) grace: Duration,
 }
 
-/// In the order of urgency.
+/// The kubelet's eviction signals, such as `memory.available`, in the order of urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Signal {
     Memory,
@@ -55,7 +55,9 @@ pub(super) enum Resource {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Amount {
+    /// Bytes, inodes or processes.
     Units(u64),
+    /// A percentage of the capacity, but at most `units_max`.
     Share { percent: f64, units_max: u64 },
 }
 

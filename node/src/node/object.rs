@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 /// The kubelet version with which this agent is compatible. Clients read it from the node's status.
 pub const KUBELET_VERSION: &str = "v1.37.0";
 
-/// Most images in a node's status (kubelet: `nodeStatusMaxImages`).
+/// Maximum number of images in a node's status (kubelet: `nodeStatusMaxImages`).
 const IMAGES_MAX: usize = 50;
-/// Most names of one image in a node's status, as in the kubelet.
+/// Maximum number of names of one image in a node's status, as in the kubelet.
 const IMAGE_NAMES_MAX: usize = 5;
 
 /// Facts about the machine and its runtime.

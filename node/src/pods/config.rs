@@ -15,7 +15,7 @@ use std::path::Path;
 pub const IMAGE_ANNOTATION: &str = "raftsman.io/image";
 /// Longest annotation of a pod that is passed to the runtime, including its key.
 const ANNOTATION_BYTES_MAX: usize = 4 << 10;
-/// Most bytes of a pod's annotations that are passed to the runtime.
+/// Maximum size of a pod's annotations that are passed to the runtime.
 const ANNOTATIONS_BYTES_MAX: usize = 32 << 10;
 /// Longest host name. Longer ones are truncated, without a dot or dash at the end, as by the kubelet.
 const HOSTNAME_BYTES_MAX: usize = 63;

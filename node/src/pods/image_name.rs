@@ -4,7 +4,7 @@
 const NAME_BYTES_MAX: usize = 255;
 /// Longest tag.
 const TAG_BYTES_MAX: usize = 128;
-/// Fewest digits of a digest.
+/// Minimum number of digits of a digest.
 const DIGEST_DIGITS_MIN: usize = 32;
 const INVALID: &str = "invalid reference format";
 

@@ -20,7 +20,7 @@ use node_cri::{ContainerState, ContainerStatus};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Most lines that are sent together. Only lines that are available at once are combined.
+/// Maximum number of lines that are sent together. Only lines that are available at once are combined.
 const LINES_AT_ONCE_MAX: usize = 256;
 
 pub async fn get(

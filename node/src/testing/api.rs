@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{broadcast, watch};
 
-/// Most changes that a watch may be behind.
+/// Maximum number of changes that a watch may be behind.
 const CHANGES_MAX: usize = 16;
 
 /// One write.

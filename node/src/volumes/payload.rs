@@ -12,7 +12,7 @@ const DEFAULT_MODE: i32 = 0o644;
 /// Mode of a token that only its user or group may read.
 const TOKEN_MODE: u32 = 0o600;
 
-/// Most bytes of the generated files of one pod. Without a limit, a pod that contains a large value many times could fill
+/// Maximum size of the generated files of one pod. Without a limit, a pod that contains a large value many times could fill
 /// the memory.
 pub const FILES_BYTES_MAX: usize = 64 << 20;
 

@@ -62,7 +62,7 @@ pub struct Mvcc {
 /// Progress of removing compacted changes from the index.
 #[derive(Clone, Debug)]
 pub(crate) struct Sweep {
-    /// Compacted revision for this pass. It stays fixed during the pass, so that frequent compactions cannot starve the
+    /// Compacted revision for this scan. It stays fixed during the scan, so that frequent compactions cannot starve the
     /// last keys.
     pub(crate) target: i64,
     pub(crate) next: Bytes,

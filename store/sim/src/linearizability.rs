@@ -49,7 +49,7 @@ pub enum Verdict {
     Linearizable,
     /// There is no such order.
     Illegal {
-        /// Most operations that an order explained.
+        /// Length of the longest valid order of operations that was found.
         explained: usize,
     },
     /// The search took too many steps.

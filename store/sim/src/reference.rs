@@ -51,7 +51,7 @@ pub struct Entry {
     pub state: u64,
 }
 
-/// One member as an observer of its entries.
+/// Reports the entries that one member applies to the [`Reference`].
 struct Member {
     number: usize,
     reference: Arc<Reference>,

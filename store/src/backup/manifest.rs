@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The bucket of manifest and files.
 pub(super) const BUCKET: &str = "raftsman";
-/// Keys of files begin with this; behind the files, in order, comes the manifest.
+/// Keys of files begin with this; after the files, in order, comes the manifest.
 pub(super) const FILE_PREFIX: &[u8] = b"files/";
 /// Key of the manifest.
 pub(super) const MANIFEST_KEY: &[u8] = b"manifest";

@@ -2,7 +2,7 @@
 //!
 //! | bucket | key | value |
 //! |---|---|---|
-//! | `key` | revision: main, `_`, sub (big endian); `t` behind it if the change deleted the key | `mvccpb.KeyValue` |
+//! | `key` | revision: main, `_`, sub (big endian); `t` after it if the change deleted the key | `mvccpb.KeyValue` |
 //! | `lease` | id (big endian) | `leasepb.Lease` |
 //! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | revision, as above |
 

@@ -10,7 +10,7 @@ use super::manifest::AttachedFile;
 use super::save::{Saved, Source, save};
 use crate::local_store::LocalStore;
 
-/// Most backups at one time, for all clients together: each takes a thread, and keeps RocksDB from deleting old data.
+/// Maximum number of backups at one time, for all clients together: each takes a thread, and keeps RocksDB from deleting old data.
 /// Further ones are rejected.
 pub(crate) const BACKUPS_MAX: usize = 4;
 

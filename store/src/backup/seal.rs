@@ -1,6 +1,6 @@
-//! Writes and verifies the checksums behind the database and the hash at the end of a backup.
+//! Writes and verifies the checksums after the database and the hash at the end of a backup.
 //!
-//! The hash is in the last 32 bytes, behind a multiple of 512, where etcd's clients expect it. It shows if a file is intact. The
+//! The hash is in the last 32 bytes, after a multiple of 512, where etcd's clients expect it. It shows if a file is intact. The
 //! checksums of each MiB show where it is damaged.
 
 use sha2::{Digest, Sha256};
@@ -12,7 +12,7 @@ const PIECE_BYTES: usize = 1 << 20;
 const ALIGNMENT_BYTES: u64 = 512;
 /// Size of the hash.
 pub(super) const HASH_BYTES: u64 = 32;
-/// Behind the checksums: magic, size of a piece, number of pieces.
+/// After the checksums: magic, size of a piece, number of pieces.
 const FOOTER_BYTES: u64 = 16;
 const MAGIC: &[u8; 8] = b"RFTSMSUM";
 /// Bytes kept from the end of a file while it is hashed: enough for the checksums of 512 GiB.
@@ -38,7 +38,7 @@ pub enum DamageError {
     Read(#[from] io::Error),
 }
 
-/// Size of a file whose database has so many bytes, which are a multiple of [`ALIGNMENT_BYTES`].
+/// Size of a file whose database has this number of bytes, which is a multiple of [`ALIGNMENT_BYTES`].
 pub(super) fn sealed_bytes(database_bytes: u64) -> u64 {
     let sums = database_bytes.div_ceil(PIECE_BYTES as u64) * 4;
     database_bytes + (sums + FOOTER_BYTES).next_multiple_of(ALIGNMENT_BYTES) + HASH_BYTES

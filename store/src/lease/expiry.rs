@@ -133,7 +133,7 @@ struct Revocations {
 }
 
 impl Revocations {
-    /// When something is to be revoked, given the next deadline.
+    /// Time of the next revocation, given the next deadline of a lease.
     fn next(&self, deadline: Option<Instant>) -> Option<Instant> {
         let next = if self.uncertain.is_empty() { deadline? } else { Instant::now() };
         Some(self.retry_at.map_or(next, |at| next.max(at)))

@@ -157,7 +157,7 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// True if the host answers that nothing listens on the port of this URL.
+/// True if the host reports that nothing listens on the port of this URL.
 async fn refuses(url: &str) -> bool {
     let address = Endpoint::from_shared(url.to_owned()).ok().and_then(|endpoint| {
         let uri = endpoint.uri();

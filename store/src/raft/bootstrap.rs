@@ -39,7 +39,7 @@ use crate::peer::{Method, Target, Transport};
 use crate::state::State;
 use crate::watch_channel as watch;
 
-/// Timeout of a greeting.
+/// Timeout of a greeting, the message in which members exchange their state of the bootstrap.
 const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause between two rounds of greetings, unless a member reports something new.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +48,7 @@ const MISSING_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a Raft message waits for the end of a bootstrap that its sender has already finished.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a member cannot take part in the cluster.
+/// Errors that keep a member from taking part in the cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {
     /// The others know this member with another log.

@@ -2,7 +2,7 @@
 //!
 //! A checkpoint is made when the member that needs it responds, and transfers that run at the same time share it. It consists
 //! of hard links, but keeps the space of files that RocksDB has replaced since, so there are at most two: the latest, and
-//! one whose transfer is about to fail because the log behind it was purged.
+//! one whose transfer is about to fail because the log after it was purged.
 
 use parking_lot::Mutex;
 use std::io;
@@ -17,7 +17,7 @@ use super::types::{LogId, SnapshotMeta};
 use crate::state::State;
 
 /// An unused checkpoint is kept for this long: a transfer that failed is tried again, and a member that has just installed
-/// one needs the log behind it until it follows the leader.
+/// one needs the log after it until it follows the leader.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The checkpoints of this member.
@@ -87,7 +87,7 @@ impl Checkpoints {
         self.log.purged() <= checkpoint.covers.last_log_id
     }
 
-    /// The last entry that receivers of the latest checkpoint have: they need the log behind it.
+    /// The last entry that receivers of the latest checkpoint have: they need the log after it.
     pub(crate) fn needed_from(&self) -> Option<u64> {
         self.latest.lock().as_ref()?.checkpoint.covers.last_log_id.map(|id| id.index)
     }

@@ -40,7 +40,7 @@ pub enum DecodeError {
     /// A malformed command or response.
     #[error("malformed command: {0}")]
     Command(#[from] encoding::DecodeError),
-    /// Not what bincode expects.
+    /// bincode cannot decode the bytes.
     #[error("malformed record: {0}")]
     Malformed(#[from] bincode::Error),
     /// A membership that contradicts itself.

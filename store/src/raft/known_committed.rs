@@ -46,7 +46,7 @@ impl KnownCommitted {
         }
     }
 
-    /// Number of failed checks: votes that this member refused, or did not request for itself.
+    /// Number of failed checks: votes that this member denied, or did not request for itself.
     pub(crate) fn rejections(&self) -> u64 {
         self.rejections.load(Ordering::Relaxed)
     }

@@ -156,7 +156,7 @@ impl Leadership {
         (self.state.applied()?.leader_id.term == term).then_some(term)
     }
 
-    /// True if this member can answer linearizable reads by itself: it is the only voter, leads, and has applied what it
+    /// True if this member can serve linearizable reads by itself: it is the only voter, leads, and has applied what it
     /// committed before it led.
     pub(crate) fn is_alone_and_ready(&self) -> bool {
         let term = {
@@ -169,7 +169,7 @@ impl Leadership {
         self.state.applied().is_some_and(|applied| applied.leader_id.term == term)
     }
 
-    /// Waits for a change of leader, or, while leading without being ready, of what is applied.
+    /// Waits for a change of leader. A leader that is not ready yet also wakes when an entry is applied.
     pub(crate) async fn changed(&mut self) {
         let waits_for_apply = self.is_leader() && self.ready_term().is_none();
         tokio::select! {

@@ -16,9 +16,9 @@ const LEARNERS_MAX: usize = 1;
 const JOINING_MAX: usize = 4;
 /// Entries that a learner may lack when it becomes a voter. From then on, writes may have to wait for it.
 const LAG_ENTRIES_MAX: u64 = 1_000;
-/// Most bytes of the name and of each URL of a member.
+/// Maximum size of the name and of each URL of a member.
 const TEXT_BYTES_MAX: usize = 1 << 10;
-/// Most URLs of a member.
+/// Maximum number of URLs of a member.
 const URLS_MAX: usize = 16;
 
 /// A change of the members. Members send it to the leader.

@@ -25,7 +25,7 @@ use super::types::{Node, TypeConfig, Vote};
 use crate::inputs::Inputs;
 use crate::peer::{CallError, Method, Target, Transport};
 
-/// Replication may wait longer than a heartbeat interval: the answer comes after the follower's sync.
+/// Replication may wait longer than a heartbeat interval: the response comes after the follower's sync.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Pause before a snapshot is sent again to a member that had responded; doubled with each failure.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -214,7 +214,7 @@ pub(crate) fn decode_append(message: &Bytes, supported: u8) -> Result<AppendEntr
     })
 }
 
-/// Answer to an append.
+/// Response to an append.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendReply {
     Success,
@@ -271,7 +271,7 @@ impl From<VoteMessage> for VoteRequest<TypeConfig> {
     }
 }
 
-/// Answer to a request for a vote.
+/// Response to a request for a vote.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct VoteReply {
     vote: VoteRecord,
@@ -309,7 +309,7 @@ impl From<TransferMessage> for TransferLeaderRequest<TypeConfig> {
     }
 }
 
-/// Answer to a request to take over.
+/// Response to a request to take over.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum TransferReply {
     Accepted,

@@ -15,7 +15,7 @@ use crate::error::StartError;
 use crate::metrics::Metrics;
 use crate::state::State;
 
-/// Log position of a restored state. The log begins behind it.
+/// Log position of a restored state. The log begins after it.
 pub(crate) const RESTORED_POSITION: LogIdRecord = LogIdRecord { term: 0, index: 1 };
 
 /// Creates the log of a restored member, and returns its id.

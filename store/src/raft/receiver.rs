@@ -53,7 +53,7 @@ impl Drop for KeptLog {
 struct Incoming {
     id: u64,
     heard_at: Instant,
-    /// Last entry that this member had applied at the beginning: the log behind it is needed after a repair.
+    /// Last entry that this member had applied at the beginning: the log after it is needed after a repair.
     applied: u64,
     files: Arc<Mutex<Files>>,
 }

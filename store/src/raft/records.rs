@@ -38,7 +38,7 @@ fn encode_members<T: Serialize>(kind: &[u8], record: &T, membership: &Membership
     out.into()
 }
 
-/// Reads what [`encode_members`] wrote behind the version and the kind.
+/// Reads what [`encode_members`] wrote after the version and the kind.
 fn decode_members<T: DeserializeOwned>(version: u8, body: &[u8]) -> Result<(T, BTreeMap<u64, Joined>), DecodeError> {
     match version {
         ..VERSION_WITH_JOINED => Ok((bincode::deserialize(body)?, BTreeMap::new())),

@@ -1,4 +1,4 @@
-//! Decides how much of the log is kept behind the flushed state.
+//! Decides how much of the log is kept although the flushed state contains it.
 //!
 //! Members that are behind catch up from the log, or else need a snapshot of everything. So the log is kept for members
 //! that were briefly away, for live followers, and for those that receive a snapshot; each up to a limit in bytes, beyond
@@ -16,7 +16,7 @@ pub(crate) struct Retention {
     pub(crate) away_entries: u64,
     /// Bytes kept for live followers, if the state is not larger than that.
     pub(crate) follower_bytes: u64,
-    /// A follower that has not answered for this long is away.
+    /// A follower that has not responded for this long counts as down.
     pub(crate) silence_max: Duration,
 }
 

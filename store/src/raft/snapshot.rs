@@ -56,7 +56,7 @@ pub(super) enum Message {
     Repair { id: u64, meta: SnapshotMetaRecord },
 }
 
-/// Answer to [`Message::End`].
+/// Response to [`Message::End`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Installed {
     pub(super) vote: VoteRecord,
@@ -74,7 +74,7 @@ pub(crate) enum SendError {
     /// The checkpoint cannot be made or read.
     #[error("cannot read the state: {0}")]
     Local(#[from] io::Error),
-    /// The log behind the checkpoint was purged: the receiver would need another one at once.
+    /// The log after the checkpoint was purged: the receiver would need another one at once.
     #[error("the log behind the snapshot was purged before it arrived")]
     Outdated,
 }
@@ -146,7 +146,7 @@ pub(super) async fn send_repair(
     transfer(transport, target, id, checkpoints, position, |id, meta| Message::Repair { id, meta }).await.map(drop)
 }
 
-/// Sends a checkpoint that covers `position`, and then the message of `end`. Returns the answer to that.
+/// Sends a checkpoint that covers `position`, and then the message of `end`. Returns the response to that.
 async fn transfer(
     transport: &dyn Transport,
     target: &Target,

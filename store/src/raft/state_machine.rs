@@ -38,11 +38,11 @@ impl StateMachine {
         Self { state, lessor, checkpoints, log }
     }
 
-    /// Replaces a damaged database by a snapshot, and applies the entries behind it again. Must run in the task that applies
+    /// Replaces a damaged database by a snapshot, and applies the entries after it again. Must run in the task that applies
     /// entries.
     ///
     /// # Errors
-    /// The log behind the snapshot is gone, in which case nothing was replaced. After another error the next entry does not follow,
+    /// The log after the snapshot is gone, in which case nothing was replaced. After another error the next entry does not follow,
     /// and the process ends.
     pub(super) async fn replace(mut self, snapshot: PreparedSnapshot) -> io::Result<()> {
         let (covered, applied) = (snapshot.meta().last_log_id, self.state.position().last);

@@ -55,7 +55,7 @@ pub(crate) struct Outcomes {
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// How a member is reached; part of the replicated membership.
+/// Name and peer URLs of a member; part of the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Node {
     /// Name from the configuration.

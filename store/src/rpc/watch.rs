@@ -150,7 +150,7 @@ impl Session {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
-            // etcd does not answer where nothing is watched.
+            // etcd sends no response if the stream has no watches.
             Some(RequestUnion::ProgressRequest(_)) => self.progress_wanted = !self.watches.is_empty(),
             None => {}
         }

@@ -151,7 +151,7 @@ impl Process {
         self.inner.disk_full.store(full, Ordering::Relaxed);
     }
 
-    /// Ends the process just before the change of a file that is so many changes ahead, from 1.
+    /// Ends the process just before the n-th change of a file from now; 1 is the next one.
     pub fn kill_at_write(&self, writes_ahead: u64) {
         self.inner.writes_left.store(writes_ahead, Ordering::Relaxed);
     }

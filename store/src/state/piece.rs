@@ -15,11 +15,11 @@ const BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
     pub(crate) from: Revision,
-    /// The first revision behind it.
+    /// The first revision after it.
     pub(crate) to: Revision,
     /// The compacted revision, on which the rows depend.
     pub(crate) compacted: i64,
-    /// There is no further row behind it.
+    /// There is no further row after it.
     pub(crate) is_last: bool,
 }
 

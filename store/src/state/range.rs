@@ -60,7 +60,7 @@ impl State {
         }
     }
 
-    /// Fetches a part of what was chosen.
+    /// Reads the rows that `plan` has selected from the database.
     pub(crate) fn fetch_now(&self, plan: RangePlan) -> Result<pb::RangeResponse> {
         let at = plan.at();
         match plan.fetch(&*self.generation()) {

@@ -197,7 +197,7 @@ async fn a_snapshot_over_etcds_wire_ends_with_its_hash_and_can_be_restored() {
     let pieces: Vec<pb::SnapshotResponse> = server_stream(&channel, path, pb::SnapshotRequest {}).await.unwrap();
     member.shut_down().await;
     let file: Vec<u8> = pieces.iter().flat_map(|piece| piece.blob.iter().copied()).collect();
-    // etcd's clients look for a hash behind a multiple of 512 bytes.
+    // etcd's clients look for a hash after a multiple of 512 bytes.
     assert_eq!(file.len() % 512, 32);
     let mut remaining = file.len() as u64;
     for piece in &pieces {

@@ -387,7 +387,7 @@ async fn bug_20221_a_watch_in_the_future_is_silent_until_its_start() {
     assert_eq!(revisions_until(&mut watch, last).await, (start..=last).collect::<Vec<_>>());
 }
 
-/// etcd 20418: the answer to a request for a read index was used for a later read, which then returned old data.
+/// etcd 20418: the response to a request for a read index was used for a later read, which then returned old data.
 // proves: ST-40
 // proves: ST-06
 #[tokio::test(flavor = "multi_thread")]

@@ -124,12 +124,12 @@ pub(crate) struct Net {
     gates: Mutex<Vec<Arc<Gate>>>,
 }
 
-/// Holds calls or their answers back.
+/// Delays calls or their responses.
 pub(crate) struct Gate {
     pub(crate) method: Method,
     /// The called member; `None` for all.
     pub(crate) target: Option<u64>,
-    /// Holds the answers back, not the calls.
+    /// True if the responses are delayed instead of the calls.
     pub(crate) holds_answers: bool,
     /// One for each call that passes. All pass once this is closed.
     pub(crate) permits: Semaphore,
@@ -171,12 +171,12 @@ impl Net {
         *self.observer.lock() = Some(Arc::new(observer));
     }
 
-    /// Lets only so many snapshot calls pass, until more permits are added.
+    /// Lets only this number of snapshot calls pass, until more permits are added.
     pub(crate) fn hold_snapshots(&self, calls: usize) -> Arc<Gate> {
         self.hold(Method::Snapshot, None, false, calls)
     }
 
-    /// Lets only so many calls, or answers to calls, pass.
+    /// Lets only this number of calls, or of responses, pass.
     pub(crate) fn hold(&self, method: Method, target: Option<u64>, holds_answers: bool, calls: usize) -> Arc<Gate> {
         let permits = Semaphore::new(calls);
         let gate = Arc::new(Gate { method, target, holds_answers, permits, reached: AtomicUsize::new(0) });
@@ -270,7 +270,7 @@ impl Cluster {
         Self::of(3, adjust)
     }
 
-    /// So many members that were never started.
+    /// Creates a cluster of `initial` members and starts none of them.
     pub(crate) fn of(initial: usize, adjust: fn(&mut Config)) -> Self {
         let (directories, members, supervisors) = Default::default();
         let mut cluster = Self { net: Arc::default(), directories, members, supervisors, initial, adjust };
@@ -302,7 +302,7 @@ impl Cluster {
         members.into_iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
     }
 
-    /// Waits until the cluster has so many voters.
+    /// Waits until the cluster has this number of voters.
     pub(crate) async fn until_voters(&self, count: usize) {
         eventually("the new members are voters", || async {
             let index = self.members.iter().position(Option::is_some)?;

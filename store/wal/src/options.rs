@@ -61,7 +61,7 @@ pub enum Writing {
     Thread,
     /// The caller of [`crate::Log::write_queued`], for tests that control every step.
     Manual,
-    /// The code to which the callback hands the write, for simulations that model the latency of the disk.
+    /// A callback that decides when each write runs, for simulations that model the latency of the disk.
     Scheduled(Schedule),
 }
 

@@ -1,4 +1,4 @@
-//! Tests of informers against a server that answers each watch with prepared events.
+//! Tests of informers against a server that responds to each watch with prepared events.
 
 use super::*;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use tower::service_fn;
 
 type Events = BoxStream<'static, Value>;
 
-/// Answers each watch with the next events, and leaves further watches open without events.
+/// Responds to each watch with the next events, and leaves further watches open without events.
 #[derive(Clone, Default)]
 struct Server {
     watches: Arc<Mutex<VecDeque<Events>>>,

@@ -1,7 +1,7 @@
 //! The seats of one priority level, and the queues in which its requests wait for them.
 //!
 //! The queues share the seats fairly: the request runs next that would end first if all queues that have requests were
-//! served at the same rate. The progress of that imagined service is the virtual time, in seat-seconds per queue. Each queue
+//! served at the same rate. The progress of that ideal service is the virtual time, in seat-seconds per queue. Each queue
 //! has a position in it, which advances by the work of its requests (fair queuing, as in kube-apiserver).
 //!
 //! Every call takes the current time and first frees the seats whose time has ended. Requests that leave a queue are
@@ -31,9 +31,9 @@ const IDLE_QUEUES_MAX: usize = 32;
 pub enum Mode {
     /// Seats are counted, but not limited.
     Exempt,
-    /// They are rejected.
+    /// The requests are rejected.
     Reject,
-    /// They wait.
+    /// The requests wait in queues.
     Queue {
         queues: u32,
         /// Number of candidate queues of a flow.
@@ -94,7 +94,7 @@ pub struct QueueSet<T> {
     ends: BTreeSet<(Duration, Key)>,
     now: Duration,
     virtual_time: f64,
-    /// The queue whose request ran last; the search for the next one begins behind it.
+    /// The queue whose request ran last; the search for the next one begins after it.
     last_queue: u32,
     arrivals: usize,
     waiting: usize,

@@ -2,7 +2,7 @@
 //!
 //! Two flows rarely have all candidates in common, so a flow that fills its own queues leaves most others a free one.
 
-/// The most candidates that a flow can have: a valid priority level uses at most 60 bits of the hash.
+/// Maximum number of candidates that a flow can have: a valid priority level uses at most 60 bits of the hash.
 pub const HAND_MAX: usize = 15;
 
 /// Fills `hand` with different queues below `queues`, in ascending order. It must not be longer than `queues`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The most seats of one request.
+/// Maximum number of seats of one request.
 pub const SEATS_MAX: u32 = 10;
 /// Objects that a list can process for one seat.
 const OBJECTS_PER_SEAT: u64 = 100;
@@ -70,7 +70,7 @@ impl Work {
     }
 }
 
-/// The most seats that a request gets in a level with these nominal seats and `hand` candidate queues.
+/// Maximum number of seats that a request gets in a level with these nominal seats and `hand` candidate queues.
 pub fn seats_max(nominal_seats: u32, hand: usize) -> u32 {
     let part = (f64::from(nominal_seats) * LEVEL_PART).ceil() as u32;
     part.min(nominal_seats / (hand as u32).max(1)).clamp(1, SEATS_MAX)

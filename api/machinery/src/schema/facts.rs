@@ -114,7 +114,7 @@ pub struct Field {
     pub nullable: bool,
     /// The documented default.
     pub default: Option<Box<Value>>,
-    /// How a list merges when it is applied.
+    /// The merge rule of a list for server-side apply.
     pub list: Option<ListKind>,
     /// Keys of a list that is a map, for server-side apply.
     pub map_keys: Vec<Box<str>>,

@@ -1,4 +1,4 @@
-//! Pruning and defaults.
+//! Removes unknown fields from a custom object and sets the defaults of its schema.
 
 use super::{At, Node, OBJECT_META, RESOURCE_FIELDS};
 use crate::codec::{COMPLAINTS_MAX, DECODED_BYTES_MAX};
@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Length of all defaults of one object. Further ones are not set: the object is then too large for the store anyway. Without
 /// a limit, a long list of empty items would multiply a large default.
 const DEFAULTS_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Maps with fields in one object, after which no defaults are set. Each needs more than 512 bytes, so no request has that many.
+/// Maximum number of non-empty maps in an object with defaults. Each takes more than 512 bytes, so no request has that many.
 const MAPS_MAX: usize = DECODED_BYTES_MAX / 512;
 /// Doubles represent all integers up to this one exactly.
 const WHOLE_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
@@ -116,6 +116,7 @@ impl Node {
     }
 }
 
+/// The growth of one object by defaults, for [`DEFAULTS_BYTES_MAX`] and [`MAPS_MAX`].
 #[derive(Default)]
 struct Used {
     bytes: usize,

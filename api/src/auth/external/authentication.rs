@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Longer tokens are rejected without a look at them.
+/// Longer tokens are rejected without being parsed.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// Reviews that run or wait. Further tokens that are not cached are rejected.
 const REVIEWS_MAX: usize = 256;

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Either of the two kinds.
+/// ValidatingAdmissionPolicyBinding or MutatingAdmissionPolicyBinding.
 #[derive(Debug)]
 pub struct PolicyBinding {
     info: &'static KindInfo,

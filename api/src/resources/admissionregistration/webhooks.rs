@@ -31,7 +31,7 @@ const EXCLUDED: [(&str, &str); 6] = [
     ("authorization.k8s.io", "subjectaccessreviews"),
 ];
 
-/// Either of the two kinds.
+/// ValidatingWebhookConfiguration or MutatingWebhookConfiguration.
 #[derive(Debug)]
 pub struct WebhookConfiguration {
     info: &'static KindInfo,

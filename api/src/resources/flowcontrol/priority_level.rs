@@ -133,7 +133,7 @@ impl Strategy for PriorityLevelConfiguration {
     }
 }
 
-/// The fields that depend on a type are set for that type only.
+/// Validates that `exempt`, `limited` and `queuing` are set only for their `type`.
 fn validate_union(spec: &Value, path: &Path, errors: &mut ErrorList) {
     let kind = text(spec, "type");
     if has(spec, "exempt") && kind != "Exempt" {
@@ -156,6 +156,7 @@ fn validate_union(spec: &Value, path: &Path, errors: &mut ErrorList) {
     }
 }
 
+/// Validates that a mandatory level (`exempt`, `catch-all`) keeps its built-in spec.
 fn validate_fixed(object: &Value, path: &Path, errors: &mut ErrorList) {
     let fixed = defaults::priority_levels().into_iter().find(|fixed| fixed.mandatory && fixed.name == name(object));
     let Some(fixed) = fixed else { return };

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const LAG_MAX: Duration = Duration::from_secs(60);
 /// Minimum rate at which a client has to read the initial events.
 const READ_BYTES_PER_SECOND_MIN: usize = 16 * 1024;
-/// Interval at which slow clients are looked for.
+/// Time between two checks for slow clients.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 type Map = OrdMap<Bytes, Arc<Stored>>;

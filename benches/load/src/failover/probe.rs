@@ -38,7 +38,7 @@ impl Writes {
         Self { latest, _tasks: tasks }
     }
 
-    /// Waits for the first success of a put that was sent after `time`, and returns when it was answered.
+    /// Waits for the first success of a put that was sent after `time`, and returns the time of its response.
     pub(super) async fn first_sent_after(&mut self, time: Instant) -> Result<Instant> {
         let success = self.latest.wait_for(|success| success.sent > time).await.context("all writers have ended")?;
         Ok(success.answered)

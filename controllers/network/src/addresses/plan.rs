@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Most addresses of a load balancer. Each is a frontend in the proxy of every node.
+/// Maximum number of addresses of a load balancer. Each is a frontend in the proxy of every node.
 const ADDRESSES_MAX: usize = 16;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 

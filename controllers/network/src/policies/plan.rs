@@ -18,7 +18,7 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 1_000_000;
 /// A rule counts as at least this size, which limits the rules in the kernel.
 const RULE_BYTES_MIN: usize = 2000;
-/// Most comparisons for one policy.
+/// Maximum number of comparisons for one policy.
 const STEPS_MAX: usize = 2_000_000;
 
 pub(super) struct Cluster<'a> {

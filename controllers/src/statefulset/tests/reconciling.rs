@@ -151,7 +151,7 @@ async fn only_the_pod_of_a_claim_that_is_about_to_be_deleted_waits() {
     cluster.reconcile().await;
     assert_eq!(pods(), ["/db-0", "/db-2", "/db-3", "/db-4"]);
 
-    // Somebody keeps the claim.
+    // Another client keeps the claim.
     let wait = || tokio::time::sleep(std::time::Duration::from_secs(10));
     controller::start(&cluster.context);
     for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! The complete history of the store as a watcher saw it, and its comparison with what the clients were promised.
+//! The complete history of the store as a watcher saw it, and its comparison with the responses that the clients got.
 
 use super::load::{COUNTER, PREFIX, Promise, Record, value};
 use anyhow::{Context, Result, bail, ensure};
@@ -106,8 +106,8 @@ impl History {
         keys.collect()
     }
 
-    /// Writes that broke their promise. An acknowledged write happens once and at the acknowledged revision, a rejected one
-    /// never, one with unknown outcome at most once.
+    /// Writes whose effect contradicts their response. An acknowledged write happens once and at the acknowledged revision,
+    /// a rejected one never, one with unknown outcome at most once.
     pub(crate) fn violations(&self, records: &[Record]) -> Vec<String> {
         let none = Events::default();
         let mut violations = Vec::new();

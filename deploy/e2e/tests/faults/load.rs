@@ -1,6 +1,6 @@
 //! Clients that write keys of their own once, delete most of them, and increment a shared counter.
 //!
-//! Every request is sent once. A client records what it was promised: done, not done, or unknown.
+//! Every request is sent once. A client records the outcome: done, not done, or unknown.
 
 use super::fault::MEMBERS;
 use anyhow::{Context, Result, ensure};

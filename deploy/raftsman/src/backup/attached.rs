@@ -10,7 +10,7 @@ use store::backup::AttachedFile;
 const PKI: &str = "pki";
 /// Largest file that is included: certificates and keys are far smaller.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Most files; each server of a cluster has six.
+/// Maximum number of files; each server of a cluster has six.
 const FILES_MAX: usize = 10_000;
 
 /// Reads a server's keys, certificates and settings. A store alone has none.

@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Limit of the write rate: the store uses the same disk.
 const BYTES_PER_SECOND_MAX: u64 = 32 << 20;
 /// A backup leaves a tenth of the disk free, but at least and at most this much. The lower limit is above the one at which
-/// the store refuses writes (`store::config`).
+/// the store rejects writes (`store::config`).
 const RESERVE_BYTES: RangeInclusive<u64> = 1 << 30..=2 << 30;
 const EXTENSION: &str = "backup";
 /// Times in names of files; they sort like the times.

@@ -41,6 +41,7 @@ fn oidc(settings: &Settings) -> Result<Option<Value>> {
         .transpose()
         .context("failed to read --oidc-ca-file")?;
     let claim = settings.oidc_username_claim.as_deref().unwrap_or("sub");
+    // As in kube-apiserver, names other than e-mail addresses get the issuer as their prefix, and `-` means no prefix.
     let prefix = match settings.oidc_username_prefix.as_deref().unwrap_or_default() {
         "" if claim != "email" => format!("{url}#"),
         "-" => String::new(),

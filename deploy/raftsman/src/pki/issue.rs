@@ -25,7 +25,7 @@ pub(crate) enum Use {
     Client,
     /// Server authentication.
     Server,
-    /// Both, for the members of the store.
+    /// Server and client authentication, for the members of the store.
     Both,
 }
 

@@ -84,7 +84,7 @@ impl Facts {
 pub(super) fn split(pem: &str) -> Vec<String> {
     let part = |part: &str| part.find(BEGIN).map(|begin| format!("{}{END}\n", &part[begin..]));
     let mut parts: Vec<&str> = pem.split(END).collect();
-    // The text behind the last certificate.
+    // The text after the last certificate.
     parts.pop();
     parts.into_iter().filter_map(part).collect()
 }

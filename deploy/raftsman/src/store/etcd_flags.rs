@@ -127,7 +127,7 @@ const REJECTED: &[(&str, &str, &str)] = &[
     ("tls-min-version", "TLS1.2", "connections with TLS 1.2 would be accepted"),
 ];
 
-/// How a flag is written and handled.
+/// The syntax and the handling of a flag.
 #[derive(Clone, Copy)]
 struct Flag {
     has_value: bool,

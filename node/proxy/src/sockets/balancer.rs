@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Most clients of a frontend whose backend is remembered. Further ones have no affinity.
+/// Maximum number of clients of a frontend whose backend is remembered. Further ones have no affinity.
 const CLIENTS_MAX: usize = 4096;
 
 pub(super) struct Balancer {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// Longest status line and headers that are read.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
-/// Most requests, including those after redirects, as in Go's HTTP client.
+/// Maximum number of requests, including those after redirects, as in Go's HTTP client.
 const REQUESTS_MAX: usize = 10;
 /// Status codes of redirects, which Go's HTTP client follows if the response has a `Location` header.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];

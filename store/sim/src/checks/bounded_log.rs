@@ -12,7 +12,7 @@ const FURTHER_SEGMENTS_MAX: u64 = 4;
 pub(super) fn check(cluster: &Cluster) -> Result<(), String> {
     for (number, running) in cluster.all_running() {
         let bytes = cluster.disk(number).allocated();
-        // For a while after a snapshot, the log behind it is kept as long as it is not larger than the state.
+        // For a while after a snapshot, the log after it is kept as long as it is not larger than the state.
         let for_followers = running.member.status().state_bytes.max(FOLLOWER_LOG_BYTES);
         let for_absent = CATCH_UP_ENTRIES * BLOCK_BYTES;
         let limit = UNFLUSHED_BYTES_MAX + for_absent + for_followers + FURTHER_SEGMENTS_MAX * SEGMENT_BYTES;

@@ -18,12 +18,12 @@ use crate::history::{Received, Watch};
 
 /// A watcher changes to another member after at most this time.
 const WATCH_TIME_MAX: Duration = Duration::from_secs(8);
-/// Some watches begin up to so many revisions before the last known one, which may be compacted.
+/// Some watches begin up to this number of revisions before the last known one, which may be compacted.
 const OLDER_REVISIONS_MAX: i64 = 300;
 /// Longest time until a watcher requests progress.
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// Opens one watch after another; each begins behind the last event of the one before, or earlier.
+/// Opens one watch after another; each begins after the last event of the one before, or earlier.
 pub(super) async fn run(clients: Arc<Clients>, watcher: usize, mut random: StdRng, stop: CancellationToken) {
     let mut next = 1;
     while !stop.is_cancelled() {

@@ -23,7 +23,7 @@ pub(super) const IS_BUCKET: u32 = 0x01;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// Of a meta page behind its header: magic, version, page size, flags, root bucket, freelist, number of pages, transaction.
+/// Size of a meta page without its header: magic, version, page size, flags, root bucket, freelist, page count, transaction.
 const META_BYTES: usize = 56;
 
 /// Content of a meta page.
@@ -43,7 +43,7 @@ impl Meta {
     /// Length of the beginning of a page that contains the meta page.
     pub(super) const END: usize = HEADER_BYTES + META_BYTES + 8;
 
-    /// The meta page, behind its header.
+    /// The meta page, after its header.
     pub(super) fn encode(&self, freelist: u64) -> Vec<u8> {
         let mut out = Vec::with_capacity(META_BYTES + 8);
         for number in [MAGIC, VERSION, self.page_bytes, 0] {

@@ -12,7 +12,7 @@ use super::page::{
 
 /// A node is written when it has reached this size. Larger than a page, so that the list of a tree's leaves stays small.
 const NODE_BYTES: usize = 16 * PAGE_BYTES;
-/// Most elements of a page: their number has 16 bits, and bbolt reserves the highest number.
+/// Maximum number of elements of a page: their number has 16 bits, and bbolt reserves the highest number.
 const ELEMENTS_MAX: usize = 0xFFFE;
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;

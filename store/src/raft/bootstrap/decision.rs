@@ -19,7 +19,7 @@ pub(super) struct Report {
 /// The next step of the bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Greet again: a member is missing or has not agreed yet.
+    /// Repeat the exchange of greetings: a member is missing or has not agreed yet.
     Wait,
     /// Agree to these logs, durably.
     Agree(Logs),

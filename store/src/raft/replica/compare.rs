@@ -22,13 +22,13 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(5);
 /// A question to another member.
 #[derive(Serialize, Deserialize)]
 enum Question {
-    /// The hash of a part of the history: first revision, the first one behind it, and the compacted revision.
+    /// The hash of a part of the history: first revision, the first one after it, and the compacted revision.
     Hash { from: (i64, i64), to: (i64, i64), compacted: i64 },
     /// Reports to the member that its database is damaged.
     Suspend,
 }
 
-/// A member's answer to a comparison.
+/// A member's response to a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Finding {
     Hash(u32),
@@ -58,7 +58,7 @@ impl Replica {
         .await
     }
 
-    /// Answers the question of the leader.
+    /// Handles the leader's request for a comparison.
     pub(super) async fn handle_compare(&self, request: &Bytes) -> Result<Bytes, String> {
         let question: Question = codec::decode(request).map_err(|error| error.to_string())?;
         let finding = match question {

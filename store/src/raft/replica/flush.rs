@@ -12,7 +12,7 @@ use crate::raft::retention::RetentionInput;
 const FLUSH_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
-    /// Makes the state durable as it is and purges the log that no member needs any more.
+    /// Writes the current state to disk and purges the log that no member needs any more.
     pub(crate) async fn flush(&self) -> Result<(), String> {
         let state = Arc::clone(&self.state);
         let flushed = crate::blocking::run(move || state.flush()).await.map_err(|error| error.to_string())?;

@@ -37,7 +37,7 @@ impl Replica {
         }
     }
 
-    /// Answers a question about a lease as the leader, after a quorum has confirmed that this member leads.
+    /// Handles a request about a lease as the leader, after a quorum has confirmed that this member leads.
     pub(super) async fn lease_here(&self, question: LeaseRequest) -> Result<Option<i64>, Error> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {

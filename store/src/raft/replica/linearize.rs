@@ -1,4 +1,4 @@
-//! Waits until this member can answer linearizable reads from its own state.
+//! Waits until this member can serve linearizable reads from its own state.
 
 use store_client::Error;
 use tokio::sync::oneshot;

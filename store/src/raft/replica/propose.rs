@@ -63,7 +63,7 @@ impl Replica {
         outcome_in_term(self.enqueue(operation, true, Some(term))).await
     }
 
-    /// Queues a command and waits for its answer, for as long as that takes.
+    /// Queues a command and waits for its response, for as long as that takes.
     pub(super) async fn submit(&self, operation: Operation, as_leader: bool) -> ProposalResponse {
         let failed = |error| ProposalResponse::Outcome(Err(error), 0);
         match self.enqueue(operation, as_leader, None) {

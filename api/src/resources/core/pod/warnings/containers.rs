@@ -70,7 +70,7 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// How it collides with another port of the same number and protocol.
+    /// Describes the conflict with another port of the same number and protocol.
     fn conflict(&self, other: &Self) -> Option<&'static str> {
         let is_same_host_port = self.host_port == other.host_port;
         if is_same_host_port && self.host_address == other.host_address {
