@@ -79,7 +79,9 @@ fn find<O: Resource<DynamicType = ()>>(
     });
     let data = data(template);
     let last = revisions.last().map_or(0, |revision| number(revision));
-    let Some(at) = revisions.iter().rposition(|revision| revision.data.0 == data) else {
+    // Other controllers encode the same template differently: before 1.34, kube-controller-manager wrote `creationTimestamp: null`.
+    let equivalent = || revisions.iter().rposition(|revision| template_of(revision).as_ref() == Some(template));
+    let Some(at) = revisions.iter().rposition(|revision| revision.data.0 == data).or_else(equivalent) else {
         let hash = template::hash(template, source.collisions);
         let mut labels: Labels =
             template.metadata.as_ref().and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
@@ -167,6 +169,12 @@ fn number(revision: &ControllerRevision) -> i64 {
     revision.revision.unwrap_or(0)
 }
 
+/// The pod template that a revision restores.
+pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    // Unknown fields such as `$patch` are ignored.
+    serde_json::from_value(revision.data.0.pointer("/spec/template")?.clone()).ok()
+}
+
 /// A strategic merge patch that restores the template.
 fn data(template: &PodTemplateSpec) -> Value {
     let mut template = serde_json::to_value(template).expect("a template has string keys only");
@@ -180,7 +188,8 @@ mod tests {
     use k8s_openapi::api::apps::v1::DaemonSet;
 
     fn template(image: &str) -> PodTemplateSpec {
-        serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "image": image}]}})).unwrap()
+        let spec = json!({"containers": [{"name": "c", "image": image}]});
+        serde_json::from_value(json!({"metadata": {"labels": {"app": "a"}}, "spec": spec})).unwrap()
     }
 
     fn revision(image: &str, number: i64) -> Arc<ControllerRevision> {
@@ -210,6 +219,13 @@ mod tests {
         let Found::Current(history, None) = search("b", &revisions) else { panic!("it is the newest one") };
         assert_eq!((number(&history.current), history.old.len()), (2, 1));
         assert!(matches!(search("a", &revisions), Found::Current(_, Some(3))));
+    }
+
+    #[test]
+    fn a_revision_of_an_older_kube_controller_manager_is_recognized() {
+        let mut old = ControllerRevision::clone(&revision("a", 1));
+        old.data.0["spec"]["template"]["metadata"]["creationTimestamp"] = Value::Null;
+        assert!(matches!(search("a", &[Arc::new(old)]), Found::Current(_, None)));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use api_client::{Delta, Key, Queue, Recorder, Writes};
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client};
 use serde_json::json;
@@ -131,7 +131,7 @@ impl Controller {
         let Some(history) = self.history(&set, &key, &sets, &revisions).await? else { return Ok(Next::Retry) };
         let pods = self.pods(&set, &key, &sets).await?;
         let current = current_revision(&set, &history);
-        let template = template_of(current).ok_or_else(|| {
+        let template = history::template_of(current).ok_or_else(|| {
             Failure(format!("ControllerRevision {} contains no pod template", name(&current.metadata)))
         })?;
         let observed = Observed {
@@ -319,12 +319,6 @@ impl Controller {
 fn current_revision<'a>(set: &StatefulSet, history: &'a History) -> &'a ControllerRevision {
     let current = set.status.as_ref().and_then(|status| status.current_revision.as_ref());
     history.old.iter().find(|revision| revision.metadata.name.as_ref() == current).unwrap_or(&history.current)
-}
-
-/// The pod template that a revision restores.
-fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    // Unknown fields such as `$patch` are ignored.
-    serde_json::from_value(revision.data.0.pointer("/spec/template")?.clone()).ok()
 }
 
 /// Deletes the oldest revisions above the limit. Those in use do not count.
