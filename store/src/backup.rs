@@ -8,6 +8,7 @@
 
 mod archive;
 mod bolt;
+mod contents;
 mod manifest;
 mod restore;
 pub(crate) mod rows;
@@ -20,6 +21,7 @@ mod survivor;
 pub(crate) use running::BACKUPS_MAX;
 
 pub use archive::{Archive, OpenError};
+pub use contents::Contents;
 pub use manifest::{AttachedFile, Manifest};
 pub use restore::{Origin, RestoreError, Restored, restore};
 pub use running::Backups;

@@ -1,14 +1,17 @@
 //! Reads a backup.
 
+use prost::Message;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use store_mvcc::{LeaseRecord, Meta, Mvcc, Restore, Revision};
 use store_types::etcdserverpb::RangeRequest;
-use store_types::version;
+use store_types::{KeyValue, version};
 
 use super::bolt::{Bucket, Reader};
+use super::contents::Contents;
 use super::manifest::{AttachedFile, BUCKET, FILE_PREFIX, FORMAT, MANIFEST_KEY, Manifest};
 use super::rows::{
     FINISHED_COMPACTION, KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION, decode_change, decode_lease,
@@ -133,6 +136,30 @@ impl Archive {
         })?;
         self.changes(0, |revision, row| state.row(revision, row).map_err(|error| invalid(error.to_string())))?;
         count_keys(&state.finish())
+    }
+
+    /// The keys at the backup's revision in their order, and the leases.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn contents(&self) -> io::Result<Contents> {
+        let (mut pairs, mut leases) = (BTreeMap::new(), BTreeMap::new());
+        self.reader.each(&self.changes, |key, value| {
+            let (revision, is_deleted) = parse_revision(key)?;
+            let pair = KeyValue::decode(value)
+                .map_err(|error| invalid(format!("value of revision {}: {error}", revision.main)))?;
+            if is_deleted {
+                pairs.remove(&pair.key);
+            } else if !pair.key.is_empty() {
+                pairs.insert(pair.key.clone(), KeyValue { mod_revision: revision.main, ..pair });
+            }
+            Ok(())
+        })?;
+        self.leases(|lease| {
+            leases.insert(lease.id, lease.ttl_seconds);
+            Ok(())
+        })?;
+        Ok(Contents { revision: self.revision(), pairs: pairs.into_values().collect(), leases })
     }
 
     /// Calls `each` with all changes as the backend stores them, in order, with their revisions raised by `raise`.

@@ -35,7 +35,7 @@ const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     nonce: u64,
-    raise: i64,
+    pub(super) raise: i64,
 }
 
 /// A finished restore.
