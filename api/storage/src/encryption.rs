@@ -65,6 +65,21 @@ impl Encryption {
     }
 }
 
+impl EncryptionConfig {
+    /// Encrypts a value of a resource for this key in the store, if the configuration has a provider for it.
+    pub fn seal(&self, group: &str, resource: &str, key: &[u8], value: &Bytes) -> Bytes {
+        Transformer(self.chain(group, resource)).seal(key, value).0
+    }
+
+    /// Decrypts a value of a resource. One that is not encrypted is returned as it is.
+    ///
+    /// # Errors
+    /// No provider of the resource can read the value.
+    pub fn open(&self, group: &str, resource: &str, key: &[u8], value: &Bytes) -> Result<Bytes, DecryptError> {
+        Ok(Transformer(self.chain(group, resource)).open(key, value)?.0)
+    }
+}
+
 /// Encrypts and decrypts the values of one resource, with the configuration at the time of its creation.
 #[derive(Clone, Debug)]
 pub(crate) struct Transformer(Option<Arc<Chain>>);

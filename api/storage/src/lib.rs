@@ -19,6 +19,7 @@ mod hub;
 mod item;
 mod leases;
 pub mod metrics;
+pub mod offline;
 mod options;
 mod predicate;
 mod progress;

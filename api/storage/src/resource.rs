@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::borrow::Cow;
 use store_types::KeyRange;
 
-const ROOT: &str = "/registry/";
+pub(crate) const ROOT: &str = "/registry/";
 /// Initial capacity of a key; a longer one causes a reallocation.
 const KEY_BYTES_GUESS: usize = 96;
 
