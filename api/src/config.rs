@@ -55,6 +55,8 @@ pub struct Config {
 pub struct Access {
     pub external: crate::auth::external::Settings,
     pub plugins: Arc<crate::admission::Plugins>,
+    /// True to accept every serving certificate of a kubelet, as kube-apiserver does without `--kubelet-certificate-authority`.
+    pub kubelet_insecure_tls: bool,
 }
 
 /// The audit policy, and the log that its events go to.

@@ -129,6 +129,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let front_proxy_ca = Arc::new(ClientCa::new(front_proxy_ca.unwrap_or_default()));
     let key = SigningKey::from_pem(&config.service_account_signing_key_pem)?;
     let kubelets = Kubelets::new(&config.kubelet_client).map_err(StartError::NodeClient)?;
+    let kubelets = kubelets.insecure(config.access.kubelet_insecure_tls);
     let storage = &config.storage;
     let nodes = NodeAuthorizer::new(storage, bootstrap::node_rules());
     let authorizer = Arc::new(Authorizer::default().with_nodes(nodes));

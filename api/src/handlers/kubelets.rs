@@ -1,7 +1,7 @@
 //! Client for kubelets, and for other ports of nodes and pods. It is used for requests that have been authorized here.
 //!
-//! Connections to kubelets use TLS with the server's client certificate and verify that of the kubelet. Redirects are
-//! returned and never followed. Addresses that no node or pod can have are rejected before a connection is made.
+//! Connections to kubelets use TLS with the server's client certificate and by default verify that of the kubelet. Redirects
+//! are returned and never followed. Addresses that no node or pod can have are rejected before a connection is made.
 
 use crate::config::KubeletClient;
 use crate::tunnels::{self, Tunnels};
@@ -10,6 +10,7 @@ use ::http::{Request, Response};
 use api_machinery::{machines, meta, value};
 use api_streams::Io;
 use api_streams::client::{self, Reply};
+use api_streams::tls::Verifier;
 use daemon::Resolver;
 use http_body_util::{BodyExt, Collected, Limited};
 use parking_lot::RwLock;
@@ -67,9 +68,17 @@ pub enum AskError {
 /// Client for all kubelets. Its clones share the identity.
 #[derive(Clone)]
 pub struct Kubelets {
-    tls: Arc<RwLock<TlsConnector>>,
+    tls: Arc<RwLock<Connectors>>,
+    is_insecure: bool,
     resolver: Resolver,
     tunnels: Arc<Tunnels>,
+}
+
+/// Both send the client certificate.
+#[derive(Clone)]
+struct Connectors {
+    verifying: TlsConnector,
+    insecure: TlsConnector,
 }
 
 /// A port of a node, or of a pod on it.
@@ -140,14 +149,29 @@ impl Kubelets {
             .map_err(|error| format!("client key: {error}"))?
             .ok_or("client key: no key found")?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider)
+        let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
             .map_err(|error| format!("client certificate: {error}"))?;
-        let tls = Arc::new(RwLock::new(TlsConnector::from(Arc::new(config))));
-        Ok(Self { tls, resolver: Resolver::new(LOOKUPS_MAX), tunnels: Arc::default() })
+        let mut insecure = config.clone();
+        insecure.dangerous().set_certificate_verifier(Arc::new(Verifier { provider, check: None }));
+        // The copy shares the cache of sessions, and a resumed session is not verified again.
+        insecure.resumption = rustls::client::Resumption::disabled();
+        let [verifying, insecure] = [config, insecure].map(|config| TlsConnector::from(Arc::new(config)));
+        let tls = Arc::new(RwLock::new(Connectors { verifying, insecure }));
+        Ok(Self { tls, is_insecure: false, resolver: Resolver::new(LOOKUPS_MAX), tunnels: Arc::default() })
+    }
+
+    /// If true, accepts every certificate of a kubelet. Agents and loopback addresses are still verified.
+    pub(crate) fn insecure(self, is_insecure: bool) -> Self {
+        Self { is_insecure, ..self }
+    }
+
+    fn is_verified(&self, endpoint: &Endpoint) -> bool {
+        let is_loopback = || endpoint.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        endpoint.protocol == Protocol::Kubelet && (!self.is_insecure || endpoint.name.is_some() || is_loopback())
     }
 
     /// Prefers these tunnels to direct connections.
@@ -193,7 +217,8 @@ impl Kubelets {
     async fn connect(&self, endpoint: &Endpoint) -> Result<Io, AskError> {
         let io = self.dial(endpoint).await?;
         let tls = match endpoint.protocol {
-            Protocol::Kubelet => self.tls.read().clone(),
+            Protocol::Kubelet if self.is_verified(endpoint) => self.tls.read().verifying.clone(),
+            Protocol::Kubelet => self.tls.read().insecure.clone(),
             Protocol::Https => api_streams::tls::UNVERIFIED.clone(),
             Protocol::Http => return Ok(io),
         };
@@ -209,7 +234,7 @@ impl Kubelets {
         let resolved = self.resolver.resolve(&endpoint.host, endpoint.port).await.map_err(failed)?;
         let resolved = resolved.first().ok_or(AskError::NoAddress)?;
         // Only a kubelet, which proves its identity, may be on the server's loopback interface.
-        let is_private = resolved.ip().to_canonical().is_loopback() && endpoint.protocol != Protocol::Kubelet;
+        let is_private = resolved.ip().to_canonical().is_loopback() && !self.is_verified(endpoint);
         if is_private || !is_dialable(resolved.ip()) {
             return Err(AskError::Forbidden(endpoint.host.clone()));
         }
@@ -254,6 +279,21 @@ fn is_dialable(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[tokio::test]
+    async fn only_kubelets_on_other_machines_can_be_exempt_from_verification() {
+        let own = rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
+        let (cert_pem, key_pem) = (own.cert.pem().into_bytes(), own.signing_key.serialize_pem().into_bytes());
+        let strict = Kubelets::new(&KubeletClient { ca_pem: cert_pem.clone(), cert_pem, key_pem }).unwrap();
+        let insecure = strict.clone().insecure(true);
+        let at = |host: &str| {
+            Endpoint::of(&json!({"status": {"addresses": [{"type": "InternalIP", "address": host}]}})).unwrap()
+        };
+        assert!(strict.is_verified(&at("192.0.2.1")) && !insecure.is_verified(&at("192.0.2.1")));
+        assert!(insecure.is_verified(&Endpoint { name: Some("agent".to_owned()), ..at("192.0.2.1") }));
+        assert!(insecure.is_verified(&at("127.0.0.1")));
+        assert!(matches!(insecure.dial(&at("::ffff:127.0.0.1")).await, Err(AskError::Forbidden(_))));
+    }
 
     #[test]
     fn addresses_that_no_node_has_are_not_dialled() {

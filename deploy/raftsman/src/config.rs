@@ -5,6 +5,7 @@ mod audit;
 mod etcd;
 mod pods;
 
+pub(crate) use access::AccessSettings;
 pub(crate) use etcd::EtcdSettings;
 pub(crate) use pods::PodNetwork;
 
@@ -108,6 +109,16 @@ pub(crate) struct Settings {
     /// Encrypt Secrets in the store with a generated key, in DATA_DIR/pki/encryption.yaml
     #[arg(long, conflicts_with = "encryption_provider_config")]
     pub(crate) secrets_encryption: bool,
+    /// Issuer of service-account tokens [default: https://kubernetes.default.svc.cluster.local]
+    #[arg(long, value_name = "URL")]
+    pub(crate) service_account_issuer: Option<String>,
+    /// Audiences for which service-account tokens are accepted, comma-separated [default: the issuer]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) api_audiences: Vec<String>,
+    /// Do not verify the serving certificates of kubelets, which kubeadm leaves self-signed [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) kubelet_insecure_tls: Option<bool>,
     /// Issuers of tokens (OpenID Connect), as an AuthenticationConfiguration of kube-apiserver
     #[arg(long, value_name = "FILE")]
     pub(crate) authentication_config: Option<PathBuf>,
@@ -284,7 +295,7 @@ pub(crate) struct Config {
     pub(crate) priority_and_fairness: bool,
     pub(crate) runtime_config: api::runtime_config::RuntimeConfig,
     pub(crate) encryption: EncryptionSettings,
-    pub(crate) access: access::AccessSettings,
+    pub(crate) access: AccessSettings,
     pub(crate) audit: Option<AuditSettings>,
     pub(crate) node: NodeConfig,
     pub(crate) pod_pools: Vec<controllers::node_ipam::Pool>,
@@ -374,6 +385,9 @@ impl Settings {
             encryption_provider_config_automatic_reload: self.encryption_provider_config_automatic_reload
                 || other.encryption_provider_config_automatic_reload,
             secrets_encryption: self.secrets_encryption || other.secrets_encryption,
+            service_account_issuer: self.service_account_issuer.or(other.service_account_issuer),
+            api_audiences: if self.api_audiences.is_empty() { other.api_audiences } else { self.api_audiences },
+            kubelet_insecure_tls: self.kubelet_insecure_tls.or(other.kubelet_insecure_tls),
             authentication_config: self.authentication_config.or(other.authentication_config),
             oidc_issuer_url: self.oidc_issuer_url.or(other.oidc_issuer_url),
             oidc_client_id: self.oidc_client_id.or(other.oidc_client_id),
@@ -455,7 +469,7 @@ impl Settings {
     /// A value cannot be used; the error names the flag.
     pub(crate) fn resolve(self) -> Result<Config> {
         let settings_toml = self.to_toml()?;
-        let access = access::AccessSettings(Box::new(Self { token: None, ..self.clone() }));
+        let access = AccessSettings(Box::new(Self { token: None, ..self.clone() }));
         let audit = AuditSettings::resolve(&self)?;
         let etcd = EtcdSettings::resolve(&self)?;
         let peer_port = self.peer_port();

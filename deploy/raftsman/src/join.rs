@@ -54,6 +54,10 @@ struct Response {
     cluster_cidr: Vec<ipnet::IpNet>,
     node_cidr_mask_size: Option<u8>,
     virtual_address: Option<std::net::Ipv4Addr>,
+    service_account_issuer: Option<String>,
+    #[serde(default)]
+    api_audiences: Vec<String>,
+    kubelet_insecure_tls: Option<bool>,
 }
 
 impl fmt::Display for Token {

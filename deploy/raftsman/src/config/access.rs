@@ -7,6 +7,8 @@ use api::auth::external;
 use api::config::Access;
 use serde_json::{Value, json};
 
+const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+
 #[derive(Clone, Debug)]
 pub(crate) struct AccessSettings(pub(super) Box<Settings>);
 
@@ -23,7 +25,23 @@ impl AccessSettings {
             authorization_config: settings.authorization_config.clone(),
             authorization_webhook: settings.authorization_webhook_config_file.clone(),
         };
-        Ok(Access { plugins: plugins.map_err(|error| anyhow!(error))?.into(), external })
+        let plugins = plugins.map_err(|error| anyhow!(error))?.into();
+        Ok(Access { plugins, external, kubelet_insecure_tls: settings.kubelet_insecure_tls.unwrap_or(false) })
+    }
+
+    /// The issuer of service-account tokens.
+    pub(crate) fn issuer(&self) -> String {
+        self.0.service_account_issuer.as_deref().unwrap_or(ISSUER).to_owned()
+    }
+
+    /// The accepted audiences of these tokens; empty for the issuer.
+    pub(crate) fn audiences(&self) -> Vec<String> {
+        self.0.api_audiences.clone()
+    }
+
+    /// The settings without defaults.
+    pub(crate) fn given(&self) -> &Settings {
+        &self.0
     }
 }
 

@@ -62,6 +62,9 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
             cluster_cidr: response.cluster_cidr,
             node_cidr_mask_size: response.node_cidr_mask_size,
             virtual_address: response.virtual_address,
+            service_account_issuer: response.service_account_issuer,
+            api_audiences: response.api_audiences,
+            kubelet_insecure_tls: response.kubelet_insecure_tls,
             ..Settings::default()
         }))
     });

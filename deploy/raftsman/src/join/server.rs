@@ -63,6 +63,7 @@ struct Settings {
     service_node_port_range: String,
     virtual_address: Option<std::net::Ipv4Addr>,
     pod_pools: Vec<controllers::node_ipam::Pool>,
+    access: crate::config::AccessSettings,
 }
 
 #[derive(Default)]
@@ -97,6 +98,7 @@ impl Admission {
             },
             service_cidr: config.service_cidr,
             pod_pools: config.pod_pools.clone(),
+            access: config.access.clone(),
             virtual_address: config.virtual_address,
             service_node_port_range: format!("{}-{}", config.node_ports.start(), config.node_ports.end()),
         };
@@ -294,12 +296,18 @@ impl Admission {
         let pairs = members.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
         let pools = || self.settings.pod_pools.iter();
         let ipv4_range = pools().map(|pool| pool.range(0)).find(|range| range.addr().is_ipv4());
+        // Only as far as they are set, so that the previous release can read the settings of the new server.
+        let crate::config::Settings { service_account_issuer, api_audiences, kubelet_insecure_tls, .. } =
+            self.settings.access.given().clone();
         Ok(Response {
             files,
             initial_cluster: pairs.collect::<Vec<_>>().join(","),
             service_cidr: self.settings.service_cidr,
             service_node_port_range: self.settings.service_node_port_range.clone(),
             virtual_address: self.settings.virtual_address,
+            service_account_issuer,
+            api_audiences,
+            kubelet_insecure_tls,
             cluster_cidr: pools().map(|pool| pool.network()).collect(),
             node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),
         })

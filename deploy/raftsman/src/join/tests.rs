@@ -24,7 +24,8 @@ pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let free_port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let ports = format!("peer-port = {}\njoin-port = {}", free_port(), free_port());
-    let config = settings(data_dir, &ports).resolve().unwrap();
+    let config =
+        settings(data_dir, &format!("{ports}\nservice-account-issuer = 'https://old.example'")).resolve().unwrap();
     let pki = Pki::create(&data_dir.join("pki")).unwrap();
     pki.ensure_server("default", &["127.0.0.1".to_owned()]).unwrap();
     let supervisor = daemon::Supervisor::new();
@@ -72,6 +73,7 @@ async fn a_token_admits_one_server_to_the_cluster_that_made_it() {
     let joined = join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
     let cluster = joined.initial_cluster.clone().unwrap();
     assert!(cluster.contains("default=https://127.0.0.1:") && cluster.contains("b=https://127.0.0.1:1"), "{cluster}");
+    assert_eq!(joined.service_account_issuer.as_deref(), Some("https://old.example"));
     let ca = |name: &str| Pki::open(&path(name).join("pki")).unwrap().ca_certificate().unwrap();
     assert_eq!(ca("a"), ca("b"));
     assert_eq!(member.members().peer_urls().len(), 2);
