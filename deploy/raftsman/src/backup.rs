@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
 use store::backup::{Archive, AttachedFile};
-use target::Target;
+pub(crate) use target::Target;
 
 /// The settings of a server's last start, in its data directory; part of a backup.
 pub(crate) const SETTINGS_FILE: &str = "settings.toml";
@@ -62,20 +62,26 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
 impl Save {
     fn run(self) -> Result<()> {
         let data_dir = self.data_dir.unwrap_or_else(crate::data_dir::existing);
-        let mut target = Target::create(&self.file)?;
-        let is_running = socket::receive(&data_dir, &mut target)?;
-        if !is_running {
-            target = save_stopped(&data_dir, target)?;
-        }
-        // Verify the file on disk, not the stream.
-        let archive = Archive::open(target.part()).context("the backup that was written cannot be used")?;
-        target.commit()?;
+        let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
         if archive.manifest().is_some_and(|manifest| !manifest.is_complete) {
             eprintln!("warning: no quorum confirmed this backup: the newest writes may be missing");
         }
         Ok(())
     }
+}
+
+/// Writes a backup of a running or stopped server, and opens it.
+pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
+    let mut target = Target::create(file)?;
+    let is_running = socket::receive(data_dir, &mut target)?;
+    if !is_running {
+        target = save_stopped(data_dir, target)?;
+    }
+    // Verify the file on disk, not the stream.
+    let archive = Archive::open(target.part()).context("the backup that was written cannot be used")?;
+    target.commit()?;
+    Ok(archive)
 }
 
 /// A backup of a data directory that no process uses.

@@ -20,6 +20,7 @@ mod completion;
 mod demo;
 mod leader;
 mod member;
+mod migration;
 mod restore;
 mod server;
 mod status;
@@ -72,6 +73,10 @@ enum Command {
     Backup(backup::Arguments),
     /// Make a new data directory from a backup
     Restore(restore::Arguments),
+    /// Make a new data directory from the etcd snapshot and the certificates of a kubeadm cluster
+    Import(Box<migration::import::Arguments>),
+    /// Write an etcd snapshot and certificates on which kube-apiserver starts
+    Export(migration::export::Arguments),
     /// Stop the containers that a server on this machine has left running
     StopContainers(stop_containers::Arguments),
     /// Print a kubeconfig for the cluster's administrator
@@ -116,6 +121,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Reencrypt(arguments) => reencrypt::run(&arguments),
         Command::Backup(arguments) => backup::run(arguments),
         Command::Restore(arguments) => restore::run(&arguments),
+        Command::Import(arguments) => migration::import::run(*arguments),
+        Command::Export(arguments) => migration::export::run(arguments),
         Command::StopContainers(arguments) => stop_containers::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
         Command::Version(arguments) => version::run(&arguments),

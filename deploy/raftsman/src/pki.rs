@@ -21,7 +21,7 @@ mod issue;
 mod read;
 
 pub(crate) use issue::{AUTHORITY_LIFETIME, Use};
-pub(crate) use read::Facts;
+pub(crate) use read::{Facts, split};
 
 use crate::files;
 use anyhow::{Context, Result, bail};
@@ -119,10 +119,7 @@ impl Pki {
         files::create_private_folder(dir)?;
         let lock = pki.lock()?;
         if !dir.join("ca.crt").is_file() {
-            pki.write("store-ca", &issue::authority("raftsman-store-ca", AUTHORITY_LIFETIME)?)?;
-            files::write_private(&dir.join("service-account.key"), issue::signing_key()?.as_bytes())?;
-            // Last, because its presence marks the folder as complete.
-            pki.write("ca", &issue::authority("raftsman-ca", AUTHORITY_LIFETIME)?)?;
+            pki.write_shared(&issue::authority("raftsman-ca", AUTHORITY_LIFETIME)?, &issue::signing_key()?)?;
         }
         drop(lock);
         let pki = Self::open(dir)?;
@@ -130,6 +127,29 @@ impl Pki {
         pki.ensure("ca", "admin", &Leaf::client("kubernetes-admin", Some("system:masters")))?;
         pki.ensure("ca", "kubelet-client", &Leaf::client("kube-apiserver-kubelet-client", Some("system:masters")))?;
         Ok(pki)
+    }
+
+    /// Makes a new folder with the authorities and the service-account key of an existing cluster.
+    ///
+    /// # Errors
+    /// A key does not belong to its certificate, or a file cannot be written.
+    pub(crate) fn adopt(dir: &Path, ca: &Pair, signing_key: &str, front_proxy_ca: Option<&Pair>) -> Result<Self> {
+        let pki = Self { dir: dir.to_path_buf() };
+        files::create_private_folder(dir)?;
+        if let Some(pair) = front_proxy_ca {
+            pki.write(FRONT_PROXY_CA, pair)?;
+            pki.signer(FRONT_PROXY_CA)?;
+        }
+        pki.write_shared(ca, signing_key)?;
+        Self::create(dir)
+    }
+
+    /// Writes the keys that all servers share, with a new authority for the store.
+    fn write_shared(&self, ca: &Pair, signing_key: &str) -> Result<()> {
+        self.write("store-ca", &issue::authority("raftsman-store-ca", AUTHORITY_LIFETIME)?)?;
+        files::write_private(&self.dir.join("service-account.key"), signing_key.as_bytes())?;
+        // Last, because its presence marks the folder as complete.
+        self.write("ca", ca)
     }
 
     /// Checks the name of a server, which is part of names of files.

@@ -9,8 +9,7 @@ use crate::backup::{SETTINGS_FILE, attached};
 use crate::config;
 use anyhow::{Context, Result};
 use clap::Args;
-use staging::Staging;
-pub(crate) use staging::finish;
+pub(crate) use staging::{Staging, finish};
 use std::path::PathBuf;
 use store::backup::{Archive, Origin, Restored};
 

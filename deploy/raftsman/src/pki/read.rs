@@ -81,7 +81,7 @@ impl Facts {
 }
 
 /// The certificates of a PEM file, each as PEM.
-pub(super) fn split(pem: &str) -> Vec<String> {
+pub(crate) fn split(pem: &str) -> Vec<String> {
     let part = |part: &str| part.find(BEGIN).map(|begin| format!("{}{END}\n", &part[begin..]));
     let mut parts: Vec<&str> = pem.split(END).collect();
     // The text after the last certificate.

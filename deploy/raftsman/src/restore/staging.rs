@@ -17,7 +17,7 @@ const COMPLETE: &str = ".restored";
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// A directory under construction, removed unless it is committed.
-pub(super) struct Staging {
+pub(crate) struct Staging {
     path: PathBuf,
     target: PathBuf,
     /// The target did not exist before.
@@ -29,7 +29,7 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Begins the content of `target`. Removes leftovers of a crashed restore.
-    pub(super) fn begin(target: &Path) -> Result<Self> {
+    pub(crate) fn begin(target: &Path) -> Result<Self> {
         if finish(target)? {
             bail!(
                 "{} holds the data of an earlier restore, which was interrupted and is complete now: start it, or delete the \
@@ -52,12 +52,12 @@ impl Staging {
         Ok(Self { path, target, is_new, _lock: opened, is_committed: false })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Makes everything durable and moves it to the target, which must still be empty.
-    pub(super) fn commit(mut self) -> Result<()> {
+    pub(crate) fn commit(mut self) -> Result<()> {
         sync_tree(&self.path)?;
         check_empty(&self.target)?;
         fs::rename(&self.path, self.target.join(COMPLETE))?;

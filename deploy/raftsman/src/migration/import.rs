@@ -1,0 +1,83 @@
+//! `raftsman import`: creates a data directory from the etcd snapshot and the certificates of a kubeadm cluster.
+
+mod cluster;
+mod keys;
+mod objects;
+mod versions;
+
+use crate::backup::SETTINGS_FILE;
+use crate::config::Settings;
+use crate::files;
+use crate::restore::Staging;
+use anyhow::{Context, Result, ensure};
+use api_storage::EncryptionConfig;
+use clap::Args;
+use keys::Keys;
+use std::path::{Path, PathBuf};
+use store::backup::{Archive, Contents, Origin, Restored};
+
+/// Flags of `raftsman import`.
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// A snapshot that `etcdctl snapshot save` wrote
+    snapshot: PathBuf,
+    /// The certificates and keys of a control plane machine
+    #[arg(long, value_name = "DIR", default_value = "/etc/kubernetes/pki")]
+    pki: PathBuf,
+    /// Leave out the keys of etcd that begin with this; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    skip: Vec<String>,
+    #[command(flatten, next_help_heading = "Settings of the server, instead of those of the old cluster")]
+    settings: Settings,
+}
+
+pub(crate) fn run(Arguments { snapshot, pki, skip, settings: given }: Arguments) -> Result<()> {
+    ensure!(
+        given.etcd_servers.is_none() && given.join.is_none() && given.initial_cluster.is_none(),
+        "an import creates one server with its own store; further servers join it with `raftsman member add`"
+    );
+    let data_dir = std::path::absolute(given.data_dir())?;
+    let staging = Staging::begin(&data_dir)?;
+    let keys = Keys::read(&pki)?;
+    let encryption_file = given.encryption_provider_config.as_deref().map(files::read).transpose()?;
+    let encryption = encryption_file.as_ref().map(|text| EncryptionConfig::parse(text.as_bytes())).transpose();
+    let encryption = encryption.context("--encryption-provider-config")?;
+
+    let archive = Archive::open(&snapshot).with_context(|| snapshot.display().to_string())?;
+    ensure!(archive.manifest().is_none(), "{} is a backup of Raftsman: use `raftsman restore`", snapshot.display());
+    let (contents, cluster) = objects::convert(archive.contents()?, encryption.as_ref(), &skip)?;
+    cluster.check_ca(&keys.ca.certificate)?;
+    let (settings, warnings) = cluster.settings(given, &keys.names)?;
+    // The server finds the copy of that file among its keys.
+    let settings = Settings { data_dir: Some(data_dir.clone()), encryption_provider_config: None, ..settings };
+    let config = settings.resolve()?;
+    cluster.check_service_cidr(config.service_cidr)?;
+
+    let pki = keys.adopt(&staging.path().join("pki"))?;
+    if let Some(text) = encryption_file {
+        files::write_private(&pki.encryption_file(), text.as_bytes())?;
+    }
+    files::write_private(&staging.path().join(SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    let restored = create_store(contents, &config.name, staging.path())?;
+    staging.commit().context("the imported data cannot be moved to its place")?;
+
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let dir = data_dir.display();
+    println!("imported {} objects of revision {} to {dir}", restored.keys, archive.revision());
+    println!("address   {}", std::net::SocketAddr::new(config.advertise_address, config.secure_port));
+    println!("services  {}", config.service_cidr);
+    println!("issuer    {}", config.access.issuer());
+    println!("stop the old control plane, then start with: raftsman server --config {dir}/{SETTINGS_FILE}");
+    Ok(())
+}
+
+/// Restores the converted objects, which also raises their revisions above those that the old cluster has served since.
+fn create_store(contents: Contents, name: &str, dir: &Path) -> Result<Restored> {
+    let file = dir.join("converted.db");
+    super::write_snapshot(&contents, &file)?;
+    drop(contents);
+    let archive = Archive::open(&file)?;
+    std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
+    let config = store::Config { name: name.to_owned(), ..store::Config::single(dir.join("store")) };
+    Ok(store::backup::restore(&archive, &config, Origin::new(&archive, None)?)?)
+}

@@ -1,0 +1,269 @@
+//! Finds the settings of the old control plane in its objects.
+//!
+//! The flags are those of the mirror pods of the machine that the certificates are from. Without these pods, they follow from
+//! kubeadm's configuration, which lacks the changes that were made in the manifests.
+
+use crate::config::{Component, Settings};
+use crate::pki::{self, API_SERVICE_IP, Facts};
+use anyhow::{Context, Result, anyhow, ensure};
+use api_machinery::codec::{self, Format};
+use api_machinery::value;
+use controllers::node_ipam;
+use ipnet::IpNet;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
+
+const CLIENT_CA: &str = "configmaps/kube-system/extension-apiserver-authentication";
+const KUBEADM: &str = "configmaps/kube-system/kubeadm-config";
+const SERVICE: &str = "services/specs/default/kubernetes";
+const SERVICE_CIDR: &str = "servicecidrs/kubernetes";
+const STATIC_PODS: &str = "pods/kube-system/kube-";
+
+/// Beginnings of the flags of kube-apiserver that need no warning: they are taken over, or the server behaves so anyway. A space
+/// marks the end of the value.
+const COVERED: [&str; 22] = [
+    "advertise-address=",
+    "allow-privileged=true ",
+    "api-audiences=",
+    "authorization-mode=Node,RBAC ",
+    "bind-address=",
+    "client-ca-file=",
+    "enable-admission-plugins=NodeRestriction ",
+    "enable-bootstrap-token-auth=true ",
+    "etcd-",
+    "kubelet-certificate-authority=",
+    "kubelet-client-",
+    "kubelet-preferred-address-types=",
+    "proxy-client-",
+    "requestheader-",
+    "secure-port=",
+    "service-account-issuer=",
+    "service-account-key-file=",
+    "service-account-signing-key-file=",
+    "service-cluster-ip-range=",
+    "service-node-port-range=",
+    "tls-cert-file=",
+    "tls-private-key-file=",
+];
+
+/// The objects that describe the control plane, by their keys below `/registry/`.
+#[derive(Default)]
+pub(super) struct Cluster(BTreeMap<String, Value>);
+
+/// Names and values of the flags of a program.
+struct Flags(Vec<(String, String)>);
+
+impl Cluster {
+    pub(super) fn observe(&mut self, key: &str, object: Value) {
+        if [CLIENT_CA, KUBEADM, SERVICE, SERVICE_CIDR].contains(&key) || key.starts_with(STATIC_PODS) {
+            self.0.insert(key.to_owned(), object);
+        }
+    }
+
+    /// Checks that the old cluster has trusted one of these certificates.
+    pub(super) fn check_ca(&self, pem: &str) -> Result<()> {
+        let keys = |pem: &str| -> Vec<Vec<u8>> {
+            pki::split(pem).iter().filter_map(|one| Some(Facts::of(one).ok()?.public_key)).collect()
+        };
+        let trusted = keys(value::str_or_empty(self.get(CLIENT_CA), &["data", "client-ca-file"]));
+        ensure!(
+            trusted.is_empty() || keys(pem).iter().any(|key| trusted.contains(key)),
+            "the certificates and the snapshot are from different clusters: ca.crt is not the CA of its clients"
+        );
+        Ok(())
+    }
+
+    /// Checks that the address at which pods reach the API stays the same.
+    pub(super) fn check_service_cidr(&self, cidr: IpNet) -> Result<()> {
+        let address = value::str_or_empty(self.get(SERVICE), &["spec", "clusterIP"]);
+        let Ok(address) = address.parse::<IpAddr>() else { return Ok(()) };
+        ensure!(
+            cidr.hosts().find(|host| *host != cidr.network()) == Some(address),
+            "the Service kubernetes has {address}, which is not the first address of {cidr}: give --service-cidr"
+        );
+        Ok(())
+    }
+
+    /// Completes the given settings. `names` are those of the old serving certificate. Also returns warnings.
+    pub(super) fn settings(&self, mut given: Settings, names: &[String]) -> Result<(Settings, Vec<String>)> {
+        let [api, manager] = self.flags(names)?;
+        let mut warnings = api.warnings(&given)?;
+        let stored_cidr = self.get(SERVICE_CIDR)["spec"]["cidrs"][0].as_str().and_then(|cidr| cidr.parse().ok());
+        let service_cidr = stored_cidr.or(api.list::<IpNet>("service-cluster-ip-range")?.first().copied());
+        // kubeadm puts the address of the machine after that of the Service.
+        let is_own = |ip: &IpAddr| {
+            let is_service = ip.to_string() == API_SERVICE_IP || service_cidr.is_some_and(|cidr| cidr.contains(ip));
+            !(is_service || ip.is_loopback() || ip.is_unspecified())
+        };
+        let named = names.iter().filter_map(|name| name.parse().ok()).find(is_own);
+        let advertise_address = given.advertise_address.or(api.last("advertise-address")?).or(named);
+        let any =
+            |ip: IpAddr| if ip.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+        let target_port = self.get(SERVICE)["spec"]["ports"][0]["targetPort"].as_u64();
+        let issuers: Vec<String> = api.list("service-account-issuer")?;
+        let audiences: Vec<String> = api.list("api-audiences")?;
+        let assigns_ranges = manager.last("allocate-node-cidrs")? == Some(true) || !given.cluster_cidr.is_empty();
+        let without_ranges = vec!["*".to_owned(), format!("-{}", node_ipam::NAME)];
+        given.tls_san.extend(names.iter().cloned());
+        let settings = given.or(Settings {
+            advertise_address,
+            bind_address: api.last("bind-address")?.or(advertise_address.map(any)),
+            secure_port: api.last("secure-port")?.or(target_port.and_then(|port| port.try_into().ok())),
+            service_cidr,
+            service_node_port_range: api.last("service-node-port-range")?,
+            service_account_issuer: issuers.first().cloned(),
+            api_audiences: if audiences.is_empty() && issuers.len() > 1 { issuers } else { audiences },
+            kubelet_insecure_tls: Some(api.values("kubelet-certificate-authority").next().is_none()),
+            cluster_cidr: manager.list("cluster-cidr")?,
+            node_cidr_mask_size: manager.last("node-cidr-mask-size-ipv4")?.or(manager.ipv4_mask_size()?),
+            controllers: if assigns_ranges { Vec::new() } else { without_ranges },
+            // The cluster has its kubelets, and its own programs for the network.
+            no_node: true,
+            disable: vec![
+                Component::Proxy,
+                Component::Dns,
+                Component::LoadBalancer,
+                Component::Ingress,
+                Component::NetworkPolicy,
+            ],
+            ..Settings::default()
+        });
+        if self.mirror_pod("apiserver", names).is_none() {
+            warnings.push("the snapshot has no pod of kube-apiserver: compare the settings with its manifest".into());
+        }
+        if settings.service_account_issuer.is_none() {
+            warnings
+                .push("the issuer of tokens is unknown; if the default is wrong, set service-account-issuer".into());
+        }
+        if settings.kubelet_insecure_tls == Some(true) {
+            warnings.push("as before, the certificates of kubelets are not verified (kubelet-insecure-tls)".into());
+        }
+        Ok((settings, warnings))
+    }
+
+    fn get(&self, key: &str) -> &Value {
+        self.0.get(key).unwrap_or(&Value::Null)
+    }
+
+    /// The pod of a program on a node with one of these names. Every kubelet can create mirror pods, but only for its own node.
+    fn mirror_pod(&self, program: &str, names: &[String]) -> Option<&Value> {
+        names.iter().find_map(|node| {
+            self.0.get(&format!("{STATIC_PODS}{program}-{node}")).filter(|pod| pod["spec"]["nodeName"] == **node)
+        })
+    }
+
+    /// The flags of kube-apiserver and of kube-controller-manager.
+    fn flags(&self, names: &[String]) -> Result<[Flags; 2]> {
+        let config = match value::str_at(self.get(KUBEADM), &["data", "ClusterConfiguration"]) {
+            Some(yaml) => codec::decode(Format::Yaml, yaml.as_bytes()).context("ConfigMap kubeadm-config")?.value,
+            None => Value::Null,
+        };
+        let network = |name: &str| config["networking"][name].as_str().filter(|text| !text.is_empty());
+        let issuer = network("dnsDomain").map(|domain| format!("https://kubernetes.default.svc.{domain}"));
+        let api =
+            [("service-cluster-ip-range", network("serviceSubnet")), ("service-account-issuer", issuer.as_deref())];
+        let pods = network("podSubnet");
+        let manager = [("cluster-cidr", pods), ("allocate-node-cidrs", pods.map(|_| "true"))];
+        let flags = |program: &str, section: &str, defaults: &[(&str, Option<&str>)]| {
+            let configured = || Flags::of_kubeadm(&config[section]["extraArgs"], defaults);
+            self.mirror_pod(program, names).map_or_else(configured, Flags::of_pod)
+        };
+        Ok([flags("apiserver", "apiServer", &api), flags("controller-manager", "controllerManager", &manager)])
+    }
+}
+
+impl Flags {
+    fn of_pod(pod: &Value) -> Self {
+        let container = &pod["spec"]["containers"][0];
+        let words = value::items_at(container, &["command"]).iter().chain(value::items_at(container, &["args"]));
+        let mut words = words.filter_map(Value::as_str).peekable();
+        let mut flags = Vec::new();
+        while let Some(word) = words.next() {
+            let Some(flag) = word.strip_prefix("--") else { continue };
+            let separate = || (flag, words.next_if(|next| !next.starts_with('-')).unwrap_or("true"));
+            let (name, text) = flag.split_once('=').unwrap_or_else(separate);
+            flags.push((name.to_owned(), text.to_owned()));
+        }
+        Self(flags)
+    }
+
+    /// `extra` is a map before v1beta4 of kubeadm's configuration, and a list since.
+    fn of_kubeadm(extra: &Value, defaults: &[(&str, Option<&str>)]) -> Self {
+        let listed = extra.as_array().into_iter().flatten();
+        let listed = listed.filter_map(|flag| Some((flag["name"].as_str()?, flag["value"].as_str()?)));
+        let mapped = extra.as_object().into_iter().flatten();
+        let mapped = mapped.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?)));
+        let mut flags: Vec<(String, String)> =
+            listed.chain(mapped).map(|(name, text)| (name.into(), text.into())).collect();
+        for (name, text) in defaults {
+            if flags.iter().all(|(extra, _)| extra != name) {
+                flags.extend(text.map(|text| ((*name).to_owned(), text.to_owned())));
+            }
+        }
+        Self(flags)
+    }
+
+    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(own, _)| own == name).flat_map(|(_, text)| text.split(','))
+    }
+
+    /// The values of a flag that can be repeated, or separated by commas.
+    fn list<T: FromStr>(&self, name: &str) -> Result<Vec<T>> {
+        let parse = |text: &str| text.parse().map_err(|_| anyhow!("the old cluster has an invalid --{name}: {text:?}"));
+        self.values(name).map(parse).collect()
+    }
+
+    fn last<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        Ok(self.list(name)?.pop())
+    }
+
+    /// `--node-cidr-mask-size` is for the only family of a cluster, and the setting of this server for IPv4.
+    fn ipv4_mask_size(&self) -> Result<Option<u8>> {
+        let has_ipv4 = self.list::<IpNet>("cluster-cidr")?.iter().any(|network| network.addr().is_ipv4());
+        Ok(self.last("node-cidr-mask-size")?.filter(|_| has_ipv4))
+    }
+
+    /// Warnings about the flags of kube-apiserver that neither the import nor the given settings take over.
+    fn warnings(&self, given: &Settings) -> Result<Vec<String>> {
+        let [given, unset] = [given, &Settings::default()].map(serde_json::to_value);
+        let (given, unset) = (given?, unset?);
+        let is_missing = |(name, text): &&(String, String)| {
+            let flag = format!("{name}={text} ");
+            given[name] == unset[name] && !COVERED.iter().any(|start| flag.starts_with(start))
+        };
+        let missing = self.0.iter().filter(is_missing);
+        let mut warnings: Vec<String> =
+            missing.map(|(name, text)| format!("--{name}={text} of kube-apiserver is not taken over")).collect();
+        for (name, effect) in [
+            ("service-account-issuer", "only the tokens of the first issuer stay valid"),
+            ("service-account-key-file", "only the tokens that sa.key has signed stay valid"),
+            ("service-cluster-ip-range", "Services with addresses of both IP families are not supported"),
+        ] {
+            if self.values(name).count() > 1 {
+                warnings.push(format!("--{name} of kube-apiserver has several values; {effect}"));
+            }
+        }
+        Ok(warnings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn flags_that_would_be_lost_get_a_warning() {
+        let extra = json!({
+            "audit-log-path": "a", "authorization-mode": "Node,RBAC,Webhook", "etcd-servers": "e", "oidc-client-id": "c",
+            "enable-admission-plugins": "NodeRestriction", "service-account-issuer": "a,b", "tls-min-version": "v",
+        });
+        let given = Settings { oidc_client_id: Some("c".to_owned()), ..Settings::default() };
+        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&given).unwrap();
+        let flags: Vec<&str> = warnings.iter().filter_map(|warning| warning.split(' ').next()).collect();
+        let lost = ["--audit-log-path=a", "--authorization-mode=Node,RBAC,Webhook", "--tls-min-version=v"];
+        assert_eq!(flags, [&lost[..], &["--service-account-issuer"]].concat());
+    }
+}

@@ -1,0 +1,135 @@
+//! Converts the keys and values of kube-apiserver to those of this server. A key that cannot be converted fails the import.
+
+use super::cluster::Cluster;
+use super::versions;
+use crate::migration::layout::{self, ROOT};
+use anyhow::{Context, Result, bail, ensure};
+use api::registry::Strategy;
+use api_machinery::{codec, meta, value};
+use api_storage::{EncryptionConfig, NewObject, Resource, offline};
+use serde_json::Value;
+use std::collections::{BTreeMap, HashMap};
+use store::backup::Contents;
+use store_types::KeyValue;
+
+/// Keys that are no objects. This server computes the allocated addresses and ports from the Services when it starts.
+const BOOKKEEPING: [&str; 4] =
+    ["compact_rev_key", "/registry/masterleases/", "/registry/peerserverleases/", "/registry/ranges/"];
+const DEFINITIONS: &[u8] = b"/registry/apiextensions.k8s.io/customresourcedefinitions/";
+/// A key that every cluster has.
+const SYSTEM_NAMESPACE: &str = "/registry/namespaces/kube-system";
+const ENCRYPTED: &[u8] = b"k8s:enc:";
+/// Lines of the error about keys that cannot be converted.
+const PROBLEMS_SHOWN_MAX: usize = 30;
+
+struct Converter<'a> {
+    /// By their prefix in etcd. Custom resources have no strategy.
+    resources: HashMap<String, (Resource, Option<&'static dyn Strategy>)>,
+    encryption: Option<&'a EncryptionConfig>,
+    cluster: Cluster,
+}
+
+/// Keys that cannot be converted, by their first two segments and the reason: the first key, and the number of keys.
+type Problems = BTreeMap<(String, String), (String, usize)>;
+
+/// Converts all keys but those that begin with one of `skipped`. Objects are encrypted again as `encryption` defines.
+pub(super) fn convert(
+    mut contents: Contents,
+    encryption: Option<&EncryptionConfig>,
+    skipped: &[String],
+) -> Result<(Contents, Cluster)> {
+    let mut pairs = std::mem::take(&mut contents.pairs);
+    ensure!(
+        pairs.iter().any(|pair| pair.key == SYSTEM_NAMESPACE),
+        "the snapshot is not that of a Kubernetes cluster: it lacks the key {SYSTEM_NAMESPACE}"
+    );
+    let ignored: Vec<&str> = skipped.iter().map(String::as_str).chain(BOOKKEEPING).collect();
+    pairs.retain(|pair| !ignored.iter().any(|prefix| pair.key.starts_with(prefix.as_bytes())));
+    // Definitions first, because they add resources.
+    pairs.sort_by_key(|pair| !pair.key.starts_with(DEFINITIONS));
+    let (mut converter, mut problems) = (Converter::new(encryption), Problems::new());
+    for pair in pairs {
+        match converter.convert(&pair) {
+            Ok(converted) => contents.pairs.push(converted),
+            Err(error) => {
+                let key = String::from_utf8_lossy(&pair.key).into_owned();
+                let start = key.split_inclusive('/').take(if key.starts_with(ROOT) { 3 } else { 2 }).collect();
+                problems.entry((start, format!("{error:#}"))).or_insert((key, 0)).1 += 1;
+            }
+        }
+    }
+    ensure!(problems.is_empty(), report(&problems));
+    Ok((contents, converter.cluster))
+}
+
+fn report(problems: &Problems) -> String {
+    let count: usize = problems.values().map(|(_, count)| count).sum();
+    let mut lines = vec![format!(
+        "failed to convert {count} keys; correct them in the old cluster, or omit them with --skip PREFIX"
+    )];
+    lines.extend(problems.iter().take(PROBLEMS_SHOWN_MAX).map(|((_, reason), (key, count))| match count - 1 {
+        0 => format!("  {key}: {reason}"),
+        more => format!("  {key} and {more} more: {reason}"),
+    }));
+    lines.join("\n")
+}
+
+impl<'a> Converter<'a> {
+    fn new(encryption: Option<&'a EncryptionConfig>) -> Self {
+        let entry = |kind: &'static dyn Strategy| {
+            let info = kind.info();
+            let resource = Resource::new(info.group, info.version, info.resource, info.kind, info.namespaced);
+            (layout::prefix(info.group, info.resource), (resource, Some(kind)))
+        };
+        Self { resources: layout::stored_kinds().map(entry).collect(), encryption, cluster: Cluster::default() }
+    }
+
+    fn convert(&mut self, pair: &KeyValue) -> Result<KeyValue> {
+        let key = std::str::from_utf8(&pair.key).ok().and_then(|key| key.strip_prefix(ROOT));
+        let key = key.context("not a key of kube-apiserver")?;
+        // A prefix has one or two segments.
+        let mut splits = key.match_indices('/').take(2).map(|(at, _)| (&key[..at], &key[at + 1..]));
+        let found = splits.find_map(|(prefix, path)| Some((self.resources.get(prefix)?, path)));
+        let ((resource, kind), path) = found.context("neither a built-in resource nor one with a definition")?;
+        let (group, plural) = (&*resource.group, &*resource.resource);
+        let plain = match self.encryption {
+            Some(config) => config.open(group, plural, &pair.key, &pair.value).context("failed to decrypt")?,
+            None if pair.value.starts_with(ENCRYPTED) => {
+                bail!("encrypted: give the file of kube-apiserver with --encryption-provider-config")
+            }
+            None => pair.value.clone(),
+        };
+        let mut object = match kind {
+            Some(kind) => versions::decode(*kind, &plain)?,
+            None => codec::decode_json(&plain)?,
+        };
+        value::remove(&mut object, &["metadata", "selfLink"]);
+        let (namespace, name) = path.split_once('/').map_or((None, path), |(namespace, name)| (Some(namespace), name));
+        ensure!(
+            name == meta::name(&object) && namespace.is_some() == resource.namespaced,
+            "the value is another object"
+        );
+        // The server computes the fields of a custom object when it reads one without them.
+        let fields = kind.map(|kind| kind.fields(&object)).unwrap_or_default();
+        let (new_key, mut new_value) =
+            offline::encode(resource, namespace, name, &NewObject { value: &object, fields })?;
+        if let Some(config) = self.encryption {
+            new_value = config.seal(group, plural, &new_key, &new_value);
+        }
+        if pair.key.starts_with(DEFINITIONS) {
+            self.define(&object)?;
+        }
+        self.cluster.observe(key, object);
+        Ok(KeyValue { key: new_key, value: new_value, ..*pair })
+    }
+
+    fn define(&mut self, definition: &Value) -> Result<()> {
+        let text = |path: &[&str]| value::str_or_empty(&definition["spec"], path).to_owned();
+        let (group, plural) = (text(&["group"]), text(&["names", "plural"]));
+        ensure!(!layout::is_built_in(&group, &plural), "the resource of this definition is built in here");
+        let prefix = layout::prefix(&group, &plural);
+        let resource = Resource::new(group, "", plural, text(&["names", "kind"]), text(&["scope"]) == "Namespaced");
+        self.resources.insert(prefix, (resource, None));
+        Ok(())
+    }
+}
