@@ -8,7 +8,6 @@ use crate::metrics;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
-use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -147,13 +146,12 @@ fn close_quiet<'a>(open: impl Iterator<Item = &'a Open>, count: usize) {
     if count == 0 {
         return;
     }
-    let mut open: Vec<&Open> = open.collect();
-    let clients = totals(open.iter().map(|open| (open.client(), 1)));
-    open.sort_by_cached_key(|open| {
+    let mut open = measured(open, |_| 1);
+    open.sort_by_cached_key(|Measured { open, of_client, .. }| {
         let idle = open.usage.idle();
-        (Reverse(clients[&open.client()]), idle.is_none(), Reverse(idle.unwrap_or_else(|| open.usage.age())))
+        (Reverse(*of_client), idle.is_none(), Reverse(idle.unwrap_or_else(|| open.usage.age())))
     });
-    open.into_iter().take(count).for_each(Open::close);
+    open.into_iter().take(count).for_each(|one| one.open.close());
 }
 
 /// Closes connections until they account for this amount of what `measure` returns. Those of the client with the largest sum
@@ -162,11 +160,10 @@ fn close_largest<'a>(open: impl Iterator<Item = &'a Open>, amount: usize, measur
     if amount == 0 {
         return;
     }
-    let mut open: Vec<(usize, &Open)> = open.map(|open| (measure(&open.usage), open)).collect();
-    let clients = totals(open.iter().map(|(used, open)| (open.client(), *used)));
-    open.sort_by_cached_key(|(used, open)| (Reverse(clients[&open.client()]), Reverse(*used)));
+    let mut open = measured(open, measure);
+    open.sort_by_key(|one| (Reverse(one.of_client), Reverse(one.used)));
     let mut closed = 0;
-    for (used, open) in open {
+    for Measured { open, used, .. } in open {
         if closed >= amount {
             break;
         }
@@ -175,12 +172,21 @@ fn close_largest<'a>(open: impl Iterator<Item = &'a Open>, amount: usize, measur
     }
 }
 
-fn totals<K: Eq + Hash>(items: impl Iterator<Item = (K, usize)>) -> HashMap<K, usize> {
-    let mut totals = HashMap::new();
-    for (key, amount) in items {
-        *totals.entry(key).or_default() += amount;
+/// A connection with the amount that it uses, and the sum for all connections of its client.
+struct Measured<'a> {
+    open: &'a Open,
+    used: usize,
+    of_client: usize,
+}
+
+fn measured<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usize) -> Vec<Measured<'a>> {
+    // The client is read only once, because another thread changes it at the first authenticated request.
+    let all: Vec<_> = open.map(|open| (open, open.client(), measure(&open.usage))).collect();
+    let mut totals: HashMap<Client<'_>, usize> = HashMap::new();
+    for (_, client, used) in &all {
+        *totals.entry(*client).or_default() += used;
     }
-    totals
+    all.into_iter().map(|(open, client, used)| Measured { open, used, of_client: totals[&client] }).collect()
 }
 
 /// The part of an address that a client cannot choose freely: for IPv6, the first 64 bits.

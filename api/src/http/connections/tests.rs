@@ -127,3 +127,24 @@ fn loopback_has_no_limit_of_handshakes_and_an_ipv6_network_counts_as_one_address
     assert_eq!((a == b, a == c), (true, false));
     assert_eq!(network("::ffff:192.0.2.1".parse().expect("IPv6")), address(1));
 }
+
+/// A panic here ends the accept loop, and with it the server.
+#[test]
+fn connections_may_be_authenticated_while_the_limits_are_enforced() {
+    for limits in [LIMITS, Limits { connections: usize::MAX, unauthenticated: usize::MAX, ..LIMITS }] {
+        let connections = Arc::new(Connections::new(limits));
+        let entries = open(&connections, address(1), None, 2_000);
+        entries.iter().for_each(|entry| entry.usage().hold(100));
+        std::thread::scope(|scope| {
+            let requests = scope.spawn(|| {
+                for (number, entry) in entries.iter().enumerate() {
+                    entry.usage().set_user(&Arc::new(UserInfo::new(number.to_string(), ["g"])));
+                    std::thread::yield_now();
+                }
+            });
+            while !requests.is_finished() {
+                connections.enforce();
+            }
+        });
+    }
+}
