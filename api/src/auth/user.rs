@@ -51,6 +51,15 @@ impl UserInfo {
         self.name.strip_prefix(NODE_PREFIX).filter(|_| self.in_group(NODES))
     }
 
+    /// The name under which limits count the user. The service accounts of a namespace count as one, because a tenant can create any
+    /// number.
+    pub fn owner(&self) -> &str {
+        match self.name.rsplit_once(':') {
+            Some((namespace, _)) if namespace.starts_with("system:serviceaccount:") => namespace,
+            _ => &self.name,
+        }
+    }
+
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|own| own == group)
     }

@@ -1,7 +1,7 @@
 //! The table of open connections. Closes some of them when there are too many or when they occupy too much memory.
 //!
 //! The server never stops accepting. Above a limit, connections of the client that has the most are closed. A client is a
-//! user, or an IP address until a request on the connection has been authenticated.
+//! user, all service accounts of a namespace, or an IP address until a request on the connection has been authenticated.
 
 use crate::http::usage::Usage;
 use crate::metrics;
@@ -201,7 +201,7 @@ fn network(address: IpAddr) -> IpAddr {
 
 impl Open {
     fn client(&self) -> Client<'_> {
-        self.usage.user().map_or(Client::Address(self.address), |user| Client::User(&user.name))
+        self.usage.user().map_or(Client::Address(self.address), |user| Client::User(user.owner()))
     }
 
     fn close(&self) {

@@ -24,7 +24,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 const FORWARDED_MAX: usize = 4096;
 /// A user with fewer requests may exceed that limit up to its double, so that the streams of others do not stop controllers.
 const FEW_REQUESTS: usize = 32;
-/// Forwarded requests of one user; see [`owner`].
+/// Forwarded requests of one user; see [`UserInfo::owner`].
 const FORWARDED_PER_USER_MAX: usize = 1024;
 /// Approximate memory of the connection to a backend.
 const BACKEND_BYTES: usize = 64 * 1024;
@@ -81,7 +81,7 @@ impl Forwarded {
     /// 429 if there are too many.
     pub(crate) fn begin(&self, user: &UserInfo) -> Result<Counted, Status> {
         let mut counts = self.0.lock();
-        let owner = owner(&user.name);
+        let owner = user.owner();
         let own = counts.get(owner).copied().unwrap_or_default();
         let total_max = if own < FEW_REQUESTS { 2 * FORWARDED_MAX } else { FORWARDED_MAX };
         if !user.in_group(MASTERS) && (own >= FORWARDED_PER_USER_MAX || counts.values().sum::<usize>() >= total_max) {
@@ -89,14 +89,6 @@ impl Forwarded {
         }
         counts.insert(owner.to_owned(), own + 1);
         Ok(Counted { all: self.clone(), user: owner.to_owned() })
-    }
-}
-
-/// The name under which a user is counted. The service accounts of a namespace count as one, because a tenant can create any number.
-fn owner(user: &str) -> &str {
-    match user.rsplit_once(':') {
-        Some((namespace, _)) if namespace.starts_with("system:serviceaccount:") => namespace,
-        _ => user,
     }
 }
 

@@ -128,6 +128,16 @@ fn loopback_has_no_limit_of_handshakes_and_an_ipv6_network_counts_as_one_address
     assert_eq!(network("::ffff:192.0.2.1".parse().expect("IPv6")), address(1));
 }
 
+#[tokio::test]
+async fn the_service_accounts_of_a_namespace_are_one_client() {
+    let connections = Arc::new(Connections::new(LIMITS));
+    let others = open(&connections, address(1), Some("kubelet"), 2);
+    let account = |number| open(&connections, address(2), Some(&format!("system:serviceaccount:a:{number}")), 1);
+    let greedy: Vec<Entry> = (1..LIMITS.connections).flat_map(account).collect();
+    connections.enforce();
+    assert_eq!([closed(&others), closed(&greedy)], [0, 3]);
+}
+
 /// A panic here ends the accept loop, and with it the server.
 #[test]
 fn connections_may_be_authenticated_while_the_limits_are_enforced() {
