@@ -144,6 +144,11 @@ impl Event {
         }
     }
 
+    /// Length of the URL, and of the name that a field selector in it selects.
+    pub(super) fn url_bytes(&self) -> usize {
+        self.uri.len() + self.target.as_ref().map_or(0, |target| target.name.len())
+    }
+
     /// Completes the target with the metadata of the object in the request.
     pub(super) fn describe(&mut self, object: &Value) {
         let Some(target) = &mut self.target else { return };

@@ -210,6 +210,11 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
+    /// Memory of the event that the client can choose, without objects, which have a budget of their own.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.record.event.lock().url_bytes()
+    }
+
     /// Collects a part of the response. The event has no object if there is no memory for it.
     pub(crate) fn sent(&mut self, frame: &[u8]) {
         if let Some((_, content)) = &mut self.copy

@@ -32,7 +32,11 @@ impl Fixture {
     }
 
     fn record(&self) -> Arc<Record> {
-        let uri = Uri::from_static("/api/v1/namespaces/default/configmaps");
+        self.record_of("/api/v1/namespaces/default/configmaps")
+    }
+
+    fn record_of(&self, uri: &str) -> Arc<Record> {
+        let uri: Uri = uri.parse().unwrap();
         let info = RequestInfo::new(&Method::GET, &uri).unwrap();
         let (id, headers) = (HeaderValue::from_static("id"), HeaderMap::new());
         let address = Ipv4Addr::LOCALHOST.into();
@@ -61,6 +65,16 @@ async fn the_event_of_a_client_that_disconnects_waits_for_a_slow_log_in_blocking
         let codes: Vec<_> = events.iter().map(|event| event["responseStatus"]["code"].as_u64().unwrap()).collect();
         assert_eq!(codes, vec![403; count], "{mode:?}");
     }
+}
+
+// proves: OP-02
+#[tokio::test]
+async fn the_url_in_the_event_of_a_watch_counts_as_memory_of_its_response() {
+    let fixture = Fixture::new(Mode::Batch);
+    let uri = format!("/api/v1/pods?watch=1&padding={}", "x".repeat(60_000));
+    let body = Body::boxed(Full::new(Bytes::new()).map_err(|never| match never {}));
+    let response = fixture.record_of(&uri).respond(true, respond::with_body(StatusCode::OK, body)).await;
+    assert!(response.body().occupied_bytes() >= uri.len());
 }
 
 /// A response that is produced while it is sent, after its first frame.

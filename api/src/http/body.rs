@@ -150,6 +150,7 @@ impl Body {
 
     /// Completes an audit event at the end of the response.
     pub(crate) fn audited(mut self, ending: Ending) -> Self {
+        self.stream_bytes += ending.memory_bytes();
         self.ending = Some(Box::new(ending));
         self
     }

@@ -54,6 +54,10 @@ impl Query {
         &self.text[..self.raw_bytes]
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.text.capacity() + self.pairs.capacity() * size_of::<Pair>()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }

@@ -2,7 +2,7 @@
 
 use crate::http::body::{BoxError, BoxedBody};
 use crate::http::connection::STREAM_WINDOW_BYTES;
-use crate::http::usage::Usage;
+use crate::http::usage::{HeldBytes, Usage};
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, StreamBody};
 use std::fmt;
@@ -17,7 +17,7 @@ pub struct RequestBody(State);
 enum State {
     Incoming(hyper::body::Incoming, Arc<Usage>),
     Boxed(BoxedBody),
-    Read(Result<Bytes, ReadError>),
+    Read { outcome: Result<Bytes, ReadError>, _held: Option<HeldBytes> },
 }
 
 /// Failure to read a request body.
@@ -53,8 +53,10 @@ impl RequestBody {
     pub(crate) fn streamed(self) -> api_streams::client::RequestBody {
         let body: BoxedBody = match self.0 {
             State::Boxed(body) => body,
-            State::Read(Ok(bytes)) => Box::pin(super::Body::full(bytes)),
-            State::Read(Err(error)) => Box::pin(StreamBody::new(futures::stream::iter([Err(error.into())]))),
+            State::Read { outcome: Ok(bytes), .. } => Box::pin(super::Body::full(bytes)),
+            State::Read { outcome: Err(error), .. } => {
+                Box::pin(StreamBody::new(futures::stream::iter([Err(error.into())])))
+            }
             State::Incoming(body, _) if http_body::Body::is_end_stream(&body) => return Default::default(),
             State::Incoming(body, usage) => {
                 // HTTP/2 keeps this much while the backend does not read.
@@ -68,9 +70,12 @@ impl RequestBody {
         body.map_err(std::io::Error::other).boxed_unsync()
     }
 
-    /// Reads the whole body now, for [`Self::read`] to return later.
+    /// Reads the whole body now, for [`Self::read`] to return later. Until then it counts as memory of its connection.
     pub async fn buffered(self, bytes_max: usize) -> Self {
-        Self(State::Read(self.read(bytes_max).await))
+        let usage = if let State::Incoming(_, usage) = &self.0 { Some(Arc::clone(usage)) } else { None };
+        let outcome = self.read(bytes_max).await;
+        let held = usage.map(|usage| usage.hold_until_dropped(outcome.as_ref().map_or(0, Bytes::len)));
+        Self(State::Read { outcome, _held: held })
     }
 
     /// Reads the whole body, at most `bytes_max`. A body of one frame is not copied.
@@ -79,7 +84,7 @@ impl RequestBody {
     /// See [`ReadError`].
     pub async fn read(self, bytes_max: usize) -> Result<Bytes, ReadError> {
         match self.0 {
-            State::Read(outcome) => outcome,
+            State::Read { outcome, .. } => outcome,
             State::Boxed(body) => read(body, None, bytes_max).await,
             State::Incoming(body, usage) => read(body, Some(&usage), bytes_max).await,
         }

@@ -14,6 +14,7 @@ use crate::filters::{audit_id, authorize, body_limit, compress, contain, deadlin
 use crate::handlers::{self, Handlers, negotiate};
 use crate::health::Health;
 use crate::http::connection::{Service, UNREAD_BYTES_MAX};
+use crate::http::usage::HeldBytes;
 use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use crate::registry::Registry;
@@ -24,7 +25,7 @@ use ::http::header::{
     CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
 };
 use ::http::request::Parts;
-use ::http::{Method, Request, Response, StatusCode, Version};
+use ::http::{Method, Request, Response, StatusCode, Uri, Version};
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,6 +34,9 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
+
+/// Approximate memory of a request that waits for authentication, for seats or for another machine, without its parts of variable size.
+const REQUEST_BYTES: usize = 8 * 1024;
 
 /// The state that all requests share: filters, handlers, discovery and health.
 pub struct App {
@@ -90,6 +94,13 @@ impl Caller {
         }
     }
 
+    /// Counts a request and its URL as memory of the connection, until the returned value is dropped.
+    fn hold(&self, uri: &Uri, info: &RequestInfo) -> Option<HeldBytes> {
+        let Self::Peer(peer) = self else { return None };
+        let url_bytes = uri.path_and_query().map_or(0, |url| url.as_str().len());
+        Some(peer.usage.hold_until_dropped(REQUEST_BYTES + url_bytes + info.query().memory_bytes()))
+    }
+
     /// True if the client has so many unread responses that further requests get 429.
     fn reads_too_little(&self) -> bool {
         matches!(self, Self::Peer(peer) if peer.usage.held_bytes() >= UNREAD_BYTES_MAX)
@@ -143,6 +154,7 @@ impl App {
             Err(error @ BadPath::SpecialVerbAlone) => return Ok(unreadable(uri.path(), &error)),
             Err(error) => return Err(Status::bad_request(error.to_string())),
         };
+        let _held = caller.hold(&uri, &info);
         let user = match caller {
             Caller::Local(user) => Ok(Arc::clone(user)),
             Caller::Peer(peer) => self.authenticator.authenticate(peer, &info, request.headers_mut()).await,

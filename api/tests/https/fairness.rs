@@ -156,6 +156,53 @@ async fn requests_wait_in_queues_that_administrators_can_read() {
     assert_eq!(pod.get(&format!("{folder}/dump_queues")).await.code, 403);
 }
 
+/// Adds requests of one connection to a queue, one after another. True if one of them is rejected although the queue has capacity.
+async fn is_rejected_within(count: usize, method: Method, path: &str, body: &str) -> bool {
+    let store = Arc::new(Gate::open());
+    let server = server_on(Arc::clone(&store) as Arc<dyn store_client::Store>).await;
+    server.grant("pod", &["create"], "configmaps", &[]).await;
+    let pod = server.ca.client("pod", "pods");
+    let queuing = json!({"queues": 1, "handSize": 1, "queueLengthLimit": 100});
+    limit(&server, &pod, "pod", json!({"type": "Queue", "queuing": queuing})).await;
+    store.set_open(false);
+    let (sender, mut admin) = (slow::connect(&server, Some(&pod), 65_535).await, server.admin().await);
+    let mut until_waiting = async |waiting: usize| {
+        let has_counts = |line: &str| {
+            let cells: Vec<&str> = line.split(',').map(str::trim).collect();
+            cells[0] == "small" && cells[4] == waiting.to_string() && cells[5] == "3"
+        };
+        let levels = "/debug/api_priority_and_fairness/dump_priority_levels";
+        until(&mut admin, levels, |answer| answer.text.lines().any(has_counts)).await;
+    };
+    let send = |method: Method, path: &str, body: &str| {
+        Box::pin(sender.clone().send_request(slow::request(method, path, slow::whole(body))))
+    };
+    let mut open: Vec<_> =
+        (0..3).map(|_| send(Method::POST, CONFIG_MAPS, r#"{"metadata":{"name":"gated"}}"#)).collect();
+    until_waiting(0).await;
+    for waiting in 1..=count {
+        let mut next = send(method.clone(), path, body);
+        tokio::select! {
+            response = &mut next => return response.expect("a response").status() == 429,
+            () = until_waiting(waiting) => {}
+        }
+        open.push(next);
+    }
+    false
+}
+
+// proves: OP-02
+#[tokio::test]
+async fn the_bodies_of_waiting_requests_count_as_memory_of_their_connection() {
+    assert!(is_rejected_within(15, Method::POST, CONFIG_MAPS, &" ".repeat(3_000_000)).await);
+}
+
+// proves: OP-02
+#[tokio::test]
+async fn the_queries_of_waiting_requests_count_as_memory_of_their_connection() {
+    assert!(is_rejected_within(90, Method::GET, &format!("/api?{}", "a&".repeat(9_000)), "").await);
+}
+
 // proves: OP-01, AG-21
 #[tokio::test]
 async fn the_status_of_a_flow_schema_follows_its_priority_level() {
