@@ -13,12 +13,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// Longer tokens are rejected without being parsed.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
-/// Reviews that run or wait. Further tokens that are not cached are rejected.
-const REVIEWS_MAX: usize = 256;
+/// Includes the wait for earlier reviews. Waiting ones have no limit of their own, with which a client without credentials could lock
+/// out all users. They count as memory of their connections, so those of the client with the most are closed.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a response of the webhook is used; the default of kube-apiserver.
 const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
@@ -73,12 +72,7 @@ impl Authentication {
             }
         }
         let remote = settings.token_webhook.as_ref().map(|path| Remote::read(path, files)).transpose()?;
-        let webhook = remote.map(|remote| Webhook {
-            remote,
-            accepted: Cache::new(),
-            rejected: Cache::new(),
-            reviews: Semaphore::new(REVIEWS_MAX),
-        });
+        let webhook = remote.map(|remote| Webhook { remote, accepted: Cache::new(), rejected: Cache::new() });
         Ok(Self { issuers, webhook, anonymous })
     }
 
@@ -135,7 +129,6 @@ struct Webhook {
     accepted: Cache<Verified>,
     /// Separate, so that guessed tokens cannot displace valid ones.
     rejected: Cache<()>,
-    reviews: Semaphore,
 }
 
 #[derive(Default, Deserialize)]
@@ -149,13 +142,13 @@ struct ReviewedUser {
 
 impl Webhook {
     async fn review(&self, token: &str, audiences: &[String]) -> Result<Option<Verified>, String> {
-        let spec = json!({"token": token, "audiences": audiences});
-        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec}).to_string();
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
+            "spec": {"token": token, "audiences": audiences}})
+        .to_string();
         let known = self.accepted.get(&review);
         if known.is_some() || self.rejected.get(&review).is_some() {
             return Ok(known);
         }
-        let _running = self.reviews.try_acquire().map_err(|_| "too many tokens wait for the webhook")?;
         let status = self.remote.review(&review, WEBHOOK_TIMEOUT).await;
         let status = status.inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();

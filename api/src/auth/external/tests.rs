@@ -140,6 +140,21 @@ async fn a_webhook_reviews_each_unknown_token_once() {
     assert_eq!(server.take().len(), 3);
 }
 
+// proves: SE-07
+#[tokio::test]
+async fn guessed_tokens_do_not_keep_a_valid_one_from_the_webhook() {
+    let server = Server::start(|_, review| {
+        json!({"status": {"authenticated": review["spec"]["token"] == "good", "user": {"username": "jane"}}})
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    let sent: Vec<String> = (0..300).map(|number| format!("guess{number}")).chain(["good".to_owned()]).collect();
+    let mut outcomes = futures::future::join_all(sent.iter().map(|token| tokens.verify(token, &[]))).await;
+    assert_eq!(outcomes.pop().unwrap().unwrap().user.name, "jane");
+}
+
 // proves: SE-12
 #[tokio::test]
 async fn the_first_authorizer_with_an_opinion_decides() {
