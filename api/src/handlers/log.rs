@@ -20,6 +20,11 @@ const KIND: GroupKind<'static> = GroupKind { group: "", kind: "PodLogOptions" };
 
 impl Call<'_> {
     pub(super) async fn log(&self) -> Result<Response<Body>, Status> {
+        let counted = self.handlers.forwarded.begin(&self.cx.user)?;
+        Ok(counted.until_end(self.open_log().await?, &self.handlers.closing, None))
+    }
+
+    async fn open_log(&self) -> Result<Response<Body>, Status> {
         let query = self.agent_query()?;
         let (container, node) = self.container_and_node().await?;
         if node.is_empty() {

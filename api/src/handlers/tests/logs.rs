@@ -1,6 +1,7 @@
 //! `pods/log` through a real TLS connection to a kubelet.
 
 use super::{Server, pod};
+use crate::auth::UserInfo;
 use crate::config::KubeletClient;
 use crate::handlers::Kubelets;
 use ::http::Method;
@@ -172,4 +173,24 @@ async fn an_agent_with_a_certificate_of_another_ca_is_not_trusted() {
     let (code, _, message) = server.get(&format!("{PODS}/p/log")).await.refusal();
     assert_eq!(code, 500);
     assert!(message.contains("invalid peer certificate"), "{message}");
+}
+
+// proves: OP-02
+#[tokio::test]
+async fn a_log_counts_among_the_forwarded_requests_until_it_ends() {
+    let ca = Ca::new();
+    let (answers, received) = mpsc::channel(1);
+    let (port, _served) = agent(&ca, received).await;
+    let mut server = with_pod(ca.client(), port).await;
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    answers.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await.expect("open");
+    let path = format!("{PODS}/p/log?follow=true");
+    let (response, _) = server.open(Method::GET, &path, &[], Bytes::new()).await;
+    assert_eq!(response.status(), 200);
+    let begin = || server.handlers.forwarded.begin(&server.user).ok();
+    let _others: Vec<_> = std::iter::from_fn(begin).take(100_000).collect();
+    drop(response);
+    let last = begin();
+    assert!(last.is_some(), "the log has released its capacity");
+    server.get(&path).await.expect(429);
 }
