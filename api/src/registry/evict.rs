@@ -9,10 +9,11 @@ use super::kind::Kind;
 use super::options::DeleteOptions;
 use super::strategy::Cx;
 use super::update::Part;
+use crate::admission::{self, Operation};
 use api_machinery::meta;
 use api_machinery::status::{Details, Status, reason};
 use api_machinery::value;
-use api_storage::{ReadRevision, StorageError, Stored};
+use api_storage::{ReadRevision, Stored};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ impl Registry {
     pub async fn evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str, options: &DeleteOptions) -> Result<Status, Status> {
         for attempt in 1.. {
             let stored = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;
-            let pod = stored.and_then(Pod::new).map_err(|error| kind.status(&error, name))?;
+            let pod = Pod::admit(kind, cx, stored.map_err(|error| kind.status(&error, name))?)?;
             if pod.state == State::Running {
                 return self.evict_guarded(kind, cx, name, &pod, options).await;
             }
@@ -130,8 +131,10 @@ enum State {
 }
 
 impl Pod {
-    fn new(stored: Arc<Stored>) -> Result<Self, StorageError> {
-        let pod = stored.decode()?;
+    /// Checks that the user may delete this pod. That comes first, because the budget is reduced before the pod is written.
+    fn admit(kind: &Kind, cx: &Cx<'_>, stored: Arc<Stored>) -> Result<Self, Status> {
+        let pod = stored.decode().map_err(|error| kind.status(&error, stored.name()))?;
+        admission::touch(kind, cx, Operation::Delete, &pod)?;
         let conditions = value::items_at(&pod, &["status", "conditions"]);
         let is_ready = conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
         let state = match value::str_or_empty(&pod, &["status", "phase"]) {

@@ -1,7 +1,9 @@
 //! Evictions of pods that have a PodDisruptionBudget.
 
 use super::{Server, pod};
+use crate::auth::UserInfo;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -74,4 +76,14 @@ async fn a_pod_with_two_budgets_is_not_evicted() {
     let answer = server.post(&format!("{PODS}/p/eviction"), &eviction("p", json!({}))).await.expect(201);
     assert_eq!((&answer["status"], &answer["code"]), (&json!("Failure"), &json!(500)));
     server.get(&format!("{PODS}/p")).await.expect(200);
+}
+
+// proves: EX-24
+#[tokio::test]
+async fn a_node_cannot_use_up_the_budget_of_a_pod_on_another_node() {
+    let mut server = start(&["p"], 1).await;
+    let admin = std::mem::replace(&mut server.user, Arc::new(UserInfo::new("system:node:other", ["system:nodes"])));
+    server.post(&format!("{PODS}/p/eviction"), &eviction("p", json!({}))).await.expect(403);
+    server.user = admin;
+    assert_eq!(server.get(&format!("{BUDGETS}/one")).await.expect(200)["status"]["disruptionsAllowed"], 1);
 }
