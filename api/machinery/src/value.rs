@@ -121,22 +121,28 @@ pub fn encoded_bytes(value: &Value) -> usize {
     }
 }
 
-/// Compares values like Go's `Semantic.DeepEqual`: absent fields, nulls, and empty lists and maps are equal.
+/// Compares values like Go's `Semantic.DeepEqual`: absent fields, nulls, and empty lists and maps are equal. An empty label selector
+/// of an affinity or a peer differs from an absent one, because it selects everything.
 pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a.filter(|value| !is_unset(value)), b.filter(|value| !is_unset(value))) {
         (None, None) => true,
         (Some(Value::Object(fields)), None) | (None, Some(Value::Object(fields))) => {
-            fields.values().all(|value| semantic_eq(Some(value), None))
+            fields.iter().all(|(key, value)| field_eq(key, value, None))
         }
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
-            a.iter().all(|(key, value)| semantic_eq(Some(value), b.get(key)))
-                && b.iter().all(|(key, value)| a.contains_key(key) || semantic_eq(None, Some(value)))
+            a.iter().all(|(key, value)| field_eq(key, value, b.get(key)))
+                && b.iter().all(|(key, value)| a.contains_key(key) || field_eq(key, value, None))
         }
         (Some(Value::Array(a)), Some(Value::Array(b))) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| semantic_eq(Some(a), Some(b)))
         }
         (a, b) => a == b,
     }
+}
+
+fn field_eq(key: &str, a: &Value, b: Option<&Value>) -> bool {
+    let is_selector = matches!(key, "labelSelector" | "namespaceSelector");
+    (!is_selector || a.is_null() == b.is_none_or(Value::is_null)) && semantic_eq(Some(a), b)
 }
 
 fn is_unset(value: &Value) -> bool {

@@ -511,3 +511,17 @@ fn an_update_of_the_status_cannot_change_the_mirror_pod_annotation() {
     assert_eq!(check(&ordinary, &mirror), [format!("{path} remove or update mirror pod annotation")]);
     assert_eq!(check(&mirror, &mirror), [""; 0]);
 }
+
+/// Quotas with the scope CrossNamespacePodAffinity are checked only when a pod is created.
+#[test]
+fn an_update_cannot_extend_an_affinity_to_all_namespaces() {
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    let affinity = json!({"podAntiAffinity": {REQUIRED: [{"topologyKey": "zone"}]}});
+    let old = created(&Pod, with("affinity", affinity));
+    for selector in ["namespaceSelector", "labelSelector"] {
+        let mut new = old.clone();
+        new["spec"]["affinity"]["podAntiAffinity"][REQUIRED][0][selector] = json!({});
+        let errors = messages(Pod.validate_update(&updated(&Pod, new, &old), &old));
+        assert!(errors.iter().any(|error| error.starts_with("spec: Forbidden: pod updates may not")), "{selector}");
+    }
+}
