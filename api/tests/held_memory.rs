@@ -131,6 +131,7 @@ async fn waiting_requests_keep_little_memory() {
     let account = json!({"metadata": {"name": "default"}});
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     assert_eq!(server.send(Method::POST, accounts, JSON, &account).await, 201);
+    pods_that_grow_before_their_validation(&server).await;
     logs_of_a_silent_node(&server).await;
 
     server.create_pod("gated").await;
@@ -148,6 +149,38 @@ async fn waiting_requests_keep_little_memory() {
     let (held, rejected) = server.held_by_writes(Method::DELETE, &path, JSON, &now).await;
     assert!(held < HELD_BYTES_MAX, "{REQUESTS} deletions keep {held} bytes");
     assert!((1..REQUESTS).contains(&rejected), "a deletion keeps the pod for its response: {rejected} were rejected");
+}
+
+/// Sends invalid pods in which the server would fill in many items, or copy a long text to each item.
+async fn pods_that_grow_before_their_validation(server: &Server) {
+    let long = "a".repeat(100_000);
+    let many = |item: Value| vec![item; 3_000];
+    let (containers, volumes) = (many(json!({"name": "c"})), many(json!({"name": "v", "ephemeral": {}})));
+    let distinct: Vec<Value> = (0..3_000).map(|index| json!({"name": index.to_string(), "ephemeral": {}})).collect();
+    let profile = json!({"container.apparmor.security.beta.kubernetes.io/c": format!("localhost/{long}")});
+    let token = json!([{"name": format!("kube-api-access-{long}")}]);
+    let mirror = json!({"name": long, "annotations": {"kubernetes.io/config.mirror": "a"}});
+    let named = json!({"name": "p"});
+    let cases = [
+        ("token volume", named.clone(), json!({"containers": containers, "volumes": token}), 422),
+        ("AppArmor", json!({"name": "p", "annotations": profile}), json!({"containers": containers}), 422),
+        ("names of claims", json!({"name": long}), json!({"volumes": distinct}), 422),
+        ("references", mirror, json!({"volumes": volumes}), 422),
+        ("empty items", named.clone(), json!({"containers": vec![json!({}); 150_000]}), 413),
+        ("null items", named, json!({"containers": vec![Value::Null; 150_000]}), 413),
+    ];
+    let mut exceeded = Vec::new();
+    for (case, metadata, spec, wanted) in cases {
+        let pod = json!({"metadata": metadata, "spec": spec});
+        ALLOCATOR.reset_peak_usage();
+        let before = ALLOCATOR.current_usage();
+        let code = server.send(Method::POST, PODS, JSON, &pod).await;
+        let peak_bytes = ALLOCATOR.peak_usage().saturating_sub(before);
+        if code != wanted || peak_bytes > HELD_BYTES_MAX {
+            exceeded.push((case, code, peak_bytes));
+        }
+    }
+    assert!(exceeded.is_empty(), "{exceeded:?}");
 }
 
 /// Requests logs from a node that accepts connections and then sends nothing.

@@ -10,8 +10,8 @@ mod other;
 mod qualified;
 
 pub use dns::{
-    is_dns1035_label, is_dns1123_label, is_dns1123_subdomain, is_wildcard_dns1123_subdomain, name_is_dns_label,
-    name_is_dns_subdomain, name_is_dns1035_label,
+    SUBDOMAIN_BYTES_MAX, is_dns1035_label, is_dns1123_label, is_dns1123_subdomain, is_wildcard_dns1123_subdomain,
+    name_is_dns_label, name_is_dns_subdomain, name_is_dns1035_label,
 };
 pub use generate::{generate, safe_character, suffix};
 pub use other::{

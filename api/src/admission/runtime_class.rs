@@ -7,6 +7,9 @@ use api_machinery::value::{self, semantic_eq};
 use api_storage::{ReadRevision, StorageError};
 use serde_json::{Map, Value};
 
+/// Longer lists of tolerations keep those that others include, because the search for them takes quadratic time.
+const MERGED_MAX: usize = 100;
+
 pub(super) async fn create(registry: &Registry, kind: &Kind, pod: &mut Value) -> Result<(), Status> {
     let class = match value::str_at(pod, &["spec", "runtimeClassName"]) {
         Some(name) => Some(
@@ -65,7 +68,7 @@ fn apply(pod: &mut Value, class: &Value) -> Result<(), String> {
     let added = value::items_at(class, &["scheduling", "tolerations"]);
     if !added.is_empty() {
         let all = [value::items_at(pod, &["spec", "tolerations"]), added].concat();
-        value::set(pod, &["spec", "tolerations"], merged(&all));
+        value::set(pod, &["spec", "tolerations"], if all.len() <= MERGED_MAX { merged(&all) } else { all });
     }
     Ok(())
 }
@@ -147,5 +150,15 @@ mod tests {
             let refused = apply(&mut json!({ "spec": spec }), class).expect_err("it does not fit");
             assert!(refused.starts_with(wanted), "{refused}");
         }
+    }
+
+    /// Takes an hour if each toleration is compared with all others.
+    #[test]
+    fn many_tolerations_are_merged_in_linear_time() {
+        let class = json!({"scheduling": {"tolerations": [{"key": "x", "operator": "Exists"}]}});
+        let tolerations: Value = (0..40_000).map(|index| json!({"key": format!("k{index}")})).collect();
+        let mut pod = json!({"spec": {"tolerations": tolerations}});
+        assert_eq!(apply(&mut pod, &class), Ok(()));
+        assert_eq!(pod["spec"]["tolerations"][40_000]["key"], "x");
     }
 }

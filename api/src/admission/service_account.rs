@@ -9,6 +9,7 @@ use crate::registry::{Cx, Kind, Registry};
 use crate::resources::core::pod::references::{Referenced, references};
 use api_machinery::gotext::quote;
 use api_machinery::meta;
+use api_machinery::names::is_dns1123_label;
 use api_machinery::status::Status;
 use api_machinery::value;
 use api_storage::{ReadRevision, StorageError};
@@ -118,7 +119,8 @@ fn check_mirror(kind: &Kind, pod: &Value) -> Result<(), Status> {
 fn mount_token(pod: &mut Value) {
     let existing = value::items_at(pod, &["spec", "volumes"]).iter().find_map(|volume| {
         let name = volume["name"].as_str()?;
-        name.starts_with("kube-api-access-").then(|| name.to_owned())
+        // An invalid name can be very long, and would be copied to each container before the validation rejects it.
+        (name.starts_with("kube-api-access-") && is_dns1123_label(name).is_empty()).then(|| name.to_owned())
     });
     let needed = ["containers", "initContainers"]
         .iter()

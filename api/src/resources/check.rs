@@ -20,6 +20,9 @@ pub(crate) const POSITIVE: &str = "must be greater than zero";
 /// Message for a change of an immutable field.
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 
+/// The part of a label that is compared with a selector. It is longer than any valid value.
+const COMPARED_BYTES_MAX: usize = 256;
+
 /// Adds one Invalid error for each message about `value`.
 pub(crate) fn add_invalid(complaints: names::Complaints, value: &str, path: &Path, errors: &mut ErrorList) {
     errors.extend(complaints.into_iter().map(|complaint| Error::invalid(path, value, complaint)));
@@ -68,7 +71,9 @@ pub(crate) fn label_selector(selector: &Value, path: &Path, errors: &mut ErrorLi
 
 /// True if the selector matches these labels. Also true for an empty selector, which is reported elsewhere.
 pub(crate) fn selects(selector: &LabelSelector, labels: &Value) -> bool {
-    selector.is_everything() || selector.matches(|key| labels[key].as_str())
+    // The labels have not been validated yet, and each requirement can hash a value.
+    let label = |key: &str| labels[key].as_str().map(|value| &value[..value.floor_char_boundary(COMPARED_BYTES_MAX)]);
+    selector.is_everything() || selector.matches(label)
 }
 
 /// Reports a list that has other values besides `*`.
@@ -349,5 +354,15 @@ mod tests {
         for (value, wanted) in cases {
             assert_eq!(complaints(cidr, value), wanted, "{value}");
         }
+    }
+
+    /// Takes minutes if the whole label is hashed for each requirement.
+    #[test]
+    fn a_selector_is_compared_with_a_long_label_in_linear_time() {
+        let values: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+        let requirement = serde_json::json!({"key": "a", "operator": "NotIn", "values": values});
+        let selector = serde_json::json!({"matchExpressions": vec![requirement; 5_000]});
+        let selector = LabelSelector::from_object(Some(&selector)).unwrap();
+        assert!(selects(&selector, &serde_json::json!({"a": "x".repeat(30_000_000)})));
     }
 }

@@ -55,8 +55,11 @@ impl Budget {
         self.take(bytes + TEXT_OVERHEAD_BYTES)
     }
 
-    /// Appends to a list and counts its growth.
+    /// Appends to a list and counts its growth. Null and an empty map count as a map with a field, because they can get defaults.
     pub(crate) fn push(&self, list: &mut Vec<Value>, item: Value) -> Result<(), Exceeded> {
+        if item.is_null() || item.as_object().is_some_and(Map::is_empty) {
+            self.take(NODE_BYTES)?;
+        }
         if list.len() == list.capacity() {
             // The capacity doubles.
             self.take(list.capacity().max(LIST_CAPACITY_MIN) * size_of::<Value>())?;

@@ -5,6 +5,7 @@ use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::value::{child, default_absent, has, int, items_mut, list, name, set, text, texts};
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::selector::validate_label_selector;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -68,14 +69,16 @@ impl Strategy for NetworkPolicy {
 
 /// Values of the stored policy that an update may keep although they are invalid.
 struct Stored<'a> {
+    /// The stored selector of pods if it is invalid. A valid one is left out, so that it is not validated again for each peer.
     selector: Option<&'a Value>,
     ranges: BTreeSet<&'a str>,
 }
 
 fn validate(spec: &Value, old: Option<&Value>) -> ErrorList {
     let mut errors = ErrorList::new();
+    let is_invalid = |selector: &&Value| !validate_label_selector(Some(selector), &Path::root("")).is_empty();
     let stored = Stored {
-        selector: old.map(|old| &old["podSelector"]),
+        selector: old.map(|old| &old["podSelector"]).filter(is_invalid),
         ranges: old.into_iter().flat_map(blocks).flat_map(ranges_of).collect(),
     };
     let path = Path::root("spec");
@@ -265,5 +268,14 @@ mod tests {
         assert_eq!(row(&NetworkPolicy, &policy(json!({"podSelector": {}})), at), "a | <none> | 1s");
         let selected = policy(json!({"podSelector": {"matchLabels": {"app": "db"}}}));
         assert_eq!(row(&NetworkPolicy, &selected, at), "a | app=db | 1s");
+    }
+
+    /// Takes hours if the stored selector is validated again for each peer.
+    #[test]
+    fn an_update_with_many_peers_is_validated_in_linear_time() {
+        let labels: Value = (0..30_000).map(|index| (format!("l{index}"), "a")).collect();
+        let old = created(&NetworkPolicy, policy(json!({"podSelector": {"matchLabels": labels}})));
+        let new = policy(json!({"ingress": [{"from": vec![json!({"podSelector": {}}); 30_000]}]}));
+        assert_eq!(messages(NetworkPolicy.validate_update(&updated(&NetworkPolicy, new, &old), &old)), [""; 0]);
     }
 }

@@ -4,6 +4,8 @@ use crate::resources::check;
 use crate::resources::value::{child, existing_mut, items_mut, list, pairs, remove, set, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::{Value, json};
+use std::cell::LazyCell;
+use std::collections::HashSet;
 
 /// Marks mirror pods: API objects that represent static pods of a node.
 pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -53,9 +55,10 @@ pub(crate) fn validate(metadata: &Value, spec: &Value, path: &Path, errors: &mut
     for (name, profile) in texts(metadata).filter(|(name, _)| name.starts_with(SECCOMP_CONTAINER)) {
         validate_seccomp(profile, &path.child(name.to_owned()), errors);
     }
+    let containers = LazyCell::new(|| container_names(spec));
     for (name, profile) in texts(metadata) {
         let Some(container) = name.strip_prefix(APP_ARMOR) else { continue };
-        if !has_container(spec, container) {
+        if !containers.contains(container) {
             errors.push(Error::invalid(&path.key(name), container, "container not found"));
         }
         if !matches!(profile, "" | "runtime/default" | "unconfined") && !profile.starts_with(LOCAL) {
@@ -69,9 +72,9 @@ fn texts(metadata: &Value) -> impl Iterator<Item = (&str, &str)> {
     pairs(metadata, "annotations").filter_map(|(name, value)| Some((name, value.as_str()?)))
 }
 
-/// True if the pod has a container of any type with this name.
-pub(crate) fn has_container(spec: &Value, name: &str) -> bool {
-    CONTAINERS.iter().flat_map(|key| list(spec, key)).any(|container| text(container, "name") == name)
+/// The names of the containers of all types.
+pub(crate) fn container_names(spec: &Value) -> HashSet<&str> {
+    CONTAINERS.iter().flat_map(|key| list(spec, key)).map(|container| text(container, "name")).collect()
 }
 
 fn validate_seccomp(profile: &str, path: &Path, errors: &mut ErrorList) {
@@ -87,12 +90,14 @@ pub(crate) fn apply_app_armor(pod: &mut Value) {
     if text(&pod["spec"]["os"], "name") == "windows" {
         return;
     }
-    let annotations = pod["metadata"]["annotations"].clone();
+    let Value::Object(mut annotations) = pod["metadata"]["annotations"].clone() else { return };
     let of_pod = pod["spec"]["securityContext"]["appArmorProfile"].clone();
     let Some(spec) = existing_mut(pod, "spec") else { return };
     for key in CONTAINERS {
         for container in items_mut(spec, key) {
-            let named = annotations[format!("{APP_ARMOR}{}", text(container, "name"))].as_str();
+            // Removed, so that a long profile is not copied to thousands of containers with the same name.
+            let named = annotations.remove(&format!("{APP_ARMOR}{}", text(container, "name")));
+            let named = named.as_ref().and_then(Value::as_str);
             let Some(profile) = named.and_then(app_armor_profile).filter(|profile| *profile != of_pod) else {
                 continue;
             };

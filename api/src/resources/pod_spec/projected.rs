@@ -73,7 +73,8 @@ fn validate_keys<'a>(
     for (index, item) in list(source, "items").iter().enumerate() {
         validate_key_file(item, &path.child("items").index(index), errors);
         let target = text(item, "path");
-        if !target.is_empty() && !files.insert(target) {
+        // Each of these errors repeats the name, which can be long.
+        if !target.is_empty() && !files.insert(target) && !errors.is_full() {
             errors.push(Error::invalid(volume_path, name, SAME_PATH));
         }
     }

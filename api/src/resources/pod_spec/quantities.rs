@@ -115,7 +115,8 @@ fn validate_claims(requirements: &Value, known: &BTreeSet<&str>, path: &Path, er
         if !seen.insert((name, request)) || (!request.is_empty() && seen.contains(&(name, ""))) {
             errors.push(Error::duplicate(&path, name));
         }
-        if !known.contains(name) {
+        // Each of these errors repeats all names.
+        if !known.contains(name) && !errors.is_full() {
             let mut error = Error::not_found(&path, name);
             error.detail = "must be one of the names in pod.spec.resourceClaims".to_owned();
             if known.is_empty() {

@@ -51,6 +51,12 @@ const SOURCES: &[(&str, &str)] = &[
     ("image", "image"),
 ];
 
+/// The name of a pod, with which the claims of its ephemeral volumes begin. Empty for a name that is too long to be valid, so that it
+/// is not copied for each volume.
+pub(crate) fn claim_prefix(pod: &Value) -> &str {
+    Some(name(pod)).filter(|name| name.len() <= names::SUBDOMAIN_BYTES_MAX).unwrap_or_default()
+}
+
 /// Validates all volumes and returns the valid ones. `pod` is `None` for templates.
 pub(crate) fn validate_volumes<'a>(
     spec: &'a Value,
@@ -59,7 +65,7 @@ pub(crate) fn validate_volumes<'a>(
     errors: &mut ErrorList,
 ) -> Volumes<'a> {
     let mut volumes = Volumes::new();
-    let pod_name = pod.map_or("", name);
+    let pod_name = pod.map_or("", claim_prefix);
     let created_claims: BTreeSet<String> = list(spec, "volumes")
         .iter()
         .filter(|volume| !pod_name.is_empty() && has(volume, "ephemeral"))

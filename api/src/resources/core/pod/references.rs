@@ -1,6 +1,7 @@
 //! Finds the API objects that a pod refers to. The Node authorizer allows the pod's node to read them; a mirror pod may not
 //! refer to any.
 
+use crate::resources::pod_spec::volumes::claim_prefix;
 use crate::resources::value::{has, list, text};
 use api_machinery::value;
 use serde_json::Value;
@@ -85,7 +86,7 @@ pub(crate) fn references(pod: &Value) -> Vec<(Referenced, String)> {
         add(Referenced::PersistentVolumeClaim, text(&volume["persistentVolumeClaim"], "claimName"));
         if has(volume, "ephemeral") {
             // The claim created for an ephemeral volume is named after the pod and the volume.
-            let claim = format!("{}-{}", text(&pod["metadata"], "name"), text(volume, "name"));
+            let claim = format!("{}-{}", claim_prefix(pod), text(volume, "name"));
             add(Referenced::PersistentVolumeClaim, &claim);
         }
     }

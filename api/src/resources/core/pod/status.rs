@@ -136,6 +136,8 @@ fn validate_transitions(
     if policy == "Always" {
         return;
     }
+    let active = list(&new["status"], key).iter().filter(|container| !has(&container["state"], "terminated"));
+    let active: HashSet<&str> = active.map(|container| text(container, "name")).collect();
     for (index, stored) in list(&old["status"], key).iter().enumerate() {
         let terminated = &stored["state"]["terminated"];
         let name = text(stored, "name");
@@ -143,11 +145,9 @@ fn validate_transitions(
         if terminated.is_null() || (failed && policy == "OnFailure") || restarts(name) {
             continue;
         }
-        for container in list(&new["status"], key) {
-            if text(container, "name") == name && !has(&container["state"], "terminated") {
-                let path = Path::root("status").child(key).index(index).child("state");
-                errors.push(Error::forbidden(&path, "may not be transitioned to non-terminated state"));
-            }
+        if active.contains(name) {
+            let path = Path::root("status").child(key).index(index).child("state");
+            errors.push(Error::forbidden(&path, "may not be transitioned to non-terminated state"));
         }
     }
 }

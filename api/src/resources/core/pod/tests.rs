@@ -525,3 +525,36 @@ fn an_update_cannot_extend_an_affinity_to_all_namespaces() {
         assert!(errors.iter().any(|error| error.starts_with("spec: Forbidden: pod updates may not")), "{selector}");
     }
 }
+
+/// Takes minutes if the container of each annotation is searched among all containers.
+#[test]
+fn annotations_of_many_containers_are_checked_in_linear_time() {
+    let name = |index| format!("c{index}");
+    let containers: Value = (0..30_000).map(|index| json!({"name": name(index)})).collect();
+    let annotation = |index| (format!("{}{}", annotations::APP_ARMOR, name(index)), "runtime/default");
+    let mut pod = with("containers", containers);
+    pod["metadata"]["annotations"] = (0..30_000).map(annotation).collect();
+    let mut errors = ErrorList::new();
+    validate_annotations(&pod, &mut errors);
+    assert_eq!((errors.len(), warnings::of_pod(&pod).len()), (0, 30_000));
+}
+
+/// Takes minutes if each stored status is compared with all new ones.
+#[test]
+fn statuses_of_many_containers_are_compared_in_linear_time() {
+    let mut old = created(&Pod, with("restartPolicy", json!("Never")));
+    let status = |index| json!({"name": format!("c{index}"), "state": {"terminated": {}}});
+    old["status"]["containerStatuses"] = (0..30_000).map(status).collect();
+    assert_eq!(messages(Pod.validate_status_update(&old, &old)), [""; 0]);
+}
+
+/// Takes minutes if the errors that are dropped are built, too: each repeats a long text.
+#[test]
+fn repeated_errors_with_a_long_text_are_found_in_linear_time() {
+    let (long, count) = ("a".repeat(20_000_000), 50_000);
+    let mut claims = with("resourceClaims", json!([{"name": long, "resourceClaimName": "a"}]));
+    claims["spec"]["containers"][0]["resources"] = json!({"claims": vec![json!({"name": "unknown"}); count]});
+    let source = json!({"secret": {"name": long, "items": vec![json!({"key": "k", "path": "same"}); count]}});
+    let files = with("volumes", json!([{"name": "v", "projected": {"sources": [source]}}]));
+    assert!(Pod.validate(&claims).is_full() && Pod.validate(&files).is_full());
+}

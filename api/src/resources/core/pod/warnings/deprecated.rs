@@ -1,9 +1,10 @@
 //! Warnings about labels, annotations and volumes that are deprecated or no longer supported.
 
-use crate::resources::pod_spec::annotations::has_container;
+use crate::resources::pod_spec::annotations::container_names;
 use crate::resources::value::{has, list, pairs, text};
 use api_machinery::field::Path;
 use serde_json::Value;
+use std::cell::LazyCell;
 
 /// Deprecated node labels.
 const LABELS: [(&str, &str); 5] = [
@@ -94,9 +95,10 @@ pub(super) fn topology_key(constraint: &Value, path: &Path, warnings: &mut Vec<S
 /// Checks the annotations of a pod or template.
 pub(super) fn annotations(metadata: &Value, spec: &Value, path: &Path, warnings: &mut Vec<String>) {
     let names: Vec<&str> = pairs(metadata, "annotations").map(|(name, _)| name).collect();
+    let containers = LazyCell::new(|| container_names(spec));
     for (known, message) in ANNOTATIONS {
         let means = |name: &&&str| match name.strip_prefix(known) {
-            Some(container) if known.ends_with('/') => has_container(spec, container),
+            Some(container) if known.ends_with('/') => containers.contains(container),
             rest => rest == Some(""),
         };
         for name in names.iter().filter(means) {
