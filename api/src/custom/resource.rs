@@ -73,7 +73,7 @@ impl Objects {
     }
 }
 
-/// A kind for each served version of a definition, with its accepted names.
+/// A kind for each version of a definition, served or not, with its accepted names.
 pub(super) fn kinds(
     spec: &Arc<Spec>,
     names: &Value,
@@ -124,7 +124,7 @@ pub(super) fn kinds(
         };
         Arc::new(Kind::of_definition(info, custom, others, objects.store.clone()))
     };
-    resource.versions.iter().filter(|version| version.spec().served).map(kind_of).collect()
+    resource.versions.iter().map(kind_of).collect()
 }
 
 impl Resource {

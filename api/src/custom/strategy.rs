@@ -35,6 +35,10 @@ impl Custom {
         Arc::clone(self.version.schema())
     }
 
+    pub(crate) fn is_served(&self) -> bool {
+        self.version.spec().served
+    }
+
     /// Cancelled when the definition has changed or is gone.
     pub(crate) fn retired(&self) -> &CancellationToken {
         &self.resource.retired

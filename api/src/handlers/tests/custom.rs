@@ -267,3 +267,16 @@ async fn the_regular_expressions_in_rules_are_limited() {
     let response = Server::with_hats().await.redefine(path, rules).await;
     assert!(response.refusal().2.contains("regular expression"));
 }
+
+#[tokio::test]
+async fn a_policy_for_a_version_that_is_not_served_applies_to_the_other_versions() {
+    let server = Server::with_hats().await;
+    server.redefine("/spec/versions/1/served", false.into()).await.expect(200);
+    let rule = json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["v2"], "resources": ["hats"]});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "false", "messageExpression": "string(object.apiVersion)"}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let denied = server.post(HATS, &hat("a", json!({}))).await.expect(422);
+    assert!(denied["message"].as_str().unwrap().ends_with("denied request: example.com/v2"), "{denied}");
+    server.get(HATS_V2).await.expect(404);
+}
