@@ -151,24 +151,19 @@ impl OpenApi {
     }
 
     fn v2(&self, headers: &HeaderMap) -> Response<Body> {
-        let make = || {
-            let (remote, local): (Vec<_>, Vec<_>) = self.groups.iter().partition(|group| group.kinds.is_empty());
-            let local = local.iter().map(|group| paths::document(&self.schema, &group.path, &group.kinds, Dialect::V2));
-            let remote =
-                remote.iter().filter_map(|group| serde_json::from_slice(&group.document.get()?.content()).ok());
-            // The first schema of a name is kept, so an extension cannot replace ObjectMeta.
-            let documents: Vec<serde_json::Value> = local.chain(remote).collect();
-            openapi_v2::from_v3("Kubernetes", "1.37", &documents)
-        };
+        let (remote, local): (Vec<_>, Vec<_>) = self.groups.iter().partition(|group| group.kinds.is_empty());
+        let local = local.iter().map(|group| paths::document(&self.schema, &group.path, &group.kinds, Dialect::V2));
+        let remote = remote.iter().filter_map(|group| serde_json::from_slice(&group.document.get()?.content()).ok());
+        // The first schema of a name is kept, so an extension cannot replace ObjectMeta.
+        let all = local.chain(remote);
         if accepts(headers, |media_type| openapi_v2::PROTOBUF_MEDIA_TYPES.contains(&media_type)) {
-            let document = self.v2_protobuf.get_or_init(|| Document::new(&openapi_v2::to_protobuf(&make())));
+            let document =
+                self.v2_protobuf.get_or_init(|| Document::new(&openapi_v2::to_protobuf("Kubernetes", "1.37", all)));
             return document.answer(headers, HeaderValue::from_static(openapi_v2::PROTOBUF_MEDIA_TYPES[1]));
         }
         if takes_json(headers) {
-            return self
-                .v2_json
-                .get_or_init(|| Document::new(make().to_string().as_bytes()))
-                .answer(headers, respond::JSON);
+            let document = self.v2_json.get_or_init(|| Document::new(&openapi_v2::to_json("Kubernetes", "1.37", all)));
+            return document.answer(headers, respond::JSON);
         }
         not_acceptable()
     }

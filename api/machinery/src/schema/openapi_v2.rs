@@ -5,9 +5,11 @@
 
 mod protobuf;
 
+use serde::Serialize;
+use serde_json::value::to_raw_value;
 use serde_json::{Map, Value, json};
-
-pub use protobuf::encode as to_protobuf;
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
 
 /// Media types of the protobuf form; kubectl asks for the first one.
 pub const PROTOBUF_MEDIA_TYPES: [&str; 2] = [
@@ -17,34 +19,61 @@ pub const PROTOBUF_MEDIA_TYPES: [&str; 2] = [
 
 const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
 
-/// Merges v3 documents into one v2 document. Paths and schemas of the same name must be equal.
-pub fn from_v3<'a>(title: &str, version: &str, documents: impl IntoIterator<Item = &'a Value>) -> Value {
-    let (mut paths, mut definitions) = (Map::new(), Map::new());
-    for document in documents {
-        for (path, item) in document["paths"].as_object().into_iter().flatten() {
-            paths.insert(path.clone(), path_item(item));
-        }
-        for (name, schema) in document["components"]["schemas"].as_object().into_iter().flatten() {
-            if !definitions.contains_key(name) {
-                definitions.insert(name.clone(), convert_schema(schema));
+/// Merges v3 documents into one v2 document in JSON. The first schema of a name is kept.
+///
+/// Only one of the documents is in memory at a time. Together they can take gigabytes, many times their encoded length.
+pub fn to_json(title: &str, version: &str, documents: impl IntoIterator<Item = impl Borrow<Value>>) -> Vec<u8> {
+    let encode = |value: &Value| to_raw_value(value).expect("a value has only text keys");
+    serde_json::to_vec(&Document::merge(title, version, documents, encode, encode)).expect("a vector takes everything")
+}
+
+/// As [`to_json`], in protobuf.
+pub fn to_protobuf(title: &str, version: &str, documents: impl IntoIterator<Item = impl Borrow<Value>>) -> Vec<u8> {
+    protobuf::encode(&Document::merge(title, version, documents, protobuf::encode_path, protobuf::encode_schema))
+}
+
+/// A v2 document whose paths and definitions are encoded already.
+#[derive(Serialize)]
+struct Document<T> {
+    #[serde(flatten)]
+    head: Value,
+    paths: BTreeMap<String, T>,
+    definitions: BTreeMap<String, T>,
+}
+
+impl<T> Document<T> {
+    fn merge(
+        title: &str,
+        version: &str,
+        documents: impl IntoIterator<Item = impl Borrow<Value>>,
+        encode_path: fn(&Value) -> T,
+        encode_schema: fn(&Value) -> T,
+    ) -> Self {
+        let (mut paths, mut definitions) = (BTreeMap::new(), BTreeMap::new());
+        for document in documents {
+            let document: &Value = document.borrow();
+            for (path, item) in document["paths"].as_object().into_iter().flatten() {
+                paths.insert(path.clone(), encode_path(&path_item(item)));
+            }
+            for (name, schema) in document["components"]["schemas"].as_object().into_iter().flatten() {
+                definitions.entry(name.clone()).or_insert_with(|| encode_schema(&convert_schema(schema)));
             }
         }
-    }
-    json!({
-        "swagger": "2.0",
-        "info": {"title": title, "version": version},
-        "paths": paths,
-        "definitions": definitions,
-        "securityDefinitions": {
-            "BearerToken": {
-                "description": "Bearer Token authentication",
-                "type": "apiKey",
-                "name": "authorization",
-                "in": "header",
+        let head = json!({
+            "swagger": "2.0",
+            "info": {"title": title, "version": version},
+            "securityDefinitions": {
+                "BearerToken": {
+                    "description": "Bearer Token authentication",
+                    "type": "apiKey",
+                    "name": "authorization",
+                    "in": "header",
+                },
             },
-        },
-        "security": [{"BearerToken": []}],
-    })
+            "security": [{"BearerToken": []}],
+        });
+        Self { head, paths, definitions }
+    }
 }
 
 fn path_item(item: &Value) -> Value {

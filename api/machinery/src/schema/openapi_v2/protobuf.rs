@@ -1,28 +1,29 @@
 //! Protobuf form of an OpenAPI v2 document: message `openapi.v2.Document` of gnostic's `OpenAPIv2.proto`.
 //!
-//! Only the fields that [`super::from_v3`] produces are written; the numbers are those of the published schema.
+//! Only the fields that a [`Document`] has are written; the numbers are those of the published schema.
 
 use serde_json::{Map, Value};
 
+use super::Document;
 use crate::schema::protobuf::Message;
 
-/// Encodes a document of [`super::from_v3`].
-pub fn encode(document: &Value) -> Vec<u8> {
+pub(super) fn encode(Document { head: document, paths, definitions }: &Document<Vec<u8>>) -> Vec<u8> {
     let mut out = Message::default();
     out.text(1, &document["swagger"]);
     out.message(2, |info| {
         info.text(1, &document["info"]["title"]);
         info.text(2, &document["info"]["version"]);
     });
-    out.message(8, |paths| {
-        for (path, item) in fields(&document["paths"]) {
-            paths.message(2, |named| {
-                named.string(1, path);
-                named.message(2, |out| path_item(item, out));
-            });
-        }
-    });
-    out.message(9, |definitions| named_schemas(&document["definitions"], definitions));
+    for (number, entry_number, entries) in [(8, 2, paths), (9, 1, definitions)] {
+        out.message(number, |out| {
+            for (name, encoded) in entries {
+                out.message(entry_number, |named| {
+                    named.string(1, name);
+                    named.bytes(2, encoded);
+                });
+            }
+        });
+    }
     for requirement in items(&document["security"]) {
         out.message(12, |out| {
             for (name, _) in fields(requirement) {
@@ -48,6 +49,18 @@ pub fn encode(document: &Value) -> Vec<u8> {
             });
         }
     });
+    out.into_bytes()
+}
+
+pub(super) fn encode_path(item: &Value) -> Vec<u8> {
+    let mut out = Message::default();
+    path_item(item, &mut out);
+    out.into_bytes()
+}
+
+pub(super) fn encode_schema(value: &Value) -> Vec<u8> {
+    let mut out = Message::default();
+    schema(value, &mut out);
     out.into_bytes()
 }
 

@@ -1,11 +1,12 @@
 //! Examples of the conversion, and the encoding byte by byte.
 
 use serde_json::json;
+use std::rc::Rc;
 
 use super::*;
 use crate::schema::{Schema, openapi};
 
-fn document() -> Value {
+fn v3() -> Value {
     let body = openapi::reference("io.k8s.api.apps.v1.Deployment");
     let paths = json!({"/apis/apps/v1/namespaces/{namespace}/deployments/{name}": {
         "patch": {
@@ -18,13 +19,12 @@ fn document() -> Value {
         "parameters": [{"name": "name", "in": "path", "required": true, "schema": {"type": "string"}}],
     }});
     let paths = paths.as_object().unwrap().clone();
-    let v3 = openapi::document(Schema::built_in(), "Kubernetes", "v1.37.0", paths, &["io.k8s.api.apps.v1.Deployment"]);
-    from_v3("Kubernetes", "v1.37.0", [&v3])
+    openapi::document(Schema::built_in(), "Kubernetes", "v1.37.0", paths, &["io.k8s.api.apps.v1.Deployment"])
 }
 
 #[test]
 fn a_v3_document_becomes_a_v2_document() {
-    let document = document();
+    let document: Value = serde_json::from_slice(&to_json("Kubernetes", "v1.37.0", [v3()])).unwrap();
     let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
     assert_eq!(
         patch,
@@ -50,6 +50,14 @@ fn a_v3_document_becomes_a_v2_document() {
         json!({"$ref": "#/definitions/io.k8s.api.apps.v1.DeploymentStrategy", "x-kubernetes-patch-strategy": "retainKeys"})
     );
     assert!(!document.to_string().contains("#/components/"));
+}
+
+#[test]
+fn each_v3_document_is_released_before_the_next_one_is_made() {
+    let document = Rc::new(v3());
+    let documents = || (0..3).map(|_| Rc::clone(&document)).inspect(|one| assert_eq!(Rc::strong_count(one), 2));
+    assert_eq!(to_json("K", "1", documents()), to_json("K", "1", [v3()]));
+    assert_eq!(to_protobuf("K", "1", documents()), to_protobuf("K", "1", [v3()]));
 }
 
 /// Length-delimited fields of a message; the tested levels have no others.
@@ -91,7 +99,7 @@ fn part(bytes: &[u8], number: u64) -> &[u8] {
 // proves: AM-43
 #[test]
 fn the_protobuf_form_has_gnostics_field_numbers() {
-    let bytes = to_protobuf(&document());
+    let bytes = to_protobuf("Kubernetes", "v1.37.0", [v3()]);
     assert_eq!(part(&bytes, 1), b"2.0");
     assert_eq!(part(part(&bytes, 2), 1), b"Kubernetes");
     let path = part(part(&bytes, 8), 2);
