@@ -14,6 +14,7 @@ mod evict;
 pub mod form;
 mod info;
 pub mod kind;
+mod lane;
 pub(crate) mod memory;
 pub mod metadata;
 pub mod options;
@@ -31,6 +32,7 @@ use crate::snapshot::Snapshot;
 use alloc::{Addresses, NodePorts};
 use api_storage::{Storage, StorageError, Stored};
 use bytes::Bytes;
+use lane::Lane;
 use memory::Memory;
 use serde_json::Value;
 use std::sync::Arc;
@@ -68,6 +70,7 @@ pub struct Registry {
     name_generator: fn(&str) -> String,
     /// Memory of the decoded objects of all requests.
     memory: Memory,
+    lane: Lane,
 }
 
 impl Registry {
@@ -92,6 +95,7 @@ impl Registry {
             plugins: Arc::default(),
             name_generator: metadata::generate_name,
             memory: Memory::default(),
+            lane: Lane::default(),
         }
     }
 
@@ -139,6 +143,11 @@ impl Registry {
     /// Limits the memory of decoded objects.
     pub(crate) fn memory(&self) -> &Memory {
         &self.memory
+    }
+
+    /// Runs long computations.
+    pub(crate) fn lane(&self) -> &Lane {
+        &self.lane
     }
 
     /// Cluster addresses of services.

@@ -18,8 +18,8 @@ mod parser;
 mod types;
 mod val;
 
-pub use cost::{Budget, CONDITIONS_COST_MAX, REQUEST_COST_MAX};
-pub use library::authorizer::{Access, Decision};
+pub use cost::{BRIEF_COST_MAX, Budget, CONDITIONS_COST_MAX, REQUEST_COST_MAX};
+pub use library::authorizer::{Access, CHECK_COST, Decision};
 pub use types::Type;
 pub use val::Val;
 

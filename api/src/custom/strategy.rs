@@ -59,8 +59,16 @@ impl Custom {
         self.version.spec().subresources.status.is_some()
     }
 
+    /// The errors of any validation of this strategy; `None` if it would take long.
+    pub(crate) fn validate_briefly(&self, new: &Value, old: Option<&Value>) -> Option<ErrorList> {
+        Some(self.check_replicas(new, self.version.structure().validate_briefly(new, old)?))
+    }
+
     fn check(&self, new: &Value, old: Option<&Value>) -> ErrorList {
-        let mut errors = self.version.structure().validate(new, old);
+        self.check_replicas(new, self.version.structure().validate(new, old))
+    }
+
+    fn check_replicas(&self, new: &Value, mut errors: ErrorList) -> ErrorList {
         for path in self.replicas_paths().into_iter().filter(|_| self.version.spec().subresources.scale.is_some()) {
             let replicas = at_path(new, path);
             let problem = match replicas.as_u64().map(i32::try_from) {

@@ -205,9 +205,12 @@ impl Registry {
         let mut errors = validate_metadata(kind, new);
         errors.append(meta::validate_update(new, old, &Path::root("metadata")));
         match part {
-            Part::Main => errors.append(strategy.validate_update(new, old)),
+            Part::Main => {
+                errors.append(self.validated(kind, new, Some(old), || strategy.validate_update(new, old)).await)
+            }
             Part::Status => {
-                errors.append(strategy.validate_subresource_update(cx, new, old));
+                let validate = || strategy.validate_subresource_update(cx, new, old);
+                errors.append(self.validated(kind, new, Some(old), validate).await);
                 errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
             }
             Part::Exact => {}

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 pub const REQUEST_COST_MAX: u64 = 10_000_000;
 /// Limit for the match conditions of a webhook or a policy.
 pub const CONDITIONS_COST_MAX: u64 = 2_500_000;
+/// The cost of about a millisecond. Nearly all requests need less.
+pub const BRIEF_COST_MAX: u64 = 50_000;
 /// Limit for one evaluation.
 const CALL_COST_MAX: u64 = 1_000_000;
 /// Costs are counted in bytes, of which a unit has this many.
@@ -26,6 +28,11 @@ pub struct Budget {
 impl Budget {
     pub fn new(cost_max: u64) -> Self {
         Self { limit: cost_max.saturating_mul(UNIT_BYTES), spent: AtomicU64::new(0), height: AtomicUsize::new(0) }
+    }
+
+    /// True if an evaluation has failed with [`EvalError::Budget`].
+    pub fn is_exhausted(&self) -> bool {
+        self.spent.load(Relaxed) > self.limit
     }
 
     /// Runs one evaluation of a tree of this height.

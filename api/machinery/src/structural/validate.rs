@@ -3,6 +3,7 @@
 
 use super::constraint::{Constraint, wrong_type};
 use super::{At, INTEGER_OR_STRING, Node, ROOT_PATH, rules};
+use crate::cel::{BRIEF_COST_MAX, Budget};
 use crate::field::{Error, ErrorKind, ErrorList};
 use crate::gotext::quote;
 use crate::gvk::GroupVersion;
@@ -12,6 +13,8 @@ use std::collections::HashMap;
 
 /// Work for the constraints of one object, about one step per value and constraint. An object that needs more is rejected.
 const STEPS_MAX: usize = 20_000_000;
+/// The steps of about a millisecond.
+const BRIEF_STEPS_MAX: usize = 50_000;
 /// Bytes of a string or of a message that count as one step.
 const STEP_BYTES: usize = 4;
 
@@ -23,13 +26,20 @@ impl Node {
         self.validate_at(&At::Root, value, old, &mut 0, &rules::budget())
     }
 
+    /// As [`Self::validate`], but returns `None` as soon as it has taken a few milliseconds.
+    pub fn validate_briefly(&self, value: &Value, old: Option<&Value>) -> Option<ErrorList> {
+        let (mut steps, budget) = (STEPS_MAX - BRIEF_STEPS_MAX, Budget::new(BRIEF_COST_MAX));
+        let errors = self.validate_at(&At::Root, value, old, &mut steps, &budget);
+        (steps <= STEPS_MAX && !budget.is_exhausted()).then_some(errors)
+    }
+
     pub(super) fn validate_at(
         &self,
         at: &At<'_>,
         value: &Value,
         old: Option<&Value>,
         steps: &mut usize,
-        budget: &crate::cel::Budget,
+        budget: &Budget,
     ) -> ErrorList {
         let mut walk = Walk { errors: ErrorList::new(), steps };
         walk.value(self, at, value, old);

@@ -47,7 +47,8 @@ impl Scope {
     }
 
     /// Calls `work` with an activation. An expression cannot wait for the authorizer, so `work` is called again after each
-    /// access that it has asked for is decided. The cost of these checks limits their number.
+    /// access that it has asked for is decided. The cost of these checks limits their number. A long evaluation is repeated in the
+    /// slow lane.
     pub(super) async fn evaluate(
         &self,
         view: &View<'_>,
@@ -58,27 +59,35 @@ impl Scope {
         let attributes = if self.needs.request { view.attributes() } else { Value::Null };
         let namespace = if self.needs.namespace { view.request.namespace().await? } else { None };
         let namespace = namespace.map_or(Ok(Value::Null), |stored| stored.decode()).map_err(Status::internal_error)?;
+        // Returns the first access without a decision, and true if the budget was too small.
+        let mut attempt = |decided: &[(Access, Decision)], cost_max: u64| {
+            let [object, old, request, namespace, params] =
+                [&*view.object, &*view.old, &attributes, &namespace, params].map(Val::json);
+            let [authorizer, resource] = if self.needs.authorizer {
+                [Val::authorizer(), Val::resource_check(own_access(view))]
+            } else {
+                [Val::Null, Val::Null]
+            };
+            let activation = Activation {
+                scope: self,
+                values: [object, old, request, namespace, params, Val::Variables, authorizer, resource],
+                computed: RefCell::default(),
+                decided,
+                undecided: RefCell::default(),
+                budget: Budget::new(cost_max),
+            };
+            work(&activation);
+            (activation.undecided.take(), activation.budget.is_exhausted())
+        };
         let mut decided = Vec::new();
         loop {
             let started = Instant::now();
-            let undecided = {
-                let [object, old, request, namespace, params] =
-                    [&*view.object, &*view.old, &attributes, &namespace, params].map(Val::json);
-                let [authorizer, resource] = if self.needs.authorizer {
-                    [Val::authorizer(), Val::resource_check(own_access(view))]
-                } else {
-                    [Val::Null, Val::Null]
-                };
-                let activation = Activation {
-                    scope: self,
-                    values: [object, old, request, namespace, params, Val::Variables, authorizer, resource],
-                    computed: RefCell::default(),
-                    decided: &decided,
-                    undecided: RefCell::default(),
-                    budget: Budget::new(cost_max),
-                };
-                work(&activation);
-                activation.undecided.take()
+            // Checks of the authorizer have a high cost, but take no time here.
+            let checks = decided.len() + usize::from(self.needs.authorizer);
+            let brief = cel::BRIEF_COST_MAX + (checks * cel::CHECK_COST) as u64;
+            let undecided = match attempt(&decided, brief.min(cost_max)) {
+                (None, true) => view.request.registry.lane().run(|| attempt(&decided, cost_max)).await.0,
+                (undecided, _) => undecided,
             };
             if started.elapsed() > TURN {
                 tokio::task::yield_now().await;

@@ -1,12 +1,14 @@
 //! Custom resources.
 
 use super::watches::Events;
+use super::webhooks::rules;
 use super::{Answer, Server};
 use crate::custom::controller;
 use crate::outbound::testing;
 use ::http::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 use store_client::MemoryStore;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -279,4 +281,47 @@ async fn a_policy_for_a_version_that_is_not_served_applies_to_the_other_versions
     let denied = server.post(HATS, &hat("a", json!({}))).await.expect(422);
     assert!(denied["message"].as_str().unwrap().ends_with("denied request: example.com/v2"), "{denied}");
     server.get(HATS_V2).await.expect(404);
+}
+
+/// Checks that a write of the hat `a` waits for the slow lane only if its size is large.
+async fn expect_slow_lane(server: &Server, method: Method, path: &str) {
+    let stored = server.get(HAT).await.expect(200);
+    let metadata = if method == Method::POST { json!({"name": "b"}) } else { stored["metadata"].clone() };
+    let send = async |size: i64| {
+        let object = json!({"metadata": metadata, "spec": {"size": size}, "status": {"size": size}});
+        let headers = [("content-type", "application/json")];
+        server.send(method.clone(), &format!("{path}?dryRun=All"), &headers, object.to_string()).await
+    };
+    let slots = server.handlers.registry().lane().fill();
+    assert!(send(10).await.code < 300);
+    let mut long = Box::pin(send(20_000));
+    // The paused clock advances only when the request cannot go on.
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut long).await.is_err(), "{method} {path}");
+    drop(slots);
+    assert!(long.await.code < 300);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_long_rules_wait_for_the_slow_lane() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for part in ["spec", "status"] {
+        let path = format!("/spec/versions/0/schema/openAPIV3Schema/properties/{part}/x-kubernetes-validations");
+        server.redefine(&path, json!([{"rule": "lists.range(self.size).all(n, n >= 0)"}])).await.expect(200);
+    }
+    expect_slow_lane(&server, Method::POST, HATS).await;
+    expect_slow_lane(&server, Method::PUT, HAT).await;
+    expect_slow_lane(&server, Method::PUT, &format!("{HAT}/status")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_long_policies_wait_for_the_slow_lane() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    let expression = "lists.range(object.spec.size * 5).all(n, n >= 0)";
+    let spec = json!({"matchConstraints": {"resourceRules": rules("hats")},
+        "matchConditions": [{"name": "c", "expression": "authorizer.requestResource.check('x').allowed()"}],
+        "validations": [{"expression": expression}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    expect_slow_lane(&server, Method::POST, HATS).await;
 }

@@ -11,7 +11,7 @@ pub(super) const RESOURCE_CHECK: &str = "kubernetes.authorization.ResourceCheck"
 pub(super) const DECISION: &str = "kubernetes.authorization.Decision";
 
 /// Cost of a check, which allows two in an expression, as in kube-apiserver.
-const CHECK_COST: usize = 350_000;
+pub const CHECK_COST: usize = 350_000;
 
 pub(super) const TABLE: Table = &[
     ("Authorizer.path(string) PathCheck", |a| set(a, PATH_CHECK, |access| &mut access.path)),

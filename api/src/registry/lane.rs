@@ -1,0 +1,74 @@
+//! The slow lane for long computations of requests, such as CEL rules that compare all items of a long list.
+//!
+//! The runtime cannot interrupt a task. With a few such requests per core, a client would delay all others, the controllers and the
+//! health checks. So a computation is first tried with a small budget, and repeated in the lane if that is not enough.
+
+use super::{Kind, Registry};
+use api_machinery::field::ErrorList;
+use serde_json::Value;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
+
+/// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
+const CORES_PER_COMPUTATION: usize = 2;
+
+#[derive(Debug)]
+pub(crate) struct Lane(Semaphore);
+
+impl Default for Lane {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self(Semaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)))
+    }
+}
+
+impl Lane {
+    /// Waits for a slot and runs `work`, while another thread takes over the tasks of this one.
+    pub(crate) async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _slot = self.0.acquire().await;
+        match Handle::current().runtime_flavor() {
+            RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+            _ => work(),
+        }
+    }
+
+    /// Takes all slots.
+    #[cfg(test)]
+    pub(crate) fn fill(&self) -> tokio::sync::SemaphorePermit<'_> {
+        self.0.try_acquire_many(self.0.available_permits() as u32).unwrap()
+    }
+}
+
+impl Registry {
+    /// The result of `validate`, which validates `new`. Only the schema of a custom kind can make this take long.
+    pub(super) async fn validated(
+        &self,
+        kind: &Kind,
+        new: &Value,
+        old: Option<&Value>,
+        validate: impl FnOnce() -> ErrorList,
+    ) -> ErrorList {
+        let Some(custom) = kind.custom() else { return validate() };
+        match custom.validate_briefly(new, old) {
+            Some(errors) => errors,
+            None => self.lane.run(validate).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_tasks_run_during_a_computation() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let (handle, (sender, receiver)) = (runtime.handle().clone(), std::sync::mpsc::sync_channel(1));
+        let wait_for_other_task = move || {
+            handle.spawn(async move { sender.send(()) });
+            receiver.recv_timeout(std::time::Duration::from_secs(60))
+        };
+        let computation = runtime.spawn(async move { Lane::default().run(wait_for_other_task).await });
+        runtime.block_on(computation).unwrap().unwrap();
+    }
+}
