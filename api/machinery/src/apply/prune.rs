@@ -12,6 +12,8 @@ impl Kind<'_> {
     pub(super) fn prune(&self, merged: &mut Value, last: &FieldSet, owned: FieldSet) {
         let last = last.clone().with_named_parents();
         let mut owned = owned.with_named_parents();
+        // The name has no owner, and must outlast the last label or finalizer that has one.
+        owned.add(self.path(&["metadata"]));
         let mut abandoned = last.clone();
         abandoned.subtract(&owned);
         if abandoned.is_empty() {

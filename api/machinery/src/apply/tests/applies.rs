@@ -153,3 +153,14 @@ fn thousands_of_owners_and_fields_are_merged_at_once() {
         assert_eq!(object.live()["metadata"]["managedFields"].as_array().map(Vec::len), Some(owners));
     }
 }
+
+#[test]
+fn the_last_owned_field_of_the_metadata_can_be_removed() {
+    let plain = map(&json!({"a": "1"}));
+    for (field, value) in [("labels", json!({"a": "b"})), ("finalizers", json!(["example.com/a"]))] {
+        let (mut object, mut config) = (Object::config_map(), plain.clone());
+        config["metadata"][field] = value;
+        object.apply("one", config).apply("one", plain.clone());
+        assert_eq!(without_owners(object.live()), plain);
+    }
+}
