@@ -31,7 +31,7 @@ pub use fields::FieldSet;
 pub use managers::{MANAGER_BYTES_MAX, UPDATE_MANAGERS_MAX, is_printable, validate_manager};
 pub use mutate::mutate;
 pub use update::{keep_times, record};
-pub use validate::validate;
+pub use validate::{has_readable_owners, validate};
 
 /// A kind of objects whose fields have owners.
 #[derive(Clone, Copy)]

@@ -3,6 +3,7 @@
 use super::fields::FieldSet;
 use super::{Author, Kind, Version};
 use crate::field::{Error, ErrorList, Path};
+use crate::value::str_or_empty;
 use serde_json::{Map, Value};
 
 /// Maximum number of entries of operation Update. The oldest ones are merged, as in kube-apiserver.
@@ -18,6 +19,19 @@ const FIELDS_TYPE: &str = "FieldsV1";
 pub(super) enum Operation {
     Apply,
     Update,
+}
+
+impl Operation {
+    /// The operation of an entry; `None` if the entry is not valid.
+    pub(super) fn of(entry: &Value) -> Option<Self> {
+        let text = |name| str_or_empty(entry, &[name]);
+        match text("operation") {
+            _ if text("apiVersion").is_empty() || text("fieldsType") != FIELDS_TYPE => None,
+            "Apply" => Some(Self::Apply),
+            "Update" => Some(Self::Update),
+            _ => None,
+        }
+    }
 }
 
 /// One entry of the list. Its fields are decoded only when they are needed: most writes change fields of one manager.
@@ -49,17 +63,8 @@ impl Manager {
 
     /// Checks an entry. Returns `None` if its version is not served.
     fn read(kind: &Kind<'_>, entry: Value) -> Result<Option<Self>, Invalid> {
-        let Value::Object(entry) = entry else { return Err(Invalid) };
-        let text = |name: &str| entry.get(name).and_then(Value::as_str).unwrap_or_default();
-        let operation = match text("operation") {
-            "Apply" => Operation::Apply,
-            "Update" => Operation::Update,
-            _ => return Err(Invalid),
-        };
-        let api_version = text("apiVersion");
-        if api_version.is_empty() || text("fieldsType") != FIELDS_TYPE {
-            return Err(Invalid);
-        }
+        let (Some(operation), Value::Object(entry)) = (Operation::of(&entry), entry) else { return Err(Invalid) };
+        let api_version = entry.get("apiVersion").and_then(Value::as_str).unwrap_or_default();
         let is_served = api_version == kind.api_version || kind.version(api_version).is_some();
         Ok(is_served.then_some(Self { entry, operation, fields: None, is_changed: false }))
     }

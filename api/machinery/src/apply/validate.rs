@@ -1,6 +1,6 @@
 //! Validation of `metadata.managedFields`, which clients can send.
 
-use super::managers::validate_manager;
+use super::managers::{Operation, validate_manager};
 use crate::field::{Error, ErrorList, Path};
 use crate::value;
 use serde_json::Value;
@@ -20,4 +20,9 @@ pub fn validate(object: &Value) -> ErrorList {
         }
     }
     errors
+}
+
+/// False if the list has an invalid entry, for which the next write would forget all owners.
+pub fn has_readable_owners(object: &Value) -> bool {
+    value::items_at(object, &["metadata", "managedFields"]).iter().all(|entry| Operation::of(entry).is_some())
 }

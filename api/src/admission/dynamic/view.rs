@@ -4,14 +4,17 @@ use super::request::{Operation, Request, without_empty};
 use crate::auth::authz::review::user_info;
 use crate::registry::Kind;
 use crate::registry::subresource::{replicas_paths, scale_of};
+use crate::resources::value::keep;
 use api_machinery::schema::{Definition, Schema};
 use api_machinery::status::Status;
-use api_machinery::value;
+use api_machinery::{apply, value};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
 /// Size of an object after a change by a webhook or policy; that of a request body. Larger ones are errors.
 const OBJECT_BYTES_MAX: usize = 3 << 20;
+/// The warning if the changed list of owners is ignored.
+const INVALID_OWNERS: &str = ".metadata.managedFields was in an invalid state after admission";
 
 pub(super) struct View<'a> {
     pub request: &'a Request<'a>,
@@ -86,6 +89,10 @@ impl<'a> View<'a> {
             if foreign_body(self.request).is_none() && self.kind.strategy.form().is_none() {
                 self.kind.strategy.default(&mut changed);
             }
+        }
+        if !apply::has_readable_owners(&changed) {
+            keep(&mut changed["metadata"], &self.object["metadata"], "managedFields");
+            self.request.http.warn(INVALID_OWNERS);
         }
         self.object = Cow::Owned(changed);
         Ok(())

@@ -48,6 +48,7 @@ async fn backend() -> testing::Server {
             "/note" => add("/note", json!("changed")),
             "/move" => add("/metadata/namespace", json!("kube-system")),
             "/uid" => add("/metadata/uid", json!("chosen")),
+            "/disown" => add("/metadata/managedFields/0/fieldsType", json!(null)),
             "/mistype" => add("/data", json!(1)),
             _ => json!({}),
         };
@@ -148,6 +149,15 @@ async fn a_patch_cannot_move_or_corrupt_an_object() {
         assert_ne!(server.post(MAPS, &map("new")).await.expect(created)["metadata"]["uid"], "chosen");
         server.put(&format!("{MAPS}/old"), &map("old")).await.expect(updated);
     }
+}
+
+#[tokio::test]
+async fn a_patch_cannot_make_the_owners_of_fields_unreadable() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.hooks("mutating", &[hook(&backend, "disown", "configmaps")]).await;
+    let created = server.post(MAPS, &map("m")).await;
+    assert_eq!(created.json()["metadata"]["managedFields"][0]["fieldsType"], "FieldsV1");
+    assert_eq!(created.warnings, [".metadata.managedFields was in an invalid state after admission"]);
 }
 
 #[tokio::test]
