@@ -65,39 +65,89 @@ fn large_classes(pattern: &str) -> usize {
     count(&[r"\p", r"\P"]) + if has_flags { ranges } else { 0 }
 }
 
-/// Translates to the syntax of the crate `regex`. In Go, `\d` and its like match only ASCII, classes do not nest, and a brace
-/// that begins no repetition is an ordinary character.
+/// Translates to the syntax of the crate `regex`. In Go, `\d` and its like match only ASCII, classes have no set operations,
+/// names of groups can repeat, and a brace that begins no repetition is an ordinary character.
 fn translate(pattern: &str) -> String {
-    let (mut out, mut rest, mut in_class) = (String::new(), pattern, false);
+    let (mut out, mut rest) = (String::new(), pattern);
     while let Some(first) = rest.chars().next() {
-        let through = |end: char| rest.find(end).map_or(rest.len(), |at| at + 1);
-        let (length, replacement): (usize, Option<Cow<'_, str>>) = match (first, rest.chars().nth(1)) {
-            ('\\', Some('Q')) => {
-                let quoted = rest[2..].split("\\E").next().unwrap_or("");
-                ((quoted.len() + 4).min(rest.len()), Some(regex::escape(quoted).into()))
+        rest = if let Some(quoted) = rest.strip_prefix("\\Q") {
+            let (quoted, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
+            out.push_str(&regex::escape(quoted));
+            rest
+        } else if let Some(named) = rest.strip_prefix("(?P<").or(rest.strip_prefix("(?<"))
+            && let Some(rest) =
+                named.trim_start_matches(|c: char| c == '_' || c.is_ascii_alphanumeric()).strip_prefix('>')
+        {
+            out.push('(');
+            rest
+        } else if first == '[' {
+            class(rest, &mut out)
+        } else {
+            if first == '{' && !is_repetition(&rest[1..]) {
+                out.push('\\');
             }
-            ('\\', Some('p' | 'P' | 'x')) if rest[2..].starts_with('{') => (through('}'), None),
-            ('\\', Some('d' | 'w' | 's')) if in_class && rest[2..].starts_with('-') => {
-                (3, rest.chars().nth(1).and_then(escape).map(|class| format!("{class}\\-").into()))
-            }
-            ('\\', Some(letter)) => (1 + letter.len_utf8(), escape(letter).map(Cow::from)),
-            ('[', Some(':')) if in_class => (through(']'), None),
-            ('[' | '&' | '~', _) if in_class => (1, Some(format!("\\{first}").into())),
-            ('[', _) => {
-                in_class = true;
-                (["[^]", "[]"].iter().find(|start| rest.starts_with(**start)).map_or(1, |start| start.len()), None)
-            }
-            (']', _) => {
-                in_class = false;
-                (1, None)
-            }
-            ('{', next) if !next.is_some_and(|next| next.is_ascii_digit()) => (1, Some("\\{".into())),
-            _ => (first.len_utf8(), None),
+            atom(rest, &mut out)
         };
-        out.push_str(replacement.as_deref().unwrap_or(&rest[..length]));
-        rest = &rest[length..];
     }
     out
+}
+
+/// True if the text after a brace begins like `1}`, `1,}` or `1,2}`.
+fn is_repetition(text: &str) -> bool {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let rest = text.trim_start_matches(is_digit);
+    text.starts_with(is_digit) && rest.strip_prefix(',').unwrap_or(rest).trim_start_matches(is_digit).starts_with('}')
+}
+
+/// Translates the class at the beginning of the text, and returns the rest.
+fn class<'t>(text: &'t str, out: &mut String) -> &'t str {
+    let (start, mut rest) = text.split_at(if text.starts_with("[^") { 2 } else { 1 });
+    out.push_str(start);
+    while !rest.is_empty() {
+        let name =
+            rest.strip_prefix("[:").map(|name| name.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase()));
+        if let Some(after) = name.and_then(|after| after.strip_prefix(":]")) {
+            out.push_str(&rest[..rest.len() - after.len()]);
+            rest = after;
+        } else {
+            let is_class =
+                rest.strip_prefix('\\').is_some_and(|name| name.starts_with(|c: char| "dDwWsSpP".contains(c)));
+            rest = member(rest, out);
+            // Any other dash is an ordinary character.
+            if let Some(last) = rest.strip_prefix('-').filter(|last| !is_class && !last.starts_with(']')) {
+                out.push('-');
+                rest = member(last, out);
+            }
+        }
+        if let Some(after) = rest.strip_prefix(']') {
+            out.push(']');
+            return after;
+        }
+    }
+    rest
+}
+
+/// As [`atom`], within a class.
+fn member<'t>(text: &'t str, out: &mut String) -> &'t str {
+    if text.starts_with(['[', ']', '&', '~', '-']) {
+        out.push('\\');
+    }
+    atom(text, out)
+}
+
+/// Translates the first character or escape sequence, and returns the rest.
+fn atom<'t>(text: &'t str, out: &mut String) -> &'t str {
+    let mut characters = text.chars();
+    let letter = if characters.next() == Some('\\') { characters.next() } else { None };
+    let mut rest = characters.as_str();
+    match letter {
+        Some('p' | 'P' | 'x') if rest.starts_with('{') => rest = rest.split_once('}').map_or("", |(_, rest)| rest),
+        Some('p' | 'P') => rest = rest.get(1..).unwrap_or(rest),
+        Some('x') => rest = rest.get(2..).unwrap_or(rest),
+        _ => {}
+    }
+    out.push_str(letter.and_then(escape).unwrap_or(&text[..text.len() - rest.len()]));
+    rest
 }
 
 fn escape(letter: char) -> Option<&'static str> {
@@ -114,4 +164,34 @@ fn escape(letter: char) -> Option<&'static str> {
         '>' => ">",
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_have_the_meaning_that_they_have_in_go() {
+        for (pattern, matching, other) in [
+            (r"[\p{L}-_]+", "ä-_", "."),
+            (r"[\pN-_]+", "1-_", "."),
+            (r"[^\W-a]", "b", "a"),
+            (r"[+--]+", "+,-", "."),
+            (r"[a-c--/]+", "b.", "d"),
+            (r"[a-z0-9-_]+", "a-_", "."),
+            (r"[\x20-\x2f-a]+", "!a", "0"),
+            (r"[[:digit:]-a]+", "1-a", "_"),
+            (r"[]a&&b-]+", "]&-", "c"),
+            (r"[[:]+", "[:", "a"),
+            (r"a{1,x}b{2}c{1", "a{1,x}bbc{1", "abbc"),
+            (r"(?P<n>a)|(?<n>b)", "b", "c"),
+            (r"\Q[.\E.", "[.a", "[aa"),
+        ] {
+            let regex = compile(&format!("^(?:{pattern})$"), COMPILED_BYTES_MAX).expect(pattern);
+            assert!(regex.is_match(matching) && !regex.is_match(other), "{pattern}");
+        }
+        for pattern in ["[", "[]", "[a-", "[^", "\\", "[\\p{", "(?<=a)b>", "[b-a]"] {
+            assert!(compile(pattern, COMPILED_BYTES_MAX).is_err(), "{pattern}");
+        }
+    }
 }
