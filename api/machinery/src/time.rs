@@ -24,6 +24,12 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     PARSER.parse_timestamp(text).ok()
 }
 
+/// As [`parse`], but also accepts the last hours of the year 9999, which become the greatest timestamp. Certificates that never
+/// expire end at `9999-12-31T23:59:59Z`.
+pub fn parse_clamped(text: &str) -> Option<Timestamp> {
+    parse(text).or_else(|| parse(&format!("9998{}", text.strip_prefix("9999")?)).map(|_| Timestamp::MAX))
+}
+
 /// Parses a timestamp and returns its Unix time in seconds.
 pub fn parse_seconds(text: &str) -> Option<i64> {
     parse(text).map(Timestamp::as_second)

@@ -152,7 +152,7 @@ impl Checker<'_> {
         let Node::Literal(Literal::String(text)) = &*argument.node else { return Ok(()) };
         let is_valid = match &*call.function {
             "duration" => time::parse_duration(text).is_some(),
-            "timestamp" => crate::time::parse(text).is_some(),
+            "timestamp" => crate::time::parse_clamped(text).is_some(),
             _ if has_pattern && self.patterns < PATTERNS_MAX => {
                 self.patterns += 1;
                 call.pattern = pattern::compile(text, pattern::COMPILED_BYTES_MAX).ok().map(Box::new);

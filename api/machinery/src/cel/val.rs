@@ -59,7 +59,9 @@ impl<'a> Val<'a> {
                     STANDARD.decode(text).or_else(|_| URL_SAFE.decode(text)).ok().map(|bytes| Self::Bytes(bytes.into()))
                 }
                 Type::Duration => time::parse_duration_field(text).map(Self::Duration),
-                Type::Timestamp => crate::time::parse(text).or_else(|| time::parse_date(text)).map(Self::Timestamp),
+                Type::Timestamp => {
+                    crate::time::parse_clamped(text).or_else(|| time::parse_date(text)).map(Self::Timestamp)
+                }
                 _ => None,
             }
             .unwrap_or(Self::Str(text)),

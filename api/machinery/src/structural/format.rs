@@ -16,7 +16,7 @@ pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
         "cidr" => is_cidr,
         "creditcard" => is_card,
         "date" => |text| text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
-        "datetime" => |text| time::parse(&text.to_ascii_uppercase()).is_some(),
+        "datetime" => |text| time::parse_clamped(&text.to_ascii_uppercase()).is_some(),
         "duration" => is_duration,
         "email" => |text| {
             text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && is_host(host.trim_end_matches('>')))

@@ -139,3 +139,11 @@ fn invalid_schemas_are_rejected() {
 fn a_pattern_may_repeat_a_class_of_unicode() {
     assert_eq!(errors(r"{type: string, pattern: '^[\p{L}\p{Z}\p{N}]{1,256}$'}", "ä 1", None), "");
 }
+
+#[test]
+fn the_end_of_the_year_9999_is_a_valid_time() {
+    let schema =
+        r#"{type: string, format: date-time, x-validations: [{rule: "self > timestamp('2000-01-01T00:00:00Z')"}]}"#;
+    assert_eq!(errors(schema, "'9999-12-31T23:59:59Z'", None), "");
+    assert!(errors(schema, "'9999-12-32T23:59:59Z'", None).contains("of type date-time"));
+}

@@ -35,7 +35,7 @@ const FORMATS: &[(&str, Check)] = &[
     ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
     ("byte", |text| unless(STANDARD.decode(text).is_ok(), "invalid base64")),
     ("date", |text| unless(super::time::parse_date(text).is_some(), "invalid date")),
-    ("datetime", |text| unless(crate::time::parse(text).is_some(), "invalid datetime")),
+    ("datetime", |text| unless(crate::time::parse_clamped(text).is_some(), "invalid datetime")),
 ];
 
 fn named<'a>(name: &str) -> Option<Val<'a>> {

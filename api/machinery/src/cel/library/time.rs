@@ -18,7 +18,7 @@ pub(super) const TABLE: Table = &[
         parse_duration(a.str(0)?).map(Val::Duration).ok_or_else(|| unconvertible(Type::Duration.name()))
     }),
     ("timestamp(string) timestamp", |a| {
-        crate::time::parse(a.str(0)?).map(Val::Timestamp).ok_or_else(|| unconvertible(Type::Timestamp.name()))
+        crate::time::parse_clamped(a.str(0)?).map(Val::Timestamp).ok_or_else(|| unconvertible(Type::Timestamp.name()))
     }),
     ("timestamp(int) timestamp", |a| from_nanos(i128::from(a.int(0)?) * i128::from(SECOND))),
     ("timestamp.getFullYear|getMonth|getDate|getDayOfMonth|getDayOfWeek|getDayOfYear() int", part),
@@ -51,7 +51,7 @@ pub(in crate::cel) fn parse_duration_field(mut text: &str) -> Option<i64> {
 }
 
 pub(in crate::cel) fn parse_date(text: &str) -> Option<Timestamp> {
-    crate::time::parse(&format!("{text}T00:00:00Z"))
+    crate::time::parse_clamped(&format!("{text}T00:00:00Z"))
 }
 
 pub(in crate::cel) fn format_duration(nanos: i64) -> String {
