@@ -6,6 +6,7 @@ use crate::field::Error;
 use crate::gotext::quote;
 use crate::value::{items_at, str_or_empty};
 use serde_json::Value;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// Relative error up to which a quotient of doubles counts as whole.
@@ -19,7 +20,8 @@ pub(super) enum Constraint {
     Not(Box<Node>),
     MaxLength(usize),
     MinLength(usize),
-    Pattern(Arc<Pattern>),
+    /// With the allowed lengths. Other strings are not searched: a long one could take minutes.
+    Pattern(Arc<Pattern>, RangeInclusive<u64>),
     Format(String, fn(&str) -> bool),
     Int32,
     MultipleOf(f64),
@@ -58,7 +60,10 @@ impl Constraint {
                 "not" => Some(Self::Not(Box::new(Node::compile(value, false, patterns)))),
                 "maxLength" => count.map(Self::MaxLength),
                 "minLength" => count.map(Self::MinLength),
-                "pattern" => Some(Self::Pattern(patterns.get(text))),
+                "pattern" => {
+                    let [min, max] = ["minLength", "maxLength"].map(|limit| schema[limit].as_u64());
+                    Some(Self::Pattern(patterns.get(text), min.unwrap_or(0)..=max.unwrap_or(u64::MAX)))
+                }
                 "format" if text == "int32" && schema["type"] == "integer" => Some(Self::Int32),
                 "format" => format::check_of(text).map(|check| Self::Format(text.to_owned(), check)),
                 "multipleOf" => number.map(Self::MultipleOf),
@@ -93,8 +98,9 @@ impl Constraint {
             (Self::MinLength(min), Value::String(text)) if text.chars().count() < *min => {
                 invalid(value.clone(), format!("should be at least {min} chars long"))
             }
-            (Self::Pattern(pattern), Value::String(text))
-                if !pattern.regex().is_ok_and(|regex| regex.is_match(text)) =>
+            (Self::Pattern(pattern, lengths), Value::String(text))
+                if lengths.contains(&(text.chars().count() as u64))
+                    && !pattern.regex().is_ok_and(|regex| regex.is_match(text)) =>
             {
                 invalid(value.clone(), format!("should match '{}'", pattern.text))
             }

@@ -147,3 +147,12 @@ fn the_end_of_the_year_9999_is_a_valid_time() {
     assert_eq!(errors(schema, "'9999-12-31T23:59:59Z'", None), "");
     assert!(errors(schema, "'9999-12-32T23:59:59Z'", None).contains("of type date-time"));
 }
+
+#[test]
+fn a_string_of_a_wrong_length_is_not_searched_for_the_pattern() {
+    let schema = "{type: string, minLength: 2, maxLength: 3, pattern: a}";
+    for (value, is_searched) in [("b", false), ("bb", true), ("bbb", true), ("bbbb", false)] {
+        let found = errors(schema, value, None);
+        assert!(!found.is_empty() && found.contains("should match") == is_searched, "{found}");
+    }
+}
