@@ -1,6 +1,6 @@
 //! Custom resources: the kinds that CustomResourceDefinitions add while the server runs.
 //!
-//! Each served version is an ordinary [`crate::registry::Kind`], so requests take the path of built-in kinds and see objects in the
+//! Each version is an ordinary [`crate::registry::Kind`], so requests take the path of built-in kinds and see objects in the
 //! version of their URL. Only `convert` knows that the store may have another one. [`Definitions`] turns the stored definitions
 //! into snapshots; `controller` writes their status and deletes the objects of deleted ones.
 //!
