@@ -165,10 +165,8 @@ impl ContainerSetup {
         let by_name: HashMap<&str, &str> = envs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let lookup = |name: &str| by_name.get(name).map(|value| (*value).to_owned());
         let mut config = config::container(pod, container, attempt);
-        for text in config.command.iter_mut().chain(&mut config.args) {
-            let expanded = environment::expand(text, lookup);
-            *text = expanded.map_err(|error| ConfigError::Config(format!("an argument of the command is {error}")))?;
-        }
+        let words = config.command.iter_mut().chain(&mut config.args);
+        environment::expand_command(words, environment::ENVIRONMENT_BYTES_MAX, lookup).map_err(ConfigError::Config)?;
         config.security = security::security(pod, container, &self.settings.root);
         if self.settings.kubelet.seccomp_default && !security::has_seccomp_profile(pod, container) {
             config.security.seccomp = Profile::RuntimeDefault;
@@ -285,7 +283,9 @@ fn file_mount(path: &str, file: PathBuf) -> Mount {
 mod tests {
     use super::*;
     use crate::testing::{self, api::FakeApi};
-    use serde_json::json;
+    use node_cri::Runtime;
+    use node_cri::fake::FakeRuntime;
+    use serde_json::{Value, json};
 
     fn setup(root: &Path) -> ContainerSetup {
         let (options, real) = testing::options(root);
@@ -318,5 +318,30 @@ mod tests {
         let message = setup.termination_message("u", "c", 1).await.unwrap();
         assert!(message.len() == 4096 && message.starts_with('x') && message.ends_with("last"), "{message}");
         assert_eq!(setup.termination_message("u", "c", 2).await, None);
+    }
+
+    /// The configuration of a container in a pod with the UID `u`.
+    async fn configure(
+        root: &Path,
+        container: Value,
+        image: &Image,
+        envs: Environment,
+    ) -> Result<ContainerConfig, String> {
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": {"containers": [container]}})).unwrap();
+        let runtime = FakeRuntime::new(Default::default());
+        let id = runtime.run_pod_sandbox(&SandboxConfig::default()).await.unwrap();
+        let sandbox = runtime.pod_sandbox_status(&id).await.unwrap();
+        let container = &pod.spec.as_ref().unwrap().containers[0];
+        setup(root).container(&pod, container, &sandbox, image, 0, envs).await.map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn arguments_that_repeat_a_long_variable_are_rejected() {
+        let root = tempfile::tempdir().unwrap();
+        let container = json!({"name": "c", "args": vec!["$(A)"; 100]});
+        let envs = vec![("A".to_owned(), "x".repeat(100_000))];
+        let error = configure(root.path(), container, &Image::default(), envs).await.err();
+        assert_eq!(error.unwrap(), "the command is longer than 6291456 bytes after its references were replaced");
     }
 }

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Longest text after its references are replaced. The kernel accepts no longer argument or variable
 /// (`MAX_ARG_STRLEN`).
-const TEXT_BYTES_MAX: usize = 128 << 10;
+pub(crate) const TEXT_BYTES_MAX: usize = 128 << 10;
 /// Longest environment. The kernel accepts no more for the arguments and the environment of a program together.
-const ENVIRONMENT_BYTES_MAX: usize = 6 << 20;
+pub(super) const ENVIRONMENT_BYTES_MAX: usize = 6 << 20;
 
 /// Names and values of environment variables, in order.
 pub type Environment = Vec<(String, String)>;
@@ -117,6 +117,26 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<Str
     }
     out.push_str(rest);
     Ok(out)
+}
+
+/// Calls [`expand`] for each word of a command.
+///
+/// # Errors
+/// One word is too long, or all together are longer than `bytes_max`.
+pub(crate) fn expand_command<'a>(
+    words: impl IntoIterator<Item = &'a mut String>,
+    bytes_max: usize,
+    lookup: impl Fn(&str) -> Option<String>,
+) -> Result<(), String> {
+    let mut bytes = 0;
+    for word in words {
+        *word = expand(word, &lookup).map_err(|error| format!("an argument of the command is {error}"))?;
+        bytes += word.len();
+        if bytes > bytes_max {
+            return Err(format!("the command is longer than {bytes_max} bytes after its references were replaced"));
+        }
+    }
+    Ok(())
 }
 
 #[derive(Default)]

@@ -47,6 +47,8 @@ const MEMORY_FOLDER_MODE: u32 = 0o1777;
 const GROUP_MODE: u32 = 0o770;
 /// New files get the group of their folder.
 const SET_GID: u32 = 0o2000;
+/// The kernel accepts no longer path.
+const PATH_BYTES_MAX: usize = 4096;
 
 /// State of the volumes of one pod.
 #[derive(Debug, Default)]
@@ -308,6 +310,11 @@ fn requested_sub_path(mount: &VolumeMount, lookup: impl Fn(&str) -> Option<Strin
             found
         });
         let text = text.map_err(|error| format!("subPathExpr is {error}"))?;
+        if text.len() > PATH_BYTES_MAX {
+            return Err(format!(
+                "subPathExpr is longer than {PATH_BYTES_MAX} bytes after its references were replaced"
+            ));
+        }
         let missing = Vec::from_iter(missing.into_inner()).join(", ");
         return if missing.is_empty() { Ok(Some(text)) } else { Err(format!("missing value for {missing}")) };
     }
@@ -505,6 +512,7 @@ mod tests {
         let lookup = |name: &str| (name == "A").then(|| "x".to_owned());
         assert_eq!(requested_sub_path(&mount("subPath", "$(A)"), lookup), Ok(Some("$(A)".to_owned())));
         assert_eq!(requested_sub_path(&mount("subPathExpr", "$(A)/y"), lookup), Ok(Some("x/y".to_owned())));
+        assert!(requested_sub_path(&mount("subPathExpr", "$(A)"), |_| Some("x".repeat(5000))).is_err());
         assert_eq!(requested_sub_path(&mount("subPathExpr", "$(B)"), lookup), Err("missing value for B".to_owned()));
         assert_eq!(
             requested_sub_path(&mount("subPathExpr", "$(C)/$(B)"), lookup),
