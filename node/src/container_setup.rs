@@ -21,6 +21,7 @@ use crate::pods::admission::sysctls::with_dots;
 use crate::pods::observed::uid;
 use crate::pods::{config, ephemeral};
 use crate::static_pods::is_static;
+use crate::tasks::blocking;
 use crate::volumes;
 use environment::Environment;
 use fields::Addresses;
@@ -29,9 +30,8 @@ use kube::Client;
 use node_cri::{ContainerConfig, Image, Mount, Profile, SandboxConfig, SandboxStatus};
 use sources::{FetchError, Fetcher};
 use std::collections::HashMap;
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,7 +179,7 @@ impl ContainerSetup {
         config.resources = security::resources(pod, container, self.options.capacity.memory_bytes);
         let mut mounts =
             storage::mounts(&self.settings.root, pod, container, lookup).await.map_err(ConfigError::Config)?;
-        self.add_files(pod, container, &self.addresses(pod, &sandbox.ips), attempt, &mut mounts)?;
+        self.add_files(pod, container, &self.addresses(pod, &sandbox.ips), attempt, &mut mounts).await?;
         config.mounts = mounts;
         config.devices = storage::devices(&self.settings.root, pod, container).map_err(ConfigError::Config)?;
         config.envs = envs;
@@ -239,7 +239,7 @@ impl ContainerSetup {
     }
 
     /// Creates the hosts file and an empty termination message, and adds their mounts.
-    fn add_files(
+    async fn add_files(
         &self,
         pod: &Pod,
         container: &Container,
@@ -248,24 +248,24 @@ impl ContainerSetup {
         mounts: &mut Vec<Mount>,
     ) -> Result<(), io::Error> {
         let folder = volumes::pod_folder(&self.settings.root, uid(pod));
-        fs::create_dir_all(&folder)?;
+        let mut wanted = Vec::new();
         if !mounts.iter().any(|mount| mount.container_path == HOSTS_PATH) {
-            let file = folder.join(HOSTS_FILE);
             let host = fs::read_to_string(HOSTS_PATH).unwrap_or_default();
             let hostname = config::sandbox(pod, 0, String::new()).hostname;
-            fs::write(&file, network::hosts(pod, &hostname, &addresses.pod_ips, &self.settings, &host))?;
-            fs::set_permissions(&file, Permissions::from_mode(0o644))?;
-            mounts.push(file_mount(HOSTS_PATH, file));
+            let hosts = network::hosts(pod, &hostname, &addresses.pod_ips, &self.settings, &host);
+            wanted.push((HOSTS_PATH.to_owned(), folder.join(HOSTS_FILE), hosts, 0o644));
         }
-        let path = container.termination_message_path.as_deref().unwrap_or(TERMINATION_PATH);
-        let file = folder.join(termination_file(&container.name, attempt));
-        if let Some(parent) = file.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        fs::write(&file, "")?;
+        let path = storage::absolute(container.termination_message_path.as_deref().unwrap_or(TERMINATION_PATH));
         // The container must be able to write this file, whatever user it runs as.
-        fs::set_permissions(&file, Permissions::from_mode(0o666))?;
-        mounts.push(file_mount(&storage::absolute(path), file));
+        wanted.push((path, folder.join(termination_file(&container.name, attempt)), String::new(), 0o666));
+        for (path, file, text, mode) in wanted {
+            mounts.push(file_mount(&path, &file));
+            let write = move || {
+                file.parent().map_or(Ok(()), fs::create_dir_all)?;
+                files::overwrite(&file, text.as_bytes(), mode)
+            };
+            blocking(write).await?;
+        }
         Ok(())
     }
 }
@@ -275,7 +275,7 @@ fn termination_file(container: &str, attempt: u32) -> PathBuf {
     Path::new(TERMINATION_FOLDER).join(container).join(attempt.to_string())
 }
 
-fn file_mount(path: &str, file: PathBuf) -> Mount {
+fn file_mount(path: &str, file: &Path) -> Mount {
     Mount { container_path: path.to_owned(), host_path: file.to_string_lossy().into_owned(), ..Mount::default() }
 }
 
@@ -343,5 +343,19 @@ mod tests {
         let envs = vec![("A".to_owned(), "x".repeat(100_000))];
         let error = configure(root.path(), container, &Image::default(), envs).await.err();
         assert_eq!(error.unwrap(), "the command is longer than 6291456 bytes after its references were replaced");
+    }
+
+    #[tokio::test]
+    async fn a_lease_on_the_hosts_file_does_not_block_the_agent() {
+        let (root, image) = (tempfile::tempdir().unwrap(), Image::default());
+        let configure = || configure(root.path(), json!({"name": "c"}), &image, Vec::new());
+        let hosts = volumes::pod_folder(root.path(), "u").join(HOSTS_FILE);
+        configure().await.unwrap();
+        let original = fs::read(&hosts).unwrap();
+        fs::write(&hosts, "x".repeat(5000)).unwrap();
+        configure().await.unwrap();
+        assert_eq!(fs::read(&hosts).unwrap(), original);
+        let _lease = testing::Lease::take(&hosts);
+        assert!(configure().await.is_err());
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! Such a path can lead to a FIFO that blocks its reader, to a device, through a symbolic link to a file of the host, or
 //! to a sparse file of any length. So only regular files are opened, no link is followed, and callers limit the bytes
-//! that they read.
+//! that they read. A container can also take a lease on a file (`F_SETLEASE`), which blocks each `open` without `O_NONBLOCK`
+//! for 45 s.
 
 pub(crate) mod tree;
 
-use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2};
+use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fchmod, fstat, openat, openat2};
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
@@ -24,7 +25,20 @@ pub(crate) fn open(folder: &Path, path: &Path) -> io::Result<File> {
     if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
-    File::open(by_descriptor(&found))
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(openat(CWD, by_descriptor(&found), flags, Mode::empty())?.into())
+}
+
+/// Creates or overwrites a file that is mounted in containers. It is not emptied first, so they can read it meanwhile.
+///
+/// # Errors
+/// The file cannot be written, or a container has a lease on it.
+pub(crate) fn overwrite(path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut file = File::from(openat(CWD, path, flags, Mode::from_raw_mode(mode))?);
+    file.write_all(contents)?;
+    file.set_len(contents.len() as u64)?;
+    Ok(fchmod(&file, Mode::from_raw_mode(mode))?)
 }
 
 /// Reads the end of the regular file at `path` beneath `folder`, at most `bytes_max`.
@@ -74,5 +88,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         File::create(folder.path().join("huge")).unwrap().set_len(1 << 40).unwrap();
         assert_eq!(read_end(folder.path(), Path::new("huge"), 4096).unwrap(), vec![0; 4096]);
+    }
+
+    #[test]
+    fn a_file_with_a_lease_does_not_block_its_reader() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("file"), "").unwrap();
+        let _lease = crate::testing::Lease::take(&folder.path().join("file"));
+        assert_eq!(open(folder.path(), Path::new("file")).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 }

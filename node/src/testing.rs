@@ -5,7 +5,9 @@ pub(crate) mod runtime;
 
 use crate::KubeletConfig;
 use crate::options::{HollowOptions, Options, Real};
+use std::io::Read;
 use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
 /// Settings of a real node `n1` with this folder.
 pub(crate) fn options(root: &Path) -> (Options, Real) {
@@ -33,4 +35,27 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
 pub(crate) fn kubelet_config(fields: &str) -> Result<KubeletConfig, String> {
     let text = format!("apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n{fields}");
     KubeletConfig::parse(text.as_bytes())
+}
+
+/// A process that has a write lease on a file and never releases it.
+pub(crate) struct Lease(Child);
+
+impl Lease {
+    pub(crate) fn take(file: &Path) -> Self {
+        // `F_SETLEASE` needs unsafe code in Rust. It fails while a process that another test starts has the file open.
+        let script = "$SIG{IO} = 'IGNORE'; open F, '<', $ARGV[0] or die;
+            for (1..600) { if (fcntl F, 1024, 1) { syswrite STDOUT, 'x'; <STDIN>; exit } select undef, undef, undef, 0.1 }";
+        let mut perl = Command::new("perl");
+        let mut lease =
+            Self(perl.args(["-e", script]).arg(file).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        lease.0.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        lease
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // Closes its input.
+        let _ = self.0.wait();
+    }
 }

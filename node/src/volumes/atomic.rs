@@ -11,7 +11,7 @@ use std::os::unix::fs::{PermissionsExt, chown, lchown, symlink};
 use std::path::Path;
 
 use super::payload::{File, Payload};
-use crate::files::tree;
+use crate::files::{self, tree};
 
 const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
@@ -109,8 +109,10 @@ fn is_current(data: &Path, payload: &Payload, group: Option<u32>) -> io::Result<
         return Ok(false);
     }
     for (path, file) in payload {
-        let path = data.join(path);
-        if fs::metadata(&path)?.permissions().mode() & 0o7777 != mode(file, group) || fs::read(&path)? != file.data {
+        let found_mode = fs::metadata(data.join(path))?.permissions().mode() & 0o7777;
+        // A file on which a container has a lease cannot be read, and is replaced.
+        let found = files::read_end(data, Path::new(path), file.data.len() as u64 + 1);
+        if found_mode != mode(file, group) || !found.is_ok_and(|found| found == file.data) {
             return Ok(false);
         }
     }
