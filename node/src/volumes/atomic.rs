@@ -21,13 +21,18 @@ const FOLDER_MODE: u32 = 0o755;
 const GROUP_READS: u32 = 0o440;
 const GROUP_ENTERS: u32 = 0o2110;
 
-/// Writes the payload, unless the folder already contains it. `group` gets read access to every file.
+/// Writes the payload, unless the folder already contains it. `group` gets read access to every file. Completes or removes what
+/// an interrupted call has left.
 pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
     let data = target.join(DATA);
-    let old = fs::read_link(&data).ok();
-    if old.is_some() && is_current(&data, payload, group)? {
-        return Ok(());
-    }
+    let is_current = data.exists() && is_current(&data, payload, group)?;
+    let replaced = if is_current { Ok(()) } else { replace_data(target, payload, group) };
+    let linked = replaced.and_then(|()| update_links(target, payload));
+    linked.and(remove_unused_folders(target))?;
+    group.filter(|_| !is_current).map_or(Ok(()), |group| set_group(target, group))
+}
+
+fn replace_data(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
     let stamp = jiff::Timestamp::now().strftime("..%Y_%m_%d_%H_%M_%S");
     let folder_name = format!("{stamp}.{}", rand::rng().random_range(0..u32::MAX));
     let folder = target.join(&folder_name);
@@ -36,10 +41,15 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
     for (path, file) in payload {
         write_file(&folder, path, file, group)?;
     }
+    // Before the files become visible: a token may be readable only for the group.
+    group.map_or(Ok(()), |group| set_group(&folder, group))?;
     let new_data = target.join(NEW_DATA);
     remove_link(&new_data)?;
     symlink(&folder_name, &new_data)?;
-    fs::rename(&new_data, &data)?;
+    fs::rename(&new_data, target.join(DATA))
+}
+
+fn update_links(target: &Path, payload: &Payload) -> io::Result<()> {
     let firsts: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
     for first in &firsts {
         let link = target.join(first);
@@ -56,10 +66,20 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
             remove_link(&entry.path())?;
         }
     }
-    if let Some(old) = old {
-        tree::remove(&target.join(old))?;
+    Ok(())
+}
+
+/// Removes the folders of earlier and of failed writes.
+fn remove_unused_folders(target: &Path) -> io::Result<()> {
+    let used = fs::read_link(target.join(DATA)).unwrap_or_default();
+    for entry in fs::read_dir(target)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name.as_encoded_bytes().starts_with(b"..") && name != used.as_os_str() && entry.file_type()?.is_dir() {
+            tree::remove(&entry.path())?;
+        }
     }
-    group.map_or(Ok(()), |group| set_group(target, group))
+    Ok(())
 }
 
 /// Sets the group of a folder and its contents, and gives the group read access (kubelet: `SetVolumeOwnership`).
@@ -210,5 +230,37 @@ mod tests {
         let mode = |name: &str| fs::metadata(root.join(name)).unwrap().permissions().mode() & 0o7777;
         assert_eq!((mode("d/a"), mode("d"), mode("..data"), mode("") & 0o2550), (0o640, 0o2755, 0o2755, 0o2550));
         assert_eq!(fs::symlink_metadata(root.join("d")).unwrap().gid(), group);
+    }
+
+    #[test]
+    fn a_failed_write_leaves_no_files() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), &payload(&[("a", "1")]), None).unwrap();
+        write(folder.path(), &payload(&[("a", "2"), ("a/b", "3")]), None).unwrap_err();
+        assert_eq!(fs::read_to_string(folder.path().join("a")).unwrap(), "1");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3, "a, ..data and one dated folder");
+    }
+
+    #[test]
+    fn the_links_of_an_interrupted_write_are_created_later() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), &payload(&[("a", "1")]), None).unwrap();
+        fs::remove_file(folder.path().join("a")).unwrap();
+        write(folder.path(), &payload(&[("a", "1")]), None).unwrap();
+        assert_eq!(fs::read_to_string(folder.path().join("a")).unwrap(), "1");
+    }
+
+    #[test]
+    fn new_files_have_their_group_before_they_are_visible() {
+        let folder = tempfile::tempdir().unwrap();
+        let group = Some(rustix::process::getgid().as_raw());
+        let update = |number: u32| write(folder.path(), &payload(&[("a", &number.to_string())]), group).unwrap();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| (0..100).for_each(update));
+            while !writer.is_finished() {
+                let found = fs::metadata(folder.path().join(DATA));
+                assert!(found.iter().all(|found| found.mode() & GROUP_ENTERS == GROUP_ENTERS));
+            }
+        });
     }
 }
