@@ -15,6 +15,8 @@ const TOKEN_MODE: u32 = 0o600;
 /// Maximum size of the generated files of one pod. Without a limit, a pod that contains a large value many times could fill
 /// the memory.
 pub const FILES_BYTES_MAX: usize = 64 << 20;
+/// Each file and folder occupies at least one block or page.
+const ENTRY_BYTES: usize = 4096;
 
 /// Files by their path in the volume.
 pub type Payload = BTreeMap<String, File>;
@@ -70,10 +72,15 @@ struct Files<'a> {
 
 impl Files<'_> {
     fn add(&mut self, path: &str, data: &[u8], mode: u32, owner: Option<u32>) -> Result<(), String> {
-        let left = self.left_bytes.checked_sub(path.len() + data.len());
+        let names: Vec<&str> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+        // Names that begin with two dots are those of `atomic`.
+        if names.first().is_none_or(|first| first.starts_with("..")) || names.contains(&"..") {
+            return Err(format!("invalid path: {path:?}"));
+        }
+        let left = self.left_bytes.checked_sub(names.len() * ENTRY_BYTES + data.len());
         *self.left_bytes =
             left.ok_or_else(|| format!("the files of the pod's volumes are longer than {FILES_BYTES_MAX} bytes"))?;
-        self.payload.insert(path.to_owned(), File { data: data.to_vec(), mode, owner });
+        self.payload.insert(names.join("/"), File { data: data.to_vec(), mode, owner });
         Ok(())
     }
 }
@@ -280,5 +287,21 @@ mod tests {
         ] {
             assert_eq!(run(volume.clone()).unwrap_err(), want, "{volume}");
         }
+    }
+
+    #[test]
+    fn paths_are_normalized_and_stay_in_the_volume() {
+        let run = |path: &str| run(json!({"configMap": {"name": "cm", "items": [{"key": "k", "path": path}]}}));
+        assert_eq!(run("./a").unwrap(), "a=v:644");
+        assert_eq!(run("a//./b/").unwrap(), "a/b=v:644");
+        for path in [".", "./..data", "a/../../b"] {
+            assert_eq!(run(path), Err(format!("invalid path: {path:?}")));
+        }
+    }
+
+    #[test]
+    fn small_files_count_with_the_space_that_they_occupy() {
+        let items: Vec<_> = (0..20_000).map(|at| json!({"key": "k", "path": at.to_string()})).collect();
+        assert!(run(json!({"configMap": {"name": "cm", "items": items}})).is_err());
     }
 }
