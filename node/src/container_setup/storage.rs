@@ -116,7 +116,8 @@ impl ContainerSetup {
             // The volumes of claims stay mounted. Those of CSI drivers can grow.
             for claim in claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)) {
                 let name = claim.volume.to_owned();
-                match claims::fetch(self.client(), pod, &claim).await.map_err(|error| of_volume(&name, error))? {
+                let found = claims::fetch(self.client(), &self.options().node_name, pod, &claim).await;
+                match found.map_err(|error| of_volume(&name, error))? {
                     Bound::OnNode(source) => drop(bound.insert(name, source)),
                     Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
@@ -544,5 +545,25 @@ mod tests {
         assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
         let unknown = serde_json::from_value(json!({"name": "u", "emptyDir": {"medium": "HugePages"}})).unwrap();
         assert_eq!(make(root.path(), "u", &unknown, None, false, None).unwrap_err(), "unknown medium \"HugePages\"");
+    }
+
+    #[tokio::test]
+    async fn a_volume_of_another_node_is_not_mounted() {
+        let root = tempfile::tempdir().unwrap();
+        let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x"}}]);
+        let pod = pod(volumes, json!([{"name": "d", "mountPath": "/d"}]));
+        for (disk, wanted) in [("other", "does not match this node"), ("own", "does not exist")] {
+            let term = json!({"matchExpressions": [{"key": "disk", "operator": "In", "values": [disk]}]});
+            let volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"uid": "x1"},
+                "local": {"path": root.path().join("missing")}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
+            let claim = json!({"metadata": {"name": "x", "uid": "x1", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+                "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+            let node = json!({"metadata": {"name": "n1", "labels": {"disk": "own"}}});
+            let api = FakeApi::new([("persistentvolumes", volume), ("persistentvolumeclaims", claim), ("nodes", node)]);
+            let (options, real) = testing::options(root.path());
+            let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+            let error = setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+            assert!(error.ends_with(wanted), "{error}");
+        }
     }
 }

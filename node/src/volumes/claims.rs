@@ -3,8 +3,9 @@
 use super::ownership::Ownership;
 use super::{host_path, mounts, sub_path};
 use crate::csi;
+use api_client::selector::matches_term;
 use api_client::volumes::{PodClaim, check_owner, claim_of, is_bound, volume_name};
-use k8s_openapi::api::core::v1::{NFSVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{Api, Client};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use std::io;
@@ -37,8 +38,8 @@ pub(crate) enum Source {
 /// Reads the claim and its volume.
 ///
 /// # Errors
-/// The claim is not bound, or its volume has an unsupported type. The message is a part of the event.
-pub(crate) async fn fetch(client: &Client, pod: &Pod, claim: &PodClaim<'_>) -> Result<Bound, String> {
+/// The claim is not bound, or its volume has an unsupported type or belongs to other nodes. The message is a part of the event.
+pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &PodClaim<'_>) -> Result<Bound, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let failed = |cause: String| format!("error processing PVC {namespace}/{}: {cause}", claim.claim);
     let message = |error: kube::Error| match error {
@@ -59,6 +60,14 @@ pub(crate) async fn fetch(client: &Client, pod: &Pod, claim: &PodClaim<'_>) -> R
     let volume = volume.map_err(|error| failed(format!("failed to fetch PV {name}: {}", message(error))))?;
     if claim_of(&volume).is_none_or(|reference| reference.uid != found.metadata.uid) {
         return Err(failed(format!("PV {name} is bound to another claim")));
+    }
+    // A pod with a `nodeName` bypasses the scheduler. On another node, the same path can be the volume of another user.
+    if let Some(required) = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) {
+        let node = Api::<Node>::all(client.clone()).get(node_name).await;
+        let node = node.map_err(|error| failed(format!("failed to fetch the node: {}", message(error))))?;
+        if !required.node_selector_terms.iter().any(|term| matches_term(term, &node)) {
+            return Err(failed(format!("the node affinity of PV {name} does not match this node")));
+        }
     }
     source(volume, found).map_err(failed)
 }
