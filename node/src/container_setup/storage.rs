@@ -60,6 +60,8 @@ pub struct State {
     debuggers: usize,
     /// Names of the volumes that a CSI driver has published.
     published: BTreeSet<String>,
+    /// Size of the generated files, by volume.
+    bytes: BTreeMap<String, usize>,
 }
 
 /// Labels and annotations of a pod. These are the parts of the object that can change and that volumes can contain.
@@ -92,7 +94,7 @@ impl ContainerSetup {
     /// Creates the missing volumes and updates files that changed.
     ///
     /// # Errors
-    /// A volume cannot be created. This is the message of the event.
+    /// A volume cannot be created; the others are still updated, so that tokens do not expire. This is the message of the event.
     pub async fn ensure_volumes(&self, pod: &Pod, pod_ips: &[String], state: &mut State) -> Result<(), String> {
         let is_current = match state.refresh_in(pod) {
             // Changed labels and annotations are written at once, as by the kubelet.
@@ -107,19 +109,20 @@ impl ContainerSetup {
         let pod = &with_mounted_volumes(pod);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let (mut bound, mut remote) = (BTreeMap::new(), BTreeMap::new());
+        let mut errors = Vec::new();
         let fetched = async {
             for (volume, projection) in payload::token_projections(pod) {
                 let one = [(volume, projection)];
                 let got = state.tokens.ensure(self.client(), pod, &one).await;
-                got.map_err(|error| of_volume(&one[0].0, error))?;
+                errors.extend(got.err().map(|error| of_volume(&one[0].0, error)));
             }
             // The volumes of claims stay mounted. Those of CSI drivers can grow.
             for claim in claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)) {
                 let name = claim.volume.to_owned();
-                let found = claims::fetch(self.client(), &self.options().node_name, pod, &claim).await;
-                match found.map_err(|error| of_volume(&name, error))? {
-                    Bound::OnNode(source) => drop(bound.insert(name, source)),
-                    Bound::Remote(source) => drop(remote.insert(name, source)),
+                match claims::fetch(self.client(), &self.options().node_name, pod, &claim).await {
+                    Ok(Bound::OnNode(source)) => drop(bound.insert(name, source)),
+                    Ok(Bound::Remote(source)) => drop(remote.insert(name, source)),
+                    Err(error) => errors.push(of_volume(&name, error)),
                 }
             }
             let sources = self.fetcher().fetch(namespace, &payload::references(pod)).await;
@@ -138,16 +141,21 @@ impl ContainerSetup {
         let ownership = Ownership::of(pod);
         let group = ownership.map(|ownership| ownership.group);
         let mut jobs = Vec::new();
-        let mut left_bytes = payload::FILES_BYTES_MAX;
+        // The old files of a volume count until they are replaced, which can fail.
+        let mut free_bytes = payload::FILES_BYTES_MAX.saturating_sub(state.bytes.values().sum());
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            let files = payload::payload(&inputs, volume, &mut left_bytes).transpose();
-            let files = files.map_err(|error| of_volume(&volume.name, error))?;
-            jobs.push((volume.clone(), files, bound.remove(&volume.name)));
+            let allowed_bytes = free_bytes + state.bytes.get(&volume.name).unwrap_or(&0);
+            let mut left_bytes = allowed_bytes;
+            match payload::payload(&inputs, volume, &mut left_bytes).transpose() {
+                Ok(files) => jobs.push((volume.clone(), files, allowed_bytes - left_bytes, bound.remove(&volume.name))),
+                Err(error) => errors.push(of_volume(&volume.name, error)),
+            }
+            free_bytes = free_bytes.min(left_bytes);
         }
         let (root, in_memory, uid) =
             (self.settings().root.clone(), self.settings().secrets_in_memory, uid(pod).to_owned());
-        let made = tokio::task::spawn_blocking(move || {
-            for (volume, files, source) in jobs {
+        let outcomes = tokio::task::spawn_blocking(move || {
+            let outcomes = jobs.into_iter().map(|(volume, files, bytes, source)| {
                 let made = match source {
                     Some(source) => {
                         let ownership = ownership.filter(|_| !is_read_only(&volume));
@@ -156,14 +164,22 @@ impl ContainerSetup {
                     None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
                     None => make(&root, &uid, &volume, files.as_ref(), in_memory, group),
                 };
-                made.map_err(|error| of_volume(&volume.name, error))?;
-            }
-            Ok::<(), String>(())
+                (volume.name, made.map(|()| bytes))
+            });
+            outcomes.collect::<Vec<_>>()
         });
-        made.await.map_err(|error| error.to_string())??;
+        for (name, outcome) in outcomes.await.map_err(|error| error.to_string())? {
+            match outcome {
+                Ok(bytes) => drop(state.bytes.insert(name, bytes)),
+                Err(error) => errors.push(of_volume(&name, error)),
+            }
+        }
         // A driver can take minutes, during which other pods need the slot for long ConfigMaps.
         drop(sources);
-        self.ensure_remote(pod, remote, state).await?;
+        errors.extend(self.ensure_remote(pod, remote, state).await.err());
+        if let Some(first) = errors.into_iter().next() {
+            return Err(first);
+        }
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         Ok(())
     }
@@ -565,5 +581,19 @@ mod tests {
             let error = setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
             assert!(error.ends_with(wanted), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_missing_config_map_does_not_prevent_updates_of_other_volumes() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let items = json!([{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]);
+        let pod = pod(
+            json!([{"name": "cm", "configMap": {"name": "missing"}}, {"name": "d", "downwardAPI": {"items": items}}]),
+            json!([{"name": "cm", "mountPath": "/cm"}, {"name": "d", "mountPath": "/d"}]),
+        );
+        setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+        assert_eq!(fs::read(volume_folder(root.path(), "u1", "downward-api", "d").join("name")).unwrap(), b"p");
     }
 }
