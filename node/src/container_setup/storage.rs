@@ -1,6 +1,7 @@
 //! Creates, updates, mounts and removes the volumes of pods.
 
 mod devices;
+mod nested;
 mod remote;
 
 use super::environment::expand;
@@ -74,12 +75,7 @@ fn metadata(pod: &Pod) -> Metadata {
 impl State {
     /// The time until the next update of the volumes; `None` if they never change.
     pub fn refresh_in(&self, pod: &Pod) -> Option<Duration> {
-        let changes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| {
-            volume.config_map.is_some()
-                || volume.secret.is_some()
-                || volume.projected.is_some()
-                || volume.downward_api.is_some()
-        });
+        let changes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(has_generated_files);
         let changes = changes || !self.published.is_empty();
         changes.then(|| self.made_at.map_or(Duration::ZERO, |at| REFRESH.saturating_sub(at.elapsed())))
     }
@@ -263,7 +259,7 @@ pub async fn mounts(
     container: &Container,
     lookup: impl Fn(&str) -> Option<String> + Copy,
 ) -> Result<Vec<Mount>, String> {
-    let mut list = Vec::new();
+    let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = volumes.clone().find(|volume| volume.name == mount.name);
@@ -295,6 +291,9 @@ pub async fn mounts(
             mounted.map_err(|error| failed(error.step, &error))?;
             host = target;
         }
+        if has_generated_files(volume) {
+            generated.insert(absolute(&mount.mount_path));
+        }
         list.push(Mount {
             container_path: absolute(&mount.mount_path),
             host_path: host.to_string_lossy().into_owned(),
@@ -307,6 +306,9 @@ pub async fn mounts(
             },
         });
     }
+    let all = list.clone();
+    let created = tokio::task::spawn_blocking(move || nested::create_mount_points(all, &generated));
+    created.await.map_err(|error| error.to_string())?;
     Ok(list)
 }
 
@@ -345,6 +347,13 @@ fn volume_path(root: &Path, uid: &str, volume: &Volume) -> (PathBuf, bool) {
     }
     let path = csi::published_path(root, uid, &volume.name);
     (path.unwrap_or_else(|| volume_folder(root, uid, kind(volume), &volume.name)), is_read_only(volume))
+}
+
+fn has_generated_files(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.projected.is_some()
+        || volume.downward_api.is_some()
 }
 
 fn is_read_only(volume: &Volume) -> bool {
@@ -595,5 +604,22 @@ mod tests {
         );
         setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
         assert_eq!(fs::read(volume_folder(root.path(), "u1", "downward-api", "d").join("name")).unwrap(), b"p");
+    }
+
+    #[tokio::test]
+    async fn a_volume_can_be_mounted_inside_a_config_map() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = volume_folder(root.path(), "u1", "configmap", "cm");
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(root.path().join("file"), "").unwrap();
+        let pod = pod(
+            json!([{"name": "cm", "configMap": {"name": "x"}}, {"name": "e", "emptyDir": {}},
+                {"name": "f", "hostPath": {"path": root.path().join("file")}}]),
+            json!([{"name": "e", "mountPath": "/app/a/b"}, {"name": "cm", "mountPath": "/app/"},
+                {"name": "e", "mountPath": "/app/a/b/c"}, {"name": "e", "mountPath": "/app-2"},
+                {"name": "e", "mountPath": "/app/d"}, {"name": "f", "mountPath": "/app/f"}]),
+        );
+        mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
+        assert_eq!(["a/b", "d", "a/b/c", "f"].map(|path| folder.join(path).is_dir()), [true, true, false, false]);
     }
 }
