@@ -355,3 +355,28 @@ async fn a_sandbox_without_a_pod_is_removed_after_a_failed_attempt() {
     };
     tokio::time::timeout(Duration::from_secs(600), removed).await.expect("the sandbox is removed");
 }
+
+/// Starts an agent with the settings of a real node.
+async fn start_real_node(api: &FakeApi, runtime: &FaultyRuntime) -> (tempfile::TempDir, Supervisor) {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime.clone()), Duration::ZERO, &supervisor)
+        .await
+        .unwrap();
+    (folder, supervisor)
+}
+
+fn has_container(runtime: &FaultyRuntime, attempt: u32) -> bool {
+    runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().iter().any(|one| one.attempt == attempt)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_does_not_fail_while_the_image_of_its_container_is_replaced() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    run_containers(&runtime, "p", &["c"], "old").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 1)).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Failed"));
+}

@@ -216,7 +216,7 @@ impl Planner<'_> {
             }
             ContainerState::Exited => {
                 let restarts = policy == "Always"
-                    || (policy == "OnFailure" && current.exit_code != 0)
+                    || (policy == "OnFailure" && has_failed(container, current.exit_code, self.health))
                     || is_superseded(container, current, self.health);
                 if restarts {
                     let ends = usize::from(self.health.replaced.contains(name));
@@ -317,9 +317,14 @@ pub fn is_done(spec: &PodSpec, observed: &Observed, health: &Health) -> bool {
 fn is_container_done(spec: &PodSpec, container: &Container, observed: &Observed, health: &Health) -> bool {
     exit_code(container, observed, health).is_some_and(|exit_code| match policy(spec, container) {
         "Never" => true,
-        "OnFailure" => exit_code == 0,
+        "OnFailure" => !has_failed(container, exit_code, health),
         _ => false,
     })
+}
+
+/// A container that the agent has stopped, for example after a failed probe, has not completed its work even if it exits with 0.
+fn has_failed(container: &Container, exit_code: i32, health: &Health) -> bool {
+    exit_code != 0 || health.replaced.contains(&container.name)
 }
 
 /// The exit code of the newest run of a container, if it has ended and is not being replaced.

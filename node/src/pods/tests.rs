@@ -348,3 +348,12 @@ fn the_termination_messages_of_a_pod_share_their_limit() {
     let message = status["containerStatuses"][0]["state"]["terminated"]["message"].as_str().unwrap();
     assert_eq!(message.len(), 4095, "whole characters in a third of 12 KiB");
 }
+
+#[test]
+fn a_container_that_exits_with_0_after_a_failed_probe_has_not_succeeded() {
+    let (pod, ended) = (pod(json!({"restartPolicy": "OnFailure"})), observed(true, "c:0:exited=0"));
+    let replaced = Health { replaced: ["c".to_owned()].into(), ..Health::default() };
+    let plan = plan::plan(&pod, &ended, &Backoff::default(), &replaced, now());
+    assert_eq!(describe(&plan.actions), "start c#1");
+    assert_eq!(status::status(&pod, &ended, &plan, &replaced, &status::Context::default(), now())["phase"], "Running");
+}

@@ -217,13 +217,17 @@ impl Worker {
         self.check_usage(pod, &observed);
         self.resize(pod, &observed).await;
         let now = Timestamp::now();
+        let is_stopped_by_worker =
+            |name: &str| observed.newest(name).is_some_and(|one| self.stopping.contains(&one.id));
+        self.health.replaced.retain(|name| is_stopped_by_worker(name));
         let plan = plan::plan(pod, &observed, &self.backoff, &self.health, now);
         let is_running = |name: &str| observed.newest(name).is_some_and(|one| one.state == ContainerState::Running);
-        self.health.replaced.retain(|name| is_running(name));
-        // The reason why a container could not start is reported as long as its start is attempted. During a back-off,
-        // the status has its own reason.
         let is_started =
             |name: &String| plan.actions.iter().any(|one| matches!(one, Action::Start { name: it, .. } if it == name));
+        // Until its replacement exists, the status must not take the end of a container for the end of the pod.
+        self.health.replaced.retain(|name| is_running(name) || is_started(name));
+        // The reason why a container could not start is reported as long as its start is attempted. During a back-off,
+        // the status has its own reason.
         self.context.waiting.retain(|name, _| is_started(name));
         self.record_failure(pod, &plan);
         let mut acted = false;
