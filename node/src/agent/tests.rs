@@ -380,3 +380,17 @@ async fn a_pod_does_not_fail_while_the_image_of_its_container_is_replaced() {
     until(|| has_container(&runtime, 1)).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Failed"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_creation_is_not_repeated_because_it_has_changed_the_status() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    runtime.inject("create_container", Fault::Fails);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let _node = start_real_node(&api, &runtime).await;
+    api.until(|write| write.body["status"].to_string().contains("CreateContainerError").then_some(())).await;
+    let failed_at = tokio::time::Instant::now();
+    api.change("pods", pod);
+    until(|| has_container(&runtime, 0)).await;
+    assert!(failed_at.elapsed() > Duration::from_secs(5));
+}

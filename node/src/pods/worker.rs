@@ -32,10 +32,11 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio::time::error::Elapsed;
 use tokio_util::sync::CancellationToken;
 
@@ -103,6 +104,8 @@ pub struct Worker {
     /// Last error of the volumes, so that it is not reported again at every sync.
     volume_error: Option<String>,
     pulls: images::Pulls,
+    /// The last time at which the runtime failed to create a container, by its name.
+    failed_creations: HashMap<String, Instant>,
     environments: environments::LastEnvironments,
     /// IDs of containers that are being stopped.
     stopping: BTreeSet<String>,
@@ -142,6 +145,7 @@ impl Worker {
             has_removed_volumes: false,
             volume_error: None,
             pulls: images::Pulls::default(),
+            failed_creations: HashMap::new(),
             environments: environments::LastEnvironments::default(),
             stopping: BTreeSet::new(),
             backing_off: BTreeSet::new(),

@@ -26,7 +26,7 @@ impl Worker {
             let id = self.shared.runtime.image_status(image).await?.unwrap_or_default().id;
             fs::create_dir_all(&folder)?;
             if let Err(error) = self.shared.runtime.mount_image(&id, &folder).await {
-                return Ok(self.cannot_start(pod, &container.name, "ImageVolumeMountFailed", &error.message));
+                return Ok(self.cannot_create(pod, &container.name, "ImageVolumeMountFailed", &error.message));
             }
             fs::write(folder.with_added_extension("id"), id)?;
         }

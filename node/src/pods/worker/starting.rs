@@ -1,7 +1,7 @@
 //! Starts containers: provides the image, builds the configuration, creates and starts the container, and runs its
 //! `postStart` hook.
 
-use super::{Failure, Worker};
+use super::{Failure, RETRY_WAITING, Worker};
 use crate::container_setup::environment::Environment;
 use crate::container_setup::fields::find;
 use crate::container_setup::{ConfigError, ContainerSetup};
@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_cri::SandboxStatus;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
@@ -25,6 +26,10 @@ impl Worker {
         attempt: u32,
         after: Option<Timestamp>,
     ) -> Result<bool, Failure> {
+        let has_just_failed = self.failed_creations.get(name).is_some_and(|at| at.elapsed() < RETRY_WAITING);
+        if has_just_failed && self.context.waiting.contains_key(name) {
+            return Ok(false);
+        }
         let debugger = ephemeral::all(pod).find(|one| one.name == name);
         let converted = debugger.map(ephemeral::container);
         let Some(container) = find(pod, name).or(converted.as_ref()) else { return Ok(false) };
@@ -70,7 +75,7 @@ impl Worker {
         let created = runtime.create_container(&sandbox.id, &container_config, &sandbox_config).await;
         let id = match created {
             Ok(id) => id,
-            Err(error) => return Ok(self.cannot_start(pod, name, "CreateContainerError", error.description())),
+            Err(error) => return Ok(self.cannot_create(pod, name, "CreateContainerError", error.description())),
         };
         self.context.applied.insert(id.clone(), Applied::of(pod, container));
         self.shared.recorder.pod(pod, Some(name), false, "Created", "Container created".to_owned());
@@ -104,6 +109,13 @@ impl Worker {
                 Ok(new)
             }
         }
+    }
+
+    /// As [`Self::cannot_start`], and delays the next attempt. Errors of runtimes contain random IDs, so each one changes the
+    /// status, which causes the next sync.
+    pub(super) fn cannot_create(&mut self, pod: &Pod, name: &str, reason: &str, message: &str) -> bool {
+        self.failed_creations.insert(name.to_owned(), Instant::now());
+        self.cannot_start(pod, name, reason, message)
     }
 
     pub(super) fn cannot_start(&mut self, pod: &Pod, name: &str, reason: &str, message: &str) -> bool {
