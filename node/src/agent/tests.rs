@@ -394,3 +394,19 @@ async fn a_failed_creation_is_not_repeated_because_it_has_changed_the_status() {
     until(|| has_container(&runtime, 0)).await;
     assert!(failed_at.elapsed() > Duration::from_secs(5));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_stopped_without_an_update_of_its_volumes() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "x", "optional": true}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let _node = start_real_node(&api, &runtime).await;
+    api.until(|write| (write.body["status"]["phase"] == "Running").then_some(())).await;
+    api.hang();
+    pod["metadata"]["labels"] = json!({"makes": "an-update-due"});
+    delete(&mut pod);
+    api.change("pods", pod);
+    assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
+}
