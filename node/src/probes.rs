@@ -243,10 +243,10 @@ impl ProbeTask {
     }
 }
 
-/// The pod's IP address; in the host's network, this is the node's.
+/// The pod's IP address; in the host's network, this is the node's. Empty after the end of its sandbox: the hooks of a pod must
+/// not reach the ports of the node then.
 pub(crate) fn address(observed: &Observed, host_ip: &str) -> String {
-    let ip = observed.sandbox().and_then(|sandbox| sandbox.ips.first());
-    ip.map_or_else(|| host_ip.to_owned(), String::clone)
+    observed.sandbox().map_or("", |sandbox| sandbox.ips.first().map_or(host_ip, String::as_str)).to_owned()
 }
 
 #[cfg(test)]
@@ -340,5 +340,19 @@ mod tests {
             .to_vec();
         let (good, bad) = (Some(true), Some(false));
         assert_eq!(results, [None, good, None, None, None, None, None, bad]);
+    }
+
+    #[tokio::test]
+    async fn the_hook_of_a_pod_without_a_sandbox_does_not_reach_the_node() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let get = serde_json::from_value(json!({"port": server.local_addr().unwrap().port()})).unwrap();
+        let runtime = Arc::new(FakeRuntime::new(fake::Options::default()));
+        let target =
+            Target { container_id: String::new(), pod_ip: address(&Observed::default(), "127.0.0.1"), runtime };
+        let container = Container::default();
+        tokio::select! {
+            outcome = handler::http_get(&target, &container, &get, Duration::from_secs(60)) => assert!(outcome.is_err()),
+            _ = server.accept() => panic!("the hook has reached the node"),
+        }
     }
 }
