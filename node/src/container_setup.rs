@@ -165,6 +165,8 @@ impl ContainerSetup {
         let by_name: HashMap<&str, &str> = envs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let lookup = |name: &str| by_name.get(name).map(|value| (*value).to_owned());
         let mut config = config::container(pod, container, attempt);
+        // The name could lead to another image by now, whose user has not been verified.
+        config.image.clone_from(&image.id);
         let words = config.command.iter_mut().chain(&mut config.args);
         environment::expand_command(words, environment::ENVIRONMENT_BYTES_MAX, lookup).map_err(ConfigError::Config)?;
         config.security = security::security(pod, container, &self.settings.root);
@@ -357,5 +359,13 @@ mod tests {
         assert_eq!(fs::read(&hosts).unwrap(), original);
         let _lease = testing::Lease::take(&hosts);
         assert!(configure().await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_container_is_created_from_the_image_whose_user_was_verified() {
+        let root = tempfile::tempdir().unwrap();
+        let container = json!({"name": "c", "image": "web", "securityContext": {"runAsNonRoot": true}});
+        let image = Image { id: "sha256:1".to_owned(), uid: Some(1000), ..Image::default() };
+        assert_eq!(configure(root.path(), container, &image, Vec::new()).await.unwrap().image, "sha256:1");
     }
 }

@@ -48,7 +48,9 @@ impl Worker {
         let mut container_config = match self.shared.setup.clone() {
             None => config::container(pod, container, attempt),
             Some(setup) => {
-                let image = runtime.image_status(image).await?.unwrap_or_default();
+                let Some(image) = runtime.image_status(image).await? else {
+                    return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &format!("image {image:?} not found")));
+                };
                 let config = match self.environment(&setup, pod, container, sandbox).await {
                     Ok(envs) => setup.container(pod, container, sandbox, &image, attempt, envs).await,
                     Err(error) => Err(error),
