@@ -6,6 +6,7 @@
 pub mod environment;
 pub mod fields;
 pub mod network;
+mod pulled;
 pub mod registry;
 pub mod security;
 pub mod services;
@@ -28,6 +29,7 @@ use fields::Addresses;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::Client;
 use node_cri::{ContainerConfig, Image, Mount, Profile, SandboxConfig, SandboxStatus};
+use pulled::PulledImages;
 use sources::{FetchError, Fetcher};
 use std::collections::HashMap;
 use std::fs;
@@ -60,6 +62,7 @@ pub struct ContainerSetup {
     options: Arc<Options>,
     settings: Real,
     pub(crate) csi: Csi,
+    pub(crate) pulled: PulledImages,
     /// Limits concurrent measurements of pods' storage.
     measuring: Arc<Semaphore>,
 }
@@ -92,7 +95,16 @@ impl ContainerSetup {
     pub fn new(client: Client, options: Arc<Options>, settings: Real) -> Self {
         let fetcher = Fetcher::new(client.clone());
         let csi = Csi::new(client.clone(), settings.root.clone(), options.node_name.clone());
-        Self { client, fetcher, csi, options, settings, measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)) }
+        let pulled = PulledImages::new(&settings.root);
+        Self {
+            client,
+            fetcher,
+            csi,
+            pulled,
+            options,
+            settings,
+            measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)),
+        }
     }
 
     /// Adds the host name, DNS settings, SELinux label, sysctls and privileges to the configuration of a sandbox.

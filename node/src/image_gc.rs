@@ -136,7 +136,10 @@ impl Collector {
         for image in self.policy.select(unused, bytes, now) {
             tracing::info!(image = image.id, tags = ?image.tags, "removing an unused image");
             match self.shared.runtime.remove_image(&image.id).await {
-                Ok(()) => removed += 1,
+                Ok(()) => {
+                    self.shared.setup.iter().for_each(|setup| setup.pulled.forget(&image.id));
+                    removed += 1;
+                }
                 Err(error) => tracing::warn!(image = image.id, %error, "failed to remove an unused image"),
             }
         }

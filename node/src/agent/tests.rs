@@ -410,3 +410,28 @@ async fn a_pod_is_stopped_without_an_update_of_its_volumes() {
     api.change("pods", pod);
     assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_private_image_is_not_available_to_other_namespaces() {
+    let (runtime, mut owner) = (FaultyRuntime::new(), pod("p"));
+    owner["spec"]["enableServiceLinks"] = json!(false);
+    owner["spec"]["imagePullSecrets"] = json!([{"name": "s"}]);
+    let credentials = k8s_openapi::ByteString(br#"{"docker.io": {"username": "u", "password": "p"}}"#.to_vec());
+    let secret = json!({"metadata": {"name": "s"}, "data": {".dockercfg": credentials}});
+    let api = FakeApi::new([("nodes", node()), ("pods", owner), ("secrets", secret)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 0)).await;
+    for (namespace, wanted) in [("a", "running"), ("b", "ErrImageNeverPull")] {
+        let mut other = pod(namespace);
+        other["metadata"]["namespace"] = json!(namespace);
+        other["spec"]["enableServiceLinks"] = json!(false);
+        other["spec"]["containers"][0]["imagePullPolicy"] = json!("Never");
+        api.change("pods", other);
+        let outcome = |write: &Write| {
+            let state = write.body["status"]["containerStatuses"][0]["state"].to_string();
+            let is_own = write.path.ends_with(&format!("/pods/{namespace}/status"));
+            ["running", "ErrImageNeverPull"].into_iter().find(|word| is_own && state.contains(word))
+        };
+        assert_eq!(api.until(outcome).await, wanted);
+    }
+}

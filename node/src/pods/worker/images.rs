@@ -63,7 +63,7 @@ impl Worker {
             return Ok(self.waits_for_image(pod, name, "InvalidImageName", message));
         }
         let present = match self.shared.runtime.image_status(image).await {
-            Ok(found) => found.is_some(),
+            Ok(found) => found.is_some_and(|found| self.may_use(pod, &found.id)),
             Err(error) => {
                 let message = format!("Failed to inspect image {image:?}: {error}");
                 recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
@@ -115,6 +115,12 @@ impl Worker {
         }
     }
 
+    /// False for the private image of another namespace. The pod has to pull it, so that the registry checks its credentials.
+    fn may_use(&self, pod: &Pod, image_id: &str) -> bool {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(image_id, namespace))
+    }
+
     /// Pulls the image with each matching credential of the pod until one succeeds, or anonymously if there is none.
     async fn pull(&self, pod: &Pod, image: &str) -> Result<Result<(), String>, Failure> {
         let (credentials, missing) = match &self.shared.setup {
@@ -129,12 +135,24 @@ impl Worker {
             self.shared.recorder.pod(pod, None, true, "FailedToRetrieveImagePullSecret", message);
         }
         let tries = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
+        let runtime = &self.shared.runtime;
+        let mut pull = None;
+        if let Some(setup) = &self.shared.setup {
+            let present = runtime.list_images().await?.into_iter().map(|image| image.id).collect();
+            pull = Some((&setup.pulled, setup.pulled.begin(present)));
+        }
         let mut errors = Vec::new();
         for one in tries {
-            match self.shared.runtime.pull_image(image, one).await {
-                Ok(_) => return Ok(Ok(())),
-                Err(error) => errors.push(pull_error_message(&error.message).to_owned()),
+            if let Err(error) = runtime.pull_image(image, one).await {
+                errors.push(pull_error_message(&error.message).to_owned());
+                continue;
             }
+            if let Some((pulled, pull)) = pull
+                && let Some(found) = runtime.image_status(image).await?
+            {
+                pulled.record(pull, &found.id, one.and(pod.metadata.namespace.as_deref()))?;
+            }
+            return Ok(Ok(()));
         }
         errors.dedup();
         let text = errors.join(", ");
