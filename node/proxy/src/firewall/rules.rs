@@ -13,10 +13,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The node itself reaches all its pods, which probes need. All pods reach its DNS server, which no policy can select by labels.
-/// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge.
+/// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge. The bridge passes
+/// broadcast and multicast packets to all pods, and the rules cannot see to which one.
 pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     let from_pod = chain(policies, |policy| &policy.egress, "saddr", "daddr");
     let to_pod = chain(policies, |policy| &policy.ingress, "daddr", "saddr");
+    let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 meta pkttype { broadcast, multicast } drop" };
     let always = "ct state established,related accept
         icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
         iifname raftsman0 ip6 saddr fe80::/10 drop
@@ -28,6 +30,7 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     chain forward {{
         type filter hook forward priority -10;
         {always}
+        {to_all}
         jump from-pod
         jump to-pod
     }}

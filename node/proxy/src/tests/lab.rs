@@ -133,6 +133,19 @@ impl Lab {
         }
     }
 
+    /// The names of the hosts that respond to a datagram for a broadcast or multicast address.
+    pub(super) fn responders(&self, from: &str, to: &str) -> Vec<String> {
+        let socket = self.on(from, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        socket.set_broadcast(true).and(socket.set_read_timeout(Some(BRIEF))).unwrap();
+        socket.send_to(b"?", to).unwrap();
+        let mut buffer = [0; 64];
+        let next = || {
+            let length = socket.recv(&mut buffer).ok()?;
+            String::from_utf8_lossy(&buffer[..length]).split(' ').next().map(str::to_owned)
+        };
+        std::iter::from_fn(next).collect()
+    }
+
     fn try_get(&self, from: &str, to: &str, limit: Duration) -> io::Result<String> {
         let mut stream = self.on(from, || TcpStream::connect_timeout(&to.parse().unwrap(), limit))?;
         stream.set_read_timeout(Some(limit))?;

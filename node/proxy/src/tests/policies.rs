@@ -36,3 +36,16 @@ fn isolated_pods_have_only_the_allowed_connections() {
     lab.block_on(firewall::remove());
     assert_eq!(lab.get("c", "10.42.0.3:8080"), "b 10.42.0.4");
 }
+
+#[test]
+fn broadcasts_do_not_reach_isolated_pods() {
+    let Some(lab) = Lab::new("broadcasts") else { return };
+    let addresses = ["10.42.0.255:8080", "255.255.255.255:8080", "224.0.0.1:8080"];
+    let reaches_a = |address: &str| lab.responders("b", address).contains(&"a".to_owned());
+    for address in addresses {
+        until(|| reaches_a(address).then_some(()).ok_or(address));
+    }
+    let policy = json!({"pods": {"node": ["10.42.0.2"]}, "ingress": []});
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    assert_eq!(addresses.map(reaches_a), [false; 3]);
+}
