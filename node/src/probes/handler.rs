@@ -4,10 +4,12 @@ mod grpc;
 mod http;
 mod url;
 
+use crate::container_setup::environment;
 use daemon::Resolver;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use node_cri::{ErrorKind, Runtime};
+use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -45,7 +47,10 @@ pub enum Outcome {
 /// Runs a probe once.
 pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
     if let Some(action) = &probe.exec {
-        return exec(target, action.command.as_deref().unwrap_or_default(), timeout).await;
+        return match expanded(action.command.clone().unwrap_or_default(), container) {
+            Ok(command) => exec(target, &command, timeout).await,
+            Err(error) => Outcome::Unknown(error),
+        };
     }
     if let Some(get) = &probe.http_get {
         return match http::status(target, container, get, timeout).await {
@@ -70,6 +75,14 @@ pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeou
         };
     }
     Outcome::Unknown("missing probe handler".to_owned())
+}
+
+/// Replaces `$(NAME)` in the command of a probe. As in the kubelet, only the `value`s in the container's `env` are used.
+fn expanded(mut command: Vec<String>, container: &Container) -> Result<Vec<String>, String> {
+    let values: HashMap<&str, _> = container.env.iter().flatten().map(|one| (one.name.as_str(), &one.value)).collect();
+    let lookup = |name: &str| values.get(name).map(|value| value.as_deref().unwrap_or_default().to_owned());
+    environment::expand_command(&mut command, environment::TEXT_BYTES_MAX, lookup)?;
+    Ok(command)
 }
 
 /// Runs a command in the container.
@@ -311,5 +324,20 @@ mod tests {
     async fn an_unknown_port_name_counts_neither_as_success_nor_as_failure() {
         let outcome = run(json!({"tcpSocket": {"port": "web"}})).await;
         assert_eq!(outcome, Outcome::Unknown("port \"web\" not found".into()));
+    }
+
+    #[tokio::test]
+    async fn variables_in_the_command_of_a_probe_are_replaced() {
+        let (mut target, sandbox) = (target(), Default::default());
+        let sandbox_id = target.runtime.run_pod_sandbox(&sandbox).await.unwrap();
+        target.container_id =
+            target.runtime.create_container(&sandbox_id, &Default::default(), &sandbox).await.unwrap();
+        target.runtime.start_container(&target.container_id).await.unwrap();
+        let container = serde_json::from_value(json!({"name": "c", "env": [{"name": "A", "value": "false"}]})).unwrap();
+        let settings = serde_json::from_value(json!({"exec": {"command": ["$(A)"]}})).unwrap();
+        assert_eq!(
+            probe(&target, &container, &settings, Duration::from_secs(5)).await,
+            Outcome::Failure(String::new())
+        );
     }
 }
