@@ -59,10 +59,11 @@ pub fn environment(inputs: &Inputs<'_>) -> Result<Environment, String> {
         let references = from.config_map_ref.iter().map(|one| (Kind::ConfigMap, &one.name, one.optional));
         let references = references.chain(from.secret_ref.iter().map(|one| (Kind::Secret, &one.name, one.optional)));
         for (kind, name, optional) in references {
-            for (key, value) in inputs.sources.texts(kind, name, optional.unwrap_or(false))? {
+            for (key, value) in inputs.sources.data(kind, name, optional.unwrap_or(false))?.into_iter().flatten() {
                 let name = format!("{prefix}{key}");
-                if is_name(&name) {
-                    result.set(name, value.to_owned())?;
+                match std::str::from_utf8(value) {
+                    Ok(value) if is_name(&name) => result.set(name, value.to_owned())?,
+                    _ => result.count(name.len() + value.len())?,
                 }
             }
         }
@@ -143,16 +144,21 @@ pub(crate) fn expand_command<'a>(
 struct Variables {
     order: Vec<String>,
     values: BTreeMap<String, String>,
-    /// Length of all names and values so far, including those that were replaced.
+    /// Length of all names and values so far, including those that were replaced or skipped. It also limits the work.
     bytes: usize,
 }
 
 impl Variables {
-    fn set(&mut self, name: String, value: String) -> Result<(), String> {
-        self.bytes += name.len() + value.len();
+    fn count(&mut self, bytes: usize) -> Result<(), String> {
+        self.bytes += bytes;
         if self.bytes > ENVIRONMENT_BYTES_MAX {
             return Err(format!("the environment is longer than {ENVIRONMENT_BYTES_MAX} bytes"));
         }
+        Ok(())
+    }
+
+    fn set(&mut self, name: String, value: String) -> Result<(), String> {
+        self.count(name.len() + value.len())?;
         if self.values.insert(name.clone(), value).is_none() {
             self.order.push(name);
         }
@@ -215,6 +221,10 @@ mod tests {
         sources.insert_config_map("gone", None);
         sources.insert_secret("s", Some(secret));
         sources.insert_secret("gone", None);
+        sources.insert_secret(
+            "binary",
+            Some(serde_json::from_value(json!({"data": {"k": "////".repeat(10_000)}})).unwrap()),
+        );
         sources
     }
 
@@ -308,5 +318,12 @@ mod tests {
         ] {
             assert_eq!(run(container.clone()).unwrap_err(), want, "{container}");
         }
+    }
+
+    #[test]
+    fn values_that_are_skipped_count_for_the_limit() {
+        let run = |count| run(json!({"envFrom": vec![json!({"secretRef": {"name": "binary"}}); count]}));
+        assert_eq!(run(1).unwrap(), "");
+        assert!(run(1000).is_err());
     }
 }

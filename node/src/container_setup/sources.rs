@@ -169,15 +169,6 @@ impl Sources {
         }
     }
 
-    /// Returns the entries whose value is text, for the environment.
-    ///
-    /// # Errors
-    /// As [`Self::data`].
-    pub fn texts(&self, kind: Kind, name: &str, optional: bool) -> Result<impl Iterator<Item = (&str, &str)>, String> {
-        let data = self.data(kind, name, optional)?.into_iter().flatten();
-        Ok(data.filter_map(|(key, value)| Some((key.as_str(), std::str::from_utf8(value).ok()?))))
-    }
-
     /// Returns the value of one entry; `None` if it is missing or not text.
     ///
     /// # Errors
