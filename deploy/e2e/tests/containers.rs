@@ -66,6 +66,7 @@ const SCENARIOS: &[Scenario] = &[
     ("StatefulSet with volumes", volumes::a_stateful_set_keeps_the_data_of_its_pods),
     ("PersistentVolumes of an administrator", volumes::static_volumes_are_bound_and_mounted),
     ("unsupported volumes and missing secrets", setup::unsupported_volumes_and_missing_secrets_are_reported),
+    ("nested volumes", volumes::a_volume_can_be_inside_a_read_only_volume),
     ("restart of a failed container", restarts::a_failed_container_is_restarted),
     ("exit code and reason of a container", restarts::the_status_has_the_exit_code_and_reason_of_a_container),
     ("readiness probe with a command", probes::readiness_follows_an_exec_probe),

@@ -1,6 +1,6 @@
 //! StatefulSets and PersistentVolumes with real containers.
 
-use crate::cluster::{Cluster, IMAGE};
+use crate::cluster::{Cluster, IMAGE, pod};
 use anyhow::{Result, ensure};
 
 /// Each start of a pod adds a line to a file in its volume, as a user other than root, and prints the file.
@@ -88,4 +88,16 @@ spec:
     cluster.until("kubectl get pv disk -o jsonpath='{.status.phase}'", "Released")?;
     ensure!(path.join("file").is_file(), "the file of the host was deleted");
     cluster.shell("kubectl delete pv disk").map(drop)
+}
+
+pub(crate) fn a_volume_can_be_inside_a_read_only_volume(cluster: &Cluster) -> Result<()> {
+    cluster.shell("kubectl create configmap nested --from-literal=word=hello")?;
+    let container = "command: [/bin/busybox, cat, /app/word, /app/inner/copy]
+    volumeMounts: [{name: outer, mountPath: /app}, {name: inner, mountPath: /app/inner}]
+  volumes:
+  - {name: outer, configMap: {name: nested}}
+  - {name: inner, configMap: {name: nested, items: [{key: word, path: ./copy}]}}";
+    cluster.apply(&pod("nested", "Never", container))?;
+    cluster.until("kubectl logs nested", "hellohello")?;
+    cluster.shell("kubectl delete pod nested --now").map(drop)
 }
