@@ -435,3 +435,19 @@ async fn a_private_image_is_not_available_to_other_namespaces() {
         assert_eq!(api.until(outcome).await, wanted);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_start_that_a_crash_of_the_agent_has_interrupted_is_repeated() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    let sandbox = SandboxConfig { uid: "p".to_owned(), ..SandboxConfig::default() };
+    let sandbox_id = runtime.inner.run_pod_sandbox(&sandbox).await.unwrap();
+    let config = ContainerConfig { name: "c".to_owned(), ..ContainerConfig::default() };
+    runtime.inner.crash(&runtime.inner.create_container(&sandbox_id, &config, &sandbox).await.unwrap(), 137);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    let decided = |status: &Value| status["phase"] == "Running" || status["phase"] == "Failed";
+    let status = api.until(|write| Some(&write.body["status"]).filter(|status| decided(status)).cloned()).await;
+    assert_eq!((&status["phase"], &status["containerStatuses"][0]["restartCount"]), (&json!("Running"), &json!(0)));
+}

@@ -1,7 +1,12 @@
 //! The state of one pod's sandboxes and containers in the runtime.
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self, Container, Pod, PodSpec};
 use node_cri::{ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
+use std::collections::BTreeSet;
+
+/// 128 and the number of SIGKILL.
+const KILLED_EXIT_CODE: i32 = 137;
 
 /// Sandboxes and containers of one pod, newest first.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +28,16 @@ impl Observed {
         sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created_at, sandbox.attempt)));
         containers.sort_by_key(|container| std::cmp::Reverse((container.attempt, container.created_at)));
         Ok(Self { sandboxes, containers })
+    }
+
+    /// Treats the containers whose start was interrupted by the end of an earlier agent as only created. They never ran, so they
+    /// neither count as a restart nor end their pod. `began_at` is the start of this pod's worker.
+    pub(super) fn reset_interrupted_starts(&mut self, began_at: Timestamp) {
+        let mut names = BTreeSet::new();
+        let newest = self.containers.iter_mut().filter(|one| names.insert(one.name.clone()));
+        for one in newest.filter(|one| one.created_at < began_at && is_interrupted(one)) {
+            one.state = ContainerState::Created;
+        }
     }
 
     /// The newest sandbox, if containers can be created in it.
@@ -56,6 +71,15 @@ impl Observed {
     pub fn is_stopped(&self) -> bool {
         self.running().next().is_none() && self.sandboxes.iter().all(|sandbox| !sandbox.ready)
     }
+}
+
+/// containerd gives up the creation of a process when its client disconnects. After its own restart, it kills processes that
+/// have not begun to run their program.
+fn is_interrupted(one: &ContainerStatus) -> bool {
+    let is_cancelled =
+        one.message.starts_with("failed to create containerd task") && one.message.contains("context canceled");
+    let is_killed = (one.exit_code, one.reason.as_str()) == (KILLED_EXIT_CODE, "Error");
+    one.state == ContainerState::Exited && one.started_at.is_none() && (is_cancelled || is_killed)
 }
 
 /// True for an init container that keeps running beside the app containers.

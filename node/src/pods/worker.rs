@@ -94,6 +94,7 @@ pub struct Worker {
     pod: watch::Receiver<Arc<Pod>>,
     wake: Arc<Notify>,
     removed: CancellationToken,
+    began_at: Timestamp,
     backoff: Backoff,
     health: Health,
     context: status::Context,
@@ -137,6 +138,7 @@ impl Worker {
             pod,
             wake,
             removed,
+            began_at: Timestamp::now(),
             backoff: Backoff::default(),
             health: Health { rejection, ..Health::default() },
             probes: Probes::new(context.host_ip.clone()),
@@ -209,6 +211,9 @@ impl Worker {
 
     async fn step(&mut self, pod: &Arc<Pod>) -> Result<Outcome, Failure> {
         let mut observed = Observed::read(self.shared.runtime.as_ref(), uid(pod)).await?;
+        if !plan::is_terminal(pod) {
+            observed.reset_interrupted_starts(self.began_at);
+        }
         self.read_termination_messages(pod, &mut observed).await;
         if self.shared.setup.is_some() {
             let (health, unready) = (&mut self.health, &mut self.context.unready);
