@@ -40,7 +40,9 @@ fn isolated_pods_have_only_the_allowed_connections() {
 #[test]
 fn broadcasts_do_not_reach_isolated_pods() {
     let Some(lab) = Lab::new("broadcasts") else { return };
-    let addresses = ["10.42.0.255:8080", "255.255.255.255:8080", "224.0.0.1:8080"];
+    // The other sockets are IPv6 sockets, which get no IPv4 multicast packets.
+    lab.serve("a", "0.0.0.0:8082");
+    let addresses = ["10.42.0.255:8082", "255.255.255.255:8082", "224.0.0.1:8082"];
     let reaches_a = |address: &str| lab.responders("b", address).contains(&"a".to_owned());
     for address in addresses {
         until(|| reaches_a(address).then_some(()).ok_or(address));
