@@ -42,14 +42,6 @@ pub(crate) async fn delete_exactly<K: Cached>(api: &Api<K>, meta: &ObjectMeta) -
     ignore_gone_or_changed(api.delete(name(meta), &DeleteParams::default().preconditions(exactly)).await)
 }
 
-/// Encodes a user's text for a path segment or a query.
-pub(crate) fn escape(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
-}
-
 /// A number, or a percentage of `total`.
 pub(crate) fn share_of(share: &IntOrString, total: i32, round_up: bool) -> i32 {
     let percent: i64 = match share {

@@ -6,7 +6,8 @@
 
 use crate::Context;
 use crate::discover;
-use crate::objects::{created, escape, ignore_gone_or_changed, name};
+use crate::objects::{created, ignore_gone_or_changed, name};
+use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use jiff::Timestamp;

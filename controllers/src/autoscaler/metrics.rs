@@ -2,7 +2,8 @@
 
 use super::replicas::{Proposal, Sample, Workload, millis};
 use crate::discover::{self, Kind};
-use crate::objects::{error_message, escape};
+use crate::objects::error_message;
+use api_client::key::escape;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{

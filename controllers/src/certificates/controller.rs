@@ -3,6 +3,7 @@
 use super::plan::{self, Permission, Step};
 use crate::Context;
 use crate::objects::{ignore_gone_or_changed, name, uid};
+use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use jiff::Timestamp;
@@ -44,11 +45,11 @@ pub(super) struct Controller {
 impl Controller {
     pub(super) async fn reconcile(&self, csr: &CertificateSigningRequest, now: Timestamp) -> Result<Next, kube::Error> {
         let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
-        let deleted_at = plan::deleted_at(csr);
+        let (own, deleted_at) = (escape(name(&csr.metadata)), plan::deleted_at(csr));
         if deleted_at.is_some_and(|time| time <= now) {
             let exactly = Preconditions { uid: csr.metadata.uid.clone(), resource_version: None };
             let params = DeleteParams { preconditions: Some(exactly), ..DeleteParams::default() };
-            ignore_gone_or_changed(api.delete(name(&csr.metadata), &params).await)?;
+            ignore_gone_or_changed(api.delete(&own, &params).await)?;
             return Ok(Next::Wait);
         }
         let mut new = csr.clone();
@@ -62,12 +63,12 @@ impl Controller {
                 let Some(granted) = self.granted(csr, &permissions).await? else { return Ok(Next::Retry) };
                 let condition = condition("Approved", "AutoApproved", granted.message.to_owned(), now);
                 status.conditions.get_or_insert_default().push(condition);
-                api.replace_subresource("approval", name(&csr.metadata), &PostParams::default(), &new).await
+                api.replace_subresource("approval", &own, &PostParams::default(), &new).await
             }
             Step::Fail(problem) => {
                 let condition = condition("Failed", "SignerValidationFailure", problem, now);
                 status.conditions.get_or_insert_default().push(condition);
-                api.replace_status(name(&csr.metadata), &PostParams::default(), &new).await
+                api.replace_status(&own, &PostParams::default(), &new).await
             }
             Step::Sign(order) => {
                 let certificate = match (self.context.options.sign_certificate)(&order) {
@@ -79,7 +80,7 @@ impl Controller {
                     }
                 };
                 status.certificate = Some(ByteString(certificate.into_bytes()));
-                api.replace_status(name(&csr.metadata), &PostParams::default(), &new).await
+                api.replace_status(&own, &PostParams::default(), &new).await
             }
         };
         ignore_gone_or_changed(written)?;

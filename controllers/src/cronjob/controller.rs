@@ -5,6 +5,7 @@ use super::schedule;
 use crate::Context;
 use crate::objects::{controller_of, error_message, is_namespace_terminating, name, uid};
 use api_client::events::Level;
+use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
 use jiff::Timestamp;
@@ -113,7 +114,7 @@ impl Controller {
         let mut missing = HashSet::new();
         for reference in cron_job.status.iter().flat_map(|status| status.active.iter().flatten()) {
             let (Some(name), Some(uid)) = (&reference.name, &reference.uid) else { continue };
-            if !known.contains(uid.as_str()) && api.get_metadata_opt(name).await?.is_none() {
+            if !known.contains(uid.as_str()) && api.get_metadata_opt(&escape(name)).await?.is_none() {
                 missing.insert(uid.clone());
             }
         }
@@ -193,7 +194,7 @@ impl Controller {
         let jobs: Api<Job> = self.api(cron_job);
         let preconditions = Preconditions { uid: job.uid.clone(), resource_version: None };
         let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
-        match jobs.delete(name(job), &parameters).await {
+        match jobs.delete(&escape(name(job)), &parameters).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
             Err(error) => {

@@ -1,9 +1,10 @@
 //! Watches PodDisruptionBudgets and pods, and writes the status of the budgets.
 
 use super::plan::{self, Scale};
-use crate::objects::{controller_of, escape, ignore_gone_or_changed, name, uid};
+use crate::objects::{controller_of, ignore_gone_or_changed, name, uid};
 use crate::{Context, discover};
 use api_client::events::Level;
+use api_client::key::escape;
 use api_client::selector::matches_labels;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};

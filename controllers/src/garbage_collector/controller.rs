@@ -7,6 +7,7 @@ use crate::discover::{self, Kind};
 use crate::informers::on_metadata;
 use crate::objects::{name, uid};
 use api_client::events::Level;
+use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, Recorder};
 use daemon::{OnError, TaskKind};
@@ -380,7 +381,7 @@ impl Collector {
 
 /// Reads the object's metadata from the server; `None` if it is gone or another object has its name.
 async fn live(api: &Api<DynamicObject>, identity: &Identity) -> Result<Option<ObjectMeta>, Error> {
-    let found = match api.get_metadata(&identity.name).await {
+    let found = match api.get_metadata(&escape(&identity.name)).await {
         // The object may exist in another version.
         Err(error) if discover::is_unserved(&error) => return Err(error),
         Err(Error::Api(status)) if status.code == 404 => None,
@@ -397,11 +398,11 @@ async fn delete(api: &Api<DynamicObject>, read: &ObjectMeta, policy: Propagation
         preconditions: Some(Preconditions { uid: read.uid.clone(), resource_version }),
         ..DeleteParams::default()
     };
-    let mut outcome = api.delete(name(read), &with(read.resource_version.clone())).await.map(drop);
+    let mut outcome = api.delete(&escape(name(read)), &with(read.resource_version.clone())).await.map(drop);
     if matches!(&outcome, Err(Error::Api(status)) if status.code == 409) {
-        let now = api.get_metadata_opt(name(read)).await?.map(|now| now.metadata);
+        let now = api.get_metadata_opt(&escape(name(read))).await?.map(|now| now.metadata);
         if now.is_some_and(|now| now.uid == read.uid && now.owner_references == read.owner_references) {
-            outcome = api.delete(name(read), &with(None)).await.map(drop);
+            outcome = api.delete(&escape(name(read)), &with(None)).await.map(drop);
         }
     }
     ignore_gone(outcome)
@@ -412,7 +413,7 @@ async fn patch(api: &Api<DynamicObject>, read: &ObjectMeta, mut metadata: Value)
     metadata["uid"] = json!(read.uid);
     metadata["resourceVersion"] = json!(read.resource_version);
     let patch = Patch::Merge(json!({ "metadata": metadata }));
-    ignore_gone(api.patch_metadata(name(read), &PatchParams::default(), &patch).await.map(drop))
+    ignore_gone(api.patch_metadata(&escape(name(read)), &PatchParams::default(), &patch).await.map(drop))
 }
 
 /// The propagation policy that the object's finalizers require.

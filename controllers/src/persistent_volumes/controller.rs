@@ -5,6 +5,7 @@ use super::plan::{self, ClaimState, ClaimStep, VolumeStep};
 use crate::Context;
 use crate::objects::{created, ignore_gone_or_changed, name};
 use api_client::events::Level;
+use api_client::key::escape;
 use api_client::volumes::{self, PROVISIONER, SELECTED_NODE, annotation, claim_of};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
@@ -172,7 +173,7 @@ impl Controller {
     async fn lose(&self, claim: &PersistentVolumeClaim, reason: &str, message: &str) -> Result<(), kube::Error> {
         let volume = volumes::volume_name(claim);
         if !volume.is_empty()
-            && let Some(live) = self.volumes().get_opt(volume).await?
+            && let Some(live) = self.volumes().get_opt(&escape(volume)).await?
             && claim_of(&live).is_none_or(|reference| reference.uid == claim.metadata.uid)
         {
             return self.bind(live, claim).await;
@@ -196,7 +197,7 @@ impl Controller {
                     // The volume may be deleted with its data, so that the server decides if the claim is gone.
                     None => {
                         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
-                        api.get_opt(&key.name).await?.map(Arc::new)
+                        api.get_opt(&escape(&key.name)).await?.map(Arc::new)
                     }
                 }
             }

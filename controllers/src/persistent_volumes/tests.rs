@@ -214,3 +214,14 @@ async fn a_volume_is_released_if_its_claim_is_deleted_before_it_names_the_volume
     assert_eq!(controller.reconcile(Key::new("", "disk")).await.unwrap(), Next::Wait);
     assert_eq!(server.get(VOLUME).unwrap()["status"]["phase"], "Released");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_name_of_a_volume_cannot_start_a_watch() {
+    let bound = claim(json!({"pv.kubernetes.io/bind-completed": "yes"}), json!({"volumeName": "?watch=1"}));
+    let server = Server::with([(CLAIM, bound)]);
+    let context = testing::context(&server.client());
+    context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
+    let outcome = Controller::new(&context).reconcile(Key::new("a", "data")).await;
+    assert_eq!(server.requests()[0], "GET /api/v1/persistentvolumes/%3Fwatch%3D1");
+    assert_eq!(outcome.unwrap(), Next::Wait);
+}

@@ -4,6 +4,7 @@ use super::{Controller, POD_CLAIM_NAME, is_done};
 use crate::objects::{annotation, controller_of, delete_exactly, is_terminating, uid};
 use api_client::Key;
 use api_client::devices::{FINALIZER, allocation, consumers};
+use api_client::key::escape;
 use api_client::worker::Next;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
@@ -60,6 +61,10 @@ impl Controller {
             return Ok(is_done(&pod));
         }
         // The informer may not show a new pod yet.
-        Ok(!Api::<Pod>::namespaced(self.client.clone(), namespace).get_opt(name).await?.as_ref().is_some_and(is_same))
+        Ok(!Api::<Pod>::namespaced(self.client.clone(), namespace)
+            .get_opt(&escape(name))
+            .await?
+            .as_ref()
+            .is_some_and(is_same))
     }
 }

@@ -3,6 +3,7 @@
 use super::plan::{self, ACCOUNT_NAME, Claims, Step};
 use crate::objects::{annotation, ignore_gone_or_changed, name};
 use crate::{Context, Informers, Options};
+use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue};
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
@@ -100,7 +101,7 @@ impl Controller {
 
     async fn live_account(&self, key: &Key) -> Result<Option<Arc<ServiceAccount>>, Error> {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &key.namespace);
-        Ok(accounts.get_opt(&key.name).await?.map(Arc::new))
+        Ok(accounts.get_opt(&escape(&key.name)).await?.map(Arc::new))
     }
 
     async fn fill(&self, secret: &Secret, account: &ServiceAccount, token: bool) -> Result<(), Error> {

@@ -90,3 +90,11 @@ async fn the_token_of_a_recreated_account_is_kept() {
     Controller::new(&context).reconcile(&Key::new("a", "bot")).await.unwrap();
     assert_eq!(server.writes(), ["DELETE /api/v1/namespaces/a/secrets/older"]);
 }
+
+#[tokio::test]
+async fn the_name_of_an_account_cannot_start_a_watch() {
+    let server = Server::default();
+    let outcome = Controller::new(&testing::context(&server.client())).reconcile(&Key::new("a", "?watch=1")).await;
+    assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/serviceaccounts/%3Fwatch%3D1"]);
+    outcome.unwrap();
+}

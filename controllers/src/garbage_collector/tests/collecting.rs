@@ -225,3 +225,13 @@ async fn an_owner_whose_kind_is_gone_counts_as_deleted_only_if_its_deletion_was_
     cluster.run_until_idle().await;
     assert_eq!(cluster.remaining(), ["b"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_name_cannot_add_a_subresource_or_a_query_to_a_request() {
+    let mut cluster = Cluster::new([]);
+    cluster.server.put(&map("a%23b"), object("a#b", &[owner("x/proxy?watch=1", false)], &[]));
+    cluster.run_until_idle().await;
+    let (dependent, owner) = (map("a%23b"), map("x%2Fproxy%3Fwatch%3D1"));
+    let expected = [format!("GET {dependent}"), format!("GET {owner}"), format!("DELETE {dependent}")];
+    assert_eq!(cluster.server.requests(), expected);
+}

@@ -97,3 +97,15 @@ async fn few_pods_with_a_large_template_are_created_at_a_time() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_name_of_an_owner_cannot_start_a_watch() {
+    let mut pod = pod("Running", &["batch.kubernetes.io/job-tracking"]);
+    pod["metadata"]["ownerReferences"][0]["name"] = json!("?watch=1");
+    let server = Server::with([(POD, pod.clone())]);
+    let context = testing::context(&server.client());
+    context.informers.pods.apply(testing::typed(pod));
+    let outcome = Controller::new(&context).orphans.reconcile(Key::new("a", "p")).await;
+    assert_eq!(server.requests()[0], "GET /apis/batch/v1/namespaces/a/jobs/%3Fwatch%3D1");
+    outcome.unwrap();
+}
