@@ -1,6 +1,7 @@
 //! Selects the credentials for an image from the pod's `imagePullSecrets`.
 
 use super::ContainerSetup;
+use api_client::key::escape;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::Api;
@@ -28,7 +29,7 @@ impl ContainerSetup {
         let mut seen = HashSet::new();
         // A pod can name thousands of secrets, also the same one again and again. Only one of them is in memory at a time.
         for reference in references.filter(|reference| seen.insert(reference.name.as_str())) {
-            match api.get_opt(&reference.name).await? {
+            match api.get_opt(&escape(&reference.name)).await? {
                 Some(secret) => matching.add(&secret),
                 None => missing.push(reference.name.clone()),
             }

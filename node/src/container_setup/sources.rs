@@ -1,5 +1,6 @@
 //! Fetches the ConfigMaps and secrets that a pod refers to, and returns their data by name.
 
+use api_client::key::escape;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::ListParams;
@@ -98,8 +99,8 @@ impl Fetcher {
         let mut sources = Sources::default();
         for (kind, name) in wanted {
             match kind {
-                Kind::ConfigMap => sources.insert_config_map(name, config_maps.get_opt(name).await?),
-                Kind::Secret => sources.insert_secret(name, secrets.get_opt(name).await?),
+                Kind::ConfigMap => sources.insert_config_map(name, config_maps.get_opt(&escape(name)).await?),
+                Kind::Secret => sources.insert_secret(name, secrets.get_opt(&escape(name)).await?),
             }
             if sources.bytes > BYTES_MAX {
                 return Err(FetchError::TooLong);
@@ -256,5 +257,14 @@ mod tests {
         assert!(fetcher.fetch("a", &wanted(1)).await.is_ok(), "other pods do not wait");
         long.pop();
         assert!(fetcher.fetch("a", &wanted(3)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_name_cannot_change_the_request() {
+        let server = api_client::testing::Server::default();
+        let wanted = [(Kind::Secret, "?watch=1".to_owned())].into();
+        let fetched = Fetcher::new(server.client()).fetch("a", &wanted).await;
+        assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/secrets/%3Fwatch%3D1"]);
+        assert!(fetched.is_ok());
     }
 }

@@ -3,6 +3,7 @@
 use super::ownership::Ownership;
 use super::{host_path, mounts, sub_path};
 use crate::csi;
+use api_client::key::escape;
 use api_client::selector::matches_term;
 use api_client::volumes::{PodClaim, check_owner, claim_of, is_bound, volume_name};
 use k8s_openapi::api::core::v1::{NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -47,7 +48,7 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
         error => error.to_string(),
     };
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    let found = claims.get(&claim.claim).await;
+    let found = claims.get(&escape(&claim.claim)).await;
     let found = found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", message(error))))?;
     if claim.is_ephemeral {
         check_owner(&found, pod).map_err(failed)?;
@@ -56,7 +57,7 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
         return Err(failed("PVC is not bound".to_owned()));
     }
     let name = volume_name(&found);
-    let volume = Api::<PersistentVolume>::all(client.clone()).get(name).await;
+    let volume = Api::<PersistentVolume>::all(client.clone()).get(&escape(name)).await;
     let volume = volume.map_err(|error| failed(format!("failed to fetch PV {name}: {}", message(error))))?;
     if claim_of(&volume).is_none_or(|reference| reference.uid != found.metadata.uid) {
         return Err(failed(format!("PV {name} is bound to another claim")));
