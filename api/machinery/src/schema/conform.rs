@@ -350,6 +350,10 @@ fn conform_time(scalar: Scalar, value: &mut Value) -> Result<(), String> {
         Layout::Seconds => time::format_seconds(moment),
         Layout::Micros => time::format_micros(moment),
     };
+    // An offset can lead to a year before 0, which no client can read.
+    if canonical.starts_with('-') {
+        return Err(format!("parsing time {text:?}: year out of range"));
+    }
     if *text != canonical {
         *text = canonical;
     }
@@ -372,4 +376,19 @@ fn bytes(text: &mut String) -> Result<(), String> {
         };
         format!("illegal base64 data at input byte {at}")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_stored_time_can_be_read_again() {
+        let mut first = Value::from("0000-01-01T01:00:00+01:00");
+        conform_time(Scalar::Time, &mut first).unwrap();
+        assert_eq!(first, "0000-01-01T00:00:00Z");
+        assert!(time::parse(first.as_str().unwrap()).is_some());
+        let error = conform_time(Scalar::Time, &mut Value::from("0000-01-01T00:00:00+01:00")).unwrap_err();
+        assert_eq!(error, "parsing time \"0000-01-01T00:00:00+01:00\": year out of range");
+    }
 }
