@@ -44,6 +44,14 @@ fn properties<K: Cached>(object: &K) -> impl Iterator<Item = Property<'_>> {
     [owner].into_iter().chain(object.node().map(Property::Node)).chain(labels)
 }
 
+/// Labels are looked up, because users choose their number in both objects and selectors.
+fn has_property<K: Cached>(object: &K, wanted: Property<'_>) -> bool {
+    let Property::Label(namespace, key, value) = wanted else { return properties(object).any(|own| own == wanted) };
+    let meta = object.meta();
+    meta.namespace.as_deref().unwrap_or_default() == namespace
+        && meta.labels.as_ref().and_then(|labels| labels.get(key)).is_some_and(|own| own == value)
+}
+
 fn owner_uid(meta: &ObjectMeta) -> Option<&str> {
     let owners = meta.owner_references.as_deref().unwrap_or_default();
     owners.iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
@@ -134,7 +142,7 @@ impl<K: Cached> Inner<K> {
     fn find(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
         let found = wanted.iter().map(|property| self.by_property.get(&self.hasher.hash_one(property)));
         let Some(Some(keys)) = found.min_by_key(|keys| keys.map_or(0, BTreeSet::len)) else { return Vec::new() };
-        let has_all = |object: &&Arc<K>| wanted.iter().all(|one| properties(object.as_ref()).any(|own| own == *one));
+        let has_all = |object: &&Arc<K>| wanted.iter().all(|one| has_property(object.as_ref(), *one));
         keys.iter().filter_map(|key| self.objects.get(key)).filter(has_all).cloned().collect()
     }
 
@@ -250,5 +258,13 @@ mod tests {
         let index = Index::default();
         assert!(index.apply(pod("a", "x", "1", json!({}))).is_some());
         assert!(index.apply(pod("a", "x", "1", json!({}))).is_none());
+    }
+
+    #[test]
+    fn a_selector_with_many_labels_takes_linear_time() {
+        let labels: BTreeMap<String, String> = (0..100_000).map(|key| (key.to_string(), String::new())).collect();
+        let index = Index::default();
+        index.apply(pod("a", "x", "1", json!(labels)));
+        assert_eq!(keys(&index.labelled("a", &labels)), ["a/x"]);
     }
 }
