@@ -229,3 +229,23 @@ async fn an_object_that_cannot_be_decoded_does_not_stop_the_watch() {
     tokio::time::timeout(Duration::from_secs(60), seen(&informer, 7)).await.unwrap();
     term.shut_down();
 }
+
+#[tokio::test(start_paused = true)]
+async fn objects_are_listed_if_the_server_cannot_send_initial_events() {
+    let mut rejection = gone();
+    rejection["object"]["code"] = json!(422);
+    let page = |name: &str, next: &str| {
+        let items = [event("ADDED", name, "u", 3)["object"].clone()];
+        vec![json!({"metadata": {"resourceVersion": "5", "continue": next}, "items": items})]
+    };
+    let server = Server::new([vec![rejection], page("x", "more"), page("y", ""), vec![event("DELETED", "x", "u", 6)]]);
+    let term = Supervisor::new();
+    let informer = Informer::start(Api::all(server.client()), WatchParams::default().labels("l"), &term);
+    let log = log(&informer);
+    tokio::time::timeout(Duration::from_secs(60), seen(&informer, 6)).await.unwrap();
+    assert_eq!(*log.lock(), ["x u added", "y u added", "x u deleted"]);
+    assert_eq!(server.starts()[3], ("5".to_owned(), false));
+    assert!(server.queries.lock()[2].contains("continue=more"));
+    assert!(server.queries.lock().iter().all(|query| query.contains("labelSelector=l")));
+    term.shut_down();
+}

@@ -3,7 +3,7 @@
 use super::{Shared, version};
 use crate::{Cached, Key};
 use futures::{StreamExt, pin_mut};
-use kube::api::{WatchEvent, WatchParams};
+use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::{Api, Error};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ const RETRY_MIN: Duration = Duration::from_millis(800);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Longest time without an event. The server ends a watch earlier (kube: 290 s), so the connection must be dead.
 const IDLE_MAX: Duration = Duration::from_secs(295);
+/// Page size of lists (client-go: 500).
+const PAGE_OBJECTS: u32 = 500;
 /// Annotation of the bookmark after the last initial event.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
@@ -39,7 +41,11 @@ impl<K: Cached> Watch<K> {
         let mut delay = RETRY_MIN;
         loop {
             let start = Instant::now();
-            let outcome = self.follow(&mut position).await;
+            let mut outcome = self.follow(&mut position).await;
+            // Many extension API servers reject `sendInitialEvents`.
+            if position.is_none() && matches!(&outcome, Err(Error::Api(status)) if matches!(status.code, 400 | 422)) {
+                outcome = self.list().await.map(|version| *position = version);
+            }
             if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
                 // A kind that is switched off has no objects. Components that also use other kinds must not wait for it.
                 tracing::debug!(kind = std::any::type_name::<K>(), "the server does not serve the kind");
@@ -58,6 +64,29 @@ impl<K: Cached> Watch<K> {
             }
             sleep_until(start + delay).await;
             delay = (delay * 2).min(RETRY_MAX);
+        }
+    }
+
+    /// Replaces the objects by those of a list. Returns its resourceVersion.
+    async fn list(&self) -> Result<Option<u64>, Error> {
+        let WatchParams { label_selector, field_selector, .. } = self.params.clone();
+        let mut params = ListParams { label_selector, field_selector, ..ListParams::default() }.limit(PAGE_OBJECTS);
+        let mut listed = BTreeSet::new();
+        loop {
+            let page =
+                timeout(IDLE_MAX, self.api.list(&params)).await.map_err(|error| Error::Service(error.into()))??;
+            for mut object in page.items {
+                object.trim();
+                listed.insert(Key::of(&object));
+                self.shared.apply(object, None);
+            }
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                let version = page.metadata.resource_version.and_then(|version| version.parse().ok());
+                self.shared.delete_missing(&listed);
+                self.shared.advance(Some(version.unwrap_or(0)));
+                return Ok(version);
+            }
         }
     }
 
