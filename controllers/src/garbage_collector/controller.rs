@@ -33,6 +33,8 @@ const WORKERS: usize = 20;
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 /// The interval until the first request has succeeded, and until the lists of new kinds have arrived.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// Longest wait for the first list of a kind, whose conversion webhook may be down (kube-controller-manager: 30 s).
+const FIRST_LIST_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Missing owners that are remembered. When there are more, all are forgotten (kube-controller-manager: 500).
 const ABSENT_MAX: usize = 500;
 /// Deleted owners that are remembered, in case their kind is deleted next. When there are more, all are forgotten.
@@ -104,9 +106,9 @@ impl Collector {
             tracing::warn!(%error, "discovery failed; garbage collection waits for it");
             tokio::time::sleep(RETRY_PERIOD).await;
         }
-        // A kind that cannot be listed holds up only orphaning and foreground deletion, which need all dependents.
-        if tokio::time::timeout(DISCOVERY_PERIOD, self.kinds.synced()).await.is_err() {
-            tracing::warn!(kinds = ?self.kinds.unsynced(), "garbage collection starts without the lists of some kinds");
+        // A kind that cannot be listed holds up only orphaning, which needs all dependents.
+        if tokio::time::timeout(FIRST_LIST_WAIT_MAX, self.kinds.synced()).await.is_err() {
+            tracing::warn!(kinds = ?self.kinds.unsynced(Duration::MAX), "garbage collection starts without the lists of some kinds");
         }
         let collector = Arc::clone(&self);
         worker::start(&self.queue, WORKERS, &context.supervisor, move |key| {
@@ -202,8 +204,10 @@ impl Collector {
             let is_done = node.is_terminating || self.graph.lock().has_all_owners(&node);
             return if is_done { Ok(Next::Wait) } else { self.collect(&node.identity).await };
         }
-        // The dependents of a new kind are not in the graph before its first list has arrived.
-        if self.is_switching.load(Ordering::SeqCst) || !self.kinds.unsynced().is_empty() {
+        // The dependents of a new kind are not in the graph before its first list has arrived. Those that a foreground
+        // deletion misses are collected later, but those that orphaning misses would be lost.
+        let wait_max = if collects { FIRST_LIST_WAIT_MAX } else { Duration::MAX };
+        if self.is_switching.load(Ordering::SeqCst) || !self.kinds.unsynced(wait_max).is_empty() {
             return Ok(Next::After(RETRY_PERIOD));
         }
         if collects {

@@ -8,6 +8,8 @@ use kube::{Api, Client};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Kinds that are never collected: they have many objects, which expire on their own.
 const IGNORED: &[(&str, &str)] = &[("", "events"), ("events.k8s.io", "events")];
@@ -19,7 +21,13 @@ type Name = (String, String);
 
 /// All kinds. Those that are collected and have no informer elsewhere have a watch of their own.
 #[derive(Default)]
-pub(super) struct Kinds(Mutex<HashMap<Name, (Kind, Option<Watch>)>>);
+pub(super) struct Kinds(Mutex<HashMap<Name, Entry>>);
+
+struct Entry {
+    kind: Kind,
+    watch: Option<Watch>,
+    added: Instant,
+}
 
 impl Kinds {
     pub(super) fn contains(&self, kind: &Kind) -> bool {
@@ -27,25 +35,27 @@ impl Kinds {
     }
 
     pub(super) fn add(&self, kind: Kind, watch: Option<Watch>) {
-        self.0.lock().insert(name(&kind), (kind, watch));
+        self.0.lock().insert(name(&kind), Entry { kind, watch, added: Instant::now() });
     }
 
     /// Removes and returns the kinds that differ from those that are served now.
     pub(super) fn remove_others(&self, served: &[Kind]) -> Vec<(Kind, Option<Watch>)> {
         // Of two kinds with one name, the first is used.
         let served: HashMap<Name, &Kind> = served.iter().rev().map(|kind| (name(kind), kind)).collect();
-        self.0.lock().extract_if(|name, (kind, _)| served.get(name) != Some(&&*kind)).map(|(_, entry)| entry).collect()
+        let mut kinds = self.0.lock();
+        let others = kinds.extract_if(|name, entry| served.get(name) != Some(&&entry.kind));
+        others.map(|(_, entry)| (entry.kind, entry.watch)).collect()
     }
 
     /// True if the kind is namespaced; `None` if the server does not serve it.
     pub(super) fn is_namespaced(&self, api_version: &str, kind: &str) -> Option<bool> {
-        self.0.lock().get(&(api_version.to_owned(), kind.to_owned())).map(|(kind, _)| kind.namespaced)
+        self.0.lock().get(&(api_version.to_owned(), kind.to_owned())).map(|entry| entry.kind.namespaced)
     }
 
     /// Client for the kind of an object, if the server serves it.
     pub(super) fn api(&self, client: &Client, identity: &Identity) -> Option<Api<DynamicObject>> {
         let kinds = self.0.lock();
-        let (kind, _) = kinds.get(&(identity.api_version.clone(), identity.kind.clone()))?;
+        let Entry { kind, .. } = kinds.get(&(identity.api_version.clone(), identity.kind.clone()))?;
         Some(if kind.namespaced {
             Api::namespaced_with(client.clone(), &identity.namespace, &kind.resource)
         } else {
@@ -53,16 +63,18 @@ impl Kinds {
         })
     }
 
-    /// The kinds whose first list has not arrived, as `apiVersion kind`.
-    pub(super) fn unsynced(&self) -> Vec<String> {
+    /// The kinds that were added within `age_max` and whose first list has not arrived, as `apiVersion kind`.
+    pub(super) fn unsynced(&self, age_max: Duration) -> Vec<String> {
         let kinds = self.0.lock();
-        let unsynced = kinds.iter().filter(|(_, (_, watch))| watch.as_ref().is_some_and(|watch| !watch.is_synced()));
+        let unsynced = kinds.iter().filter(|(_, entry)| {
+            entry.watch.as_ref().is_some_and(|watch| !watch.is_synced()) && entry.added.elapsed() < age_max
+        });
         unsynced.map(|((api_version, kind), _)| format!("{api_version} {kind}")).collect()
     }
 
     /// Waits until the first list of every kind has arrived.
     pub(super) async fn synced(&self) {
-        let watches: Vec<Watch> = self.0.lock().values().filter_map(|(_, watch)| watch.clone()).collect();
+        let watches: Vec<Watch> = self.0.lock().values().filter_map(|entry| entry.watch.clone()).collect();
         for watch in watches {
             watch.synced().await;
         }

@@ -5,9 +5,9 @@ use super::super::controller::Collector;
 use super::super::graph::{FOREGROUND, ORPHAN};
 use crate::discover::Kind;
 use crate::testing;
-use api_client::Informer;
 use api_client::testing::Server;
 use api_client::worker::Next;
+use api_client::{Informer, Key};
 use kube::core::ApiResource;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -212,6 +212,13 @@ async fn a_deletion_that_needs_all_dependents_waits_for_the_lists_of_all_kinds()
     cluster.run_until_idle().await;
     assert_eq!(cluster.remaining(), ["free", "owner"]);
     assert_eq!(cluster.server.writes(), [""; 0]);
+
+    // Only orphaning keeps waiting: a dependent that it misses would be deleted.
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    cluster.collector.queue.add(Key::new("", "free"));
+    cluster.collector.queue.add(Key::new(ORPHAN, "owner"));
+    cluster.run_until_idle().await;
+    assert_eq!(cluster.remaining(), ["owner"]);
     supervisor.shut_down();
 }
 
