@@ -5,4 +5,7 @@ mod controller;
 pub mod plan;
 mod zones;
 
+#[cfg(test)]
+mod tests;
+
 pub use controller::start;

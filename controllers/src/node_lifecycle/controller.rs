@@ -37,18 +37,18 @@ pub fn start(context: &Context) {
         evictions: context.recorder.named(EVICTION_NAME),
         context: context.clone(),
         heartbeats: Mutex::default(),
-        unmarked: Mutex::default(),
+        marked: Mutex::default(),
         evicted: Mutex::default(),
         planned: Mutex::default(),
         zones: Mutex::default(),
     });
-    let queue: Queue<Key> = Queue::new("node-lifecycle");
+    let queue: Queue<Key> = Queue::with_backoff_max("node-lifecycle", MONITOR_PERIOD);
     let (keys, own) = (queue.clone(), Arc::clone(&controller));
     context.informers.nodes.on_change(move |delta| {
         let key = Key::of(delta.object().as_ref());
         if matches!(delta, Delta::Deleted(_)) {
             own.heartbeats.lock().remove(&key.name);
-            own.unmarked.lock().remove(&key.name);
+            own.marked.lock().remove(&key.name);
             own.evicted.lock().remove(&key.name);
             own.planned.lock().remove(&key.name);
         }
@@ -82,8 +82,8 @@ struct Controller {
     context: Context,
     /// Time at which the Lease of each node, or the heartbeat in its status, was last seen to change, by the local clock.
     heartbeats: Mutex<HashMap<String, Instant>>,
-    /// Ready nodes that stopped sending heartbeats, until all of their pods are marked as not ready.
-    unmarked: Mutex<HashSet<String>>,
+    /// Nodes without heartbeats whose pods were all marked as not ready.
+    marked: Mutex<HashSet<String>>,
     /// Uids of the pods whose eviction was reported, by node, until they are gone.
     evicted: PodsByNode,
     /// Uids of the pods that will be evicted later, by node.
@@ -108,18 +108,19 @@ impl Controller {
             let patch = Patch::Strategic(json!({ "status": { "conditions": conditions } }));
             let node = nodes.patch_status(&key.name, &PatchParams::default(), &patch).await?;
             if was_ready {
-                // A node that was not ready before has already reported that itself, also for its pods.
+                // A node that was not ready before has already reported that itself.
                 let message = format!("Node {} status is now: NodeNotReady", key.name);
                 self.recorder.event(&node, Level::Normal, "NodeNotReady", message);
-                self.unmarked.lock().insert(key.name.clone());
-                self.mark_pods_unready(&key.name).await?;
             }
+            self.mark_pods_unready(&key.name).await?;
             return Ok(Next::After(MONITOR_PERIOD));
         }
-        if plan::is_ready(&node) {
-            self.unmarked.lock().remove(&key.name);
-        } else if self.unmarked.lock().contains(&key.name) {
-            self.mark_pods_unready(&key.name).await?;
+        // A pod that cannot be marked does not hold up taints and evictions.
+        let mut marking = Ok(());
+        if is_silent {
+            marking = self.mark_pods_unready(&key.name).await;
+        } else {
+            self.marked.lock().remove(&key.name);
         }
         let evicts = |has_taint| {
             let mut zones = self.zones.lock();
@@ -132,7 +133,7 @@ impl Controller {
             return Ok(Next::After(MONITOR_PERIOD));
         }
         let due = self.evict(&node, now).await?;
-        Ok(Next::After(due.map_or(MONITOR_PERIOD, |due| due.min(MONITOR_PERIOD))))
+        marking.map(|()| Next::After(due.map_or(MONITOR_PERIOD, |due| due.min(MONITOR_PERIOD))))
     }
 
     fn report_membership(&self, delta: &Delta<Node>) {
@@ -146,7 +147,7 @@ impl Controller {
         self.recorder.event(node.as_ref(), Level::Normal, reason, format!("Node {name} event: {what}"));
     }
 
-    /// Evicts all pods whose time has come. Returns the time until the next eviction.
+    /// Evicts all pods whose time has come, also after an error. Returns the time until the next eviction.
     async fn evict(&self, node: &Node, now: Timestamp) -> Result<Option<Duration>, kube::Error> {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         let own = name(&node.metadata);
@@ -169,7 +170,7 @@ impl Controller {
                 }
             }
         }
-        let mut next = None;
+        let (mut next, mut outcome) = (None, Ok(()));
         for pod in pods {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let seen = self.planned.lock().get(own).and_then(|planned| planned.get(uid(&pod.metadata)).copied());
@@ -200,10 +201,10 @@ impl Controller {
             if let Err(error) = self.mark_and_delete(&pod, now).await {
                 // The next attempt posts the event again.
                 self.evicted.lock().entry(name(&node.metadata).to_owned()).or_default().remove(uid(&pod.metadata));
-                return Err(error);
+                outcome = Err(error);
             }
         }
-        Ok(next)
+        outcome.map(|()| next)
     }
 
     /// Cancels the later eviction of a pod. Returns false if none was planned.
@@ -219,15 +220,22 @@ impl Controller {
 
     /// Marks the pods of an unreachable node as not ready, so that Services send them no traffic.
     async fn mark_pods_unready(&self, node: &str) -> Result<(), kube::Error> {
+        if self.marked.lock().contains(node) {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
         for pod in self.pods_on(node) {
             let Some(ready) = crate::objects::ready_condition(&pod) else { continue };
             let mut condition = json!(ready);
             condition["status"] = json!("False");
             condition["lastTransitionTime"] = json!(Time(Timestamp::now()));
-            pods::patch_condition(&self.client, &pod, condition).await?;
-            self.recorder.event(pod.as_ref(), Level::Warning, "NodeNotReady", "Node is not ready");
+            match pods::patch_condition(&self.client, &pod, condition).await {
+                Ok(()) => self.recorder.event(pod.as_ref(), Level::Warning, "NodeNotReady", "Node is not ready"),
+                Err(error) => outcome = Err(error),
+            }
         }
-        self.unmarked.lock().remove(node);
+        outcome?;
+        self.marked.lock().insert(node.to_owned());
         Ok(())
     }
 
