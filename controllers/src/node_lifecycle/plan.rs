@@ -3,7 +3,7 @@
 use crate::objects::{created, is_terminating};
 use api_client::taints::tolerates;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 /// Taint of a node that reports that it is not ready.
@@ -139,19 +139,26 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut soonest = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
-        let matching: Vec<&Toleration> = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
-        if matching.is_empty() {
+        // As in kube-controller-manager, only the first matching toleration counts.
+        let Some(toleration) = tolerations.iter().find(|toleration| tolerates(toleration, taint)) else {
             return Eviction::In(0);
-        }
-        let Some(seconds) = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min() else {
-            continue;
         };
+        let Some(seconds) = toleration.toleration_seconds else { continue };
         // `kubectl taint` sets no time.
-        let added = taint.time_added.as_ref().map_or(seen, |time| time.0).max(created(&pod.metadata));
+        let added = taint.time_added.as_ref().map_or(seen, |time| time.0).max(bound_at(pod));
         let left = (added.as_second() - now.as_second()).saturating_add(seconds.max(0)).max(0);
         soonest = Some(soonest.map_or(left, |soonest: i64| soonest.min(left)));
     }
     soonest.map_or(Eviction::Never, Eviction::In)
+}
+
+/// Time since which a pod is on its node.
+fn bound_at(pod: &Pod) -> Timestamp {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let scheduled = conditions.find(|condition| condition.type_ == "PodScheduled");
+    scheduled
+        .and_then(|condition| condition.last_transition_time.as_ref())
+        .map_or(created(&pod.metadata), |time| time.0)
 }
 
 #[cfg(test)]
@@ -281,5 +288,22 @@ mod tests {
         let forever = json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": i64::MAX}]);
         assert_eq!(decide(forever), Eviction::In(i64::MAX - 60));
         assert_eq!(eviction(&pod(json!([])), &[], now(), now()), Eviction::Never);
+    }
+
+    #[test]
+    fn the_first_matching_toleration_counts_from_the_binding_of_the_pod() {
+        let taint: Taint =
+            crate::testing::typed(json!({"key": "x", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}));
+        let decide = |seconds: &[Option<i64>]| {
+            let tolerations: Vec<_> =
+                seconds.iter().map(|one| json!({"operator": "Exists", "tolerationSeconds": one})).collect();
+            let bound = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2026-01-01T00:59:00Z"});
+            let pod = json!({"spec": {"tolerations": tolerations}, "status": {"conditions": [bound]}});
+            eviction(&crate::testing::typed(pod), std::slice::from_ref(&taint), now(), now())
+        };
+        assert_eq!(
+            [decide(&[Some(300)]), decide(&[Some(300), Some(0)]), decide(&[None, Some(0)])],
+            [Eviction::In(240), Eviction::In(240), Eviction::Never]
+        );
     }
 }
