@@ -11,7 +11,8 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
 use api_client::volumes::{
-    BOUND_BY_CONTROLLER, SELECTED_NODE, annotation, belongs_to, claims_of_pod, is_bound, reference_to,
+    BOUND_BY_CONTROLLER, SELECTED_NODE, annotation, belongs_to, claims_of_pod, fits_node, is_bound, reference_to,
+    volume_name,
 };
 use choice::{Choice, Objects};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -87,15 +88,19 @@ impl Objects for Known<'_> {
         Some(capacities)
     }
 
-    fn free_volumes(&self) -> Vec<Arc<PersistentVolume>> {
+    fn volumes(&self) -> Vec<Arc<PersistentVolume>> {
         let choices = self.shared.choices.lock();
         let promised = choices.values().flatten().filter_map(|choice| match choice {
-            Choice::Volume(_, volume) => Some(&volume.metadata.name),
+            Choice::Volume(claim, volume) => Some((volume.metadata.name.as_deref()?, claim)),
             Choice::Provision(_) => None,
         });
-        let promised: Vec<_> = promised.collect();
+        let promised: HashMap<_, _> = promised.collect();
         let mut volumes = self.shared.listers.volumes.index().list();
-        volumes.retain(|volume| !promised.contains(&&volume.metadata.name));
+        for volume in &mut volumes {
+            if let Some(claim) = promised.get(volume.metadata.name.as_deref().unwrap_or_default()) {
+                Arc::make_mut(volume).spec.get_or_insert_default().claim_ref = Some(reference_to(claim));
+            }
+        }
         volumes
     }
 }
@@ -193,6 +198,8 @@ impl Shared {
                         return Err(format!("provisioning failed for PVC {key}"));
                     }
                     is_complete = false;
+                } else {
+                    is_complete &= self.has_usable_volume(&claim, node)?;
                 }
             }
             if is_complete {
@@ -205,6 +212,17 @@ impl Shared {
                 return Err("pod does not exist any more".to_owned());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// False until the informer shows the volume of a bound claim. It can be another one than the chosen one: the error is the
+    /// message if the node cannot use it.
+    fn has_usable_volume(&self, claim: &PersistentVolumeClaim, node: &str) -> Result<bool, String> {
+        let name = volume_name(claim);
+        let Some(volume) = self.listers.volumes.index().get(&Key::new("", name)) else { return Ok(false) };
+        match self.listers.nodes.index().get(&Key::new("", node)) {
+            Some(node) if fits_node(&volume, &node) => Ok(true),
+            _ => Err(format!("pv {name:?} node affinity doesn't match node {node:?}")),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Tests of the filters for volumes.
 
-use crate::testing::{Bench, object};
+use crate::testing::{Bench, node, object, pod};
 use serde_json::{Value, json};
 
 fn using(claim: &str) -> String {
@@ -58,4 +58,49 @@ fn zones_limits_and_capacities_of_volumes_reject_nodes() {
     let spec = json!({"storageClassName": "e", "resources": {"requests": {"storage": "2"}}});
     listers.claims.apply(object(json!({"metadata": {"name": "new", "namespace": "a"}, "spec": spec})));
     assert_eq!(bench.feasible(&format!("p {}", using("new"))), "b");
+}
+
+/// The nodes `a` and `b`, each with a local volume of its name.
+fn with_local_volumes() -> Bench {
+    let nodes = ["a label=host:a", "b label=host:b"];
+    let bench = Bench::new(&nodes, &[]);
+    nodes.iter().for_each(|text| bench.listers.nodes.apply(node(text).as_ref().clone()));
+    let class = json!({"metadata": {"name": "c"}, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer"});
+    bench.listers.classes.apply(object(class));
+    for name in ["a", "b"] {
+        let term = json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [name]}]});
+        let spec = json!({"storageClassName": "c", "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+        let volume = json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}});
+        bench.listers.volumes.apply(object(volume));
+    }
+    bench
+}
+
+fn put_shared_claim(bench: &Bench, annotations: &Value, volume: &str) {
+    let metadata = json!({"name": "shared", "namespace": "a", "uid": "u", "annotations": annotations});
+    let spec = json!({"storageClassName": "c", "volumeName": volume});
+    bench.listers.claims.apply(object(json!({"metadata": metadata, "spec": spec})));
+}
+
+#[test]
+fn pods_that_share_a_claim_follow_the_volume_that_the_first_one_chose() {
+    let mut bench = with_local_volumes();
+    put_shared_claim(&bench, &json!({}), "");
+    let second = format!("q {}", using("shared"));
+    assert_eq!(bench.feasible(&second), "a b");
+    bench.profiles[0].reserve(&pod(&format!("p {}", using("shared"))), "a").unwrap();
+    assert_eq!(bench.feasible(&second), "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_bound_if_its_claim_gets_a_volume_on_another_node() {
+    for (volume, is_permitted) in [("a", true), ("b", false)] {
+        let (bench, pod) = (with_local_volumes(), pod(&format!("p {}", using("shared"))));
+        put_shared_claim(&bench, &json!({"volume.kubernetes.io/selected-node": "a"}), "");
+        let profile = &bench.profiles[0];
+        profile.reserve(&pod, "a").unwrap();
+        let waiting = profile.permit(&pod, "a").unwrap();
+        put_shared_claim(&bench, &json!({"pv.kubernetes.io/bind-completed": "yes"}), volume);
+        assert_eq!(profile.permitted(waiting).await.is_ok(), is_permitted, "{volume}");
+    }
 }

@@ -46,8 +46,8 @@ pub trait Objects {
     fn class(&self, name: &str) -> Option<Arc<StorageClass>>;
     /// Free storage of a class; `None` if its driver does not report it.
     fn capacities(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>>;
-    /// All volumes that are not promised to the claims of other pods.
-    fn free_volumes(&self) -> Vec<Arc<PersistentVolume>>;
+    /// All volumes. Those that are promised to the claims of other pods refer to these claims.
+    fn volumes(&self) -> Vec<Arc<PersistentVolume>>;
 }
 
 impl PodClaims {
@@ -100,7 +100,7 @@ impl PodClaims {
             // Most volumes are bound. They are not compared with each node.
             let is_for_us =
                 |volume: &PersistentVolume| claims.waiting.iter().any(|(claim, _)| belongs_to(volume, claim));
-            let mut free = objects.free_volumes();
+            let mut free = objects.volumes();
             free.retain(|volume| claim_of(volume).is_none() || is_for_us(volume));
             claims.free = free;
         }
@@ -148,6 +148,8 @@ impl PodClaims {
                     Choice::Volume(Arc::clone(claim), volume)
                 }
                 None if class.provisioner == NO_PROVISIONER || !allows(class, node) => return None,
+                // The claim will get the volume that is reserved for it, which this node cannot use.
+                None if selected.is_none() && best_match(claim, &free, None, true).is_some() => return None,
                 None => Choice::Provision(Arc::clone(claim)),
             });
         }
@@ -206,7 +208,7 @@ mod tests {
         fn capacities(&self, _: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>> {
             None
         }
-        fn free_volumes(&self) -> Vec<Arc<PersistentVolume>> {
+        fn volumes(&self) -> Vec<Arc<PersistentVolume>> {
             self.volumes.iter().map(|(name, one)| object(name, one)).collect()
         }
     }
