@@ -8,7 +8,7 @@ use api_client::{Informer, Key, Recorder, Writes};
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource};
 use serde::Serialize;
@@ -197,10 +197,30 @@ pub(crate) fn without_finalizer(pod: &Pod, finalizer: &str) -> Patch<Value> {
 
 /// A pod with the content of a template, without a name.
 pub(crate) fn from_template<O: Resource<DynamicType = ()>>(owner: &O, template: PodTemplateSpec) -> Pod {
-    let mut metadata = template.metadata.unwrap_or_default();
-    metadata.name = None;
-    metadata.namespace.clone_from(&owner.meta().namespace);
-    metadata.generate_name = Some(format!("{}-", name(owner.meta())));
-    metadata.owner_references = Some(vec![controller_reference(owner)]);
+    let ObjectMeta { labels, annotations, finalizers, .. } = template.metadata.unwrap_or_default();
+    let metadata = ObjectMeta {
+        namespace: owner.meta().namespace.clone(),
+        generate_name: Some(format!("{}-", name(owner.meta()))),
+        owner_references: Some(vec![controller_reference(owner)]),
+        labels,
+        annotations,
+        finalizers,
+        ..ObjectMeta::default()
+    };
     Pod { metadata, spec: template.spec, status: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_gets_only_labels_annotations_and_finalizers_of_its_template() {
+        let owner: k8s_openapi::api::apps::v1::ReplicaSet = crate::testing::typed(json!({"metadata": {"name": "web"}}));
+        let metadata =
+            json!({"labels": {"a": "b"}, "annotations": {"c": "d"}, "finalizers": ["e"], "resourceVersion": "7"});
+        let pod = json!(from_template(&owner, crate::testing::typed(json!({"metadata": metadata}))));
+        let fields: std::collections::BTreeSet<_> = pod["metadata"].as_object().unwrap().keys().collect();
+        assert_eq!(Vec::from_iter(fields), ["annotations", "finalizers", "generateName", "labels", "ownerReferences"]);
+    }
 }
