@@ -133,7 +133,8 @@ impl Controller {
             self.recorder.event(cron_job, note.level, note.reason, note.message);
         }
         for job in &plan.surplus {
-            self.delete(cron_job, key, &job.metadata).await?;
+            // A failure must not stop the schedule. It has an event, and the next reconciliation tries again.
+            let _ = self.delete(cron_job, key, &job.metadata).await;
         }
         let mut status = plan.status;
         let outcome = match plan.start {

@@ -205,3 +205,21 @@ async fn a_new_schedule_starts_with_its_next_time() {
     let next = controller.reconcile(Key::new("a", "c"), now).await.unwrap();
     assert_eq!((next, server.writes().len()), (Next::After(Duration::from_millis(30 * 60_000 + 100)), 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_old_job_that_cannot_be_deleted_does_not_stop_the_schedule() {
+    let server = Server::with([(CRON_JOB, cron_job(&json!({"successfulJobsHistoryLimit": 0}), "10:00", &[]))]);
+    let own = server.clone();
+    let client = testing::client_with(&server, move |method, _| own.fail_requests((method == "DELETE").then_some(403)));
+    let context = testing::context(&client);
+    context.informers.cron_jobs.apply(testing::typed(server.get(CRON_JOB).unwrap()));
+    let mut old = job("old 10 Complete").as_ref().clone();
+    old.metadata.owner_references = Some(vec![testing::typed(json!({"uid": "u", "controller": true}))]);
+    context.informers.jobs.apply(old);
+    let next = Controller::new(&context).reconcile(Key::new("a", "c"), "2026-01-01T11:01:00Z".parse().unwrap()).await;
+    assert_eq!(
+        server.writes(),
+        [format!("DELETE {JOBS}/old"), format!("POST {JOBS}"), format!("PUT {CRON_JOB}/status")]
+    );
+    assert_eq!(next.unwrap(), Next::After(Duration::from_millis(59 * 60_000 + 100)));
+}
