@@ -49,7 +49,7 @@ pub(super) struct Controller {
     pods: Pods,
     /// When the last pod that had ended was replaced, and the delay before the next one, by set and node.
     delays: Mutex<HashMap<(Key, String), (Instant, Duration)>>,
-    queue: Queue<Key>,
+    pub(super) queue: Queue<Key>,
 }
 
 impl Controller {
@@ -72,7 +72,9 @@ impl Controller {
         let keys = self.queue.clone();
         self.context.informers.daemon_sets.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);
-        self.context.informers.pods.on_change(move |delta| controller.child_changed(&delta.object().metadata));
+        self.context.informers.pods.on_change(move |delta| {
+            delta.states().into_iter().flatten().for_each(|pod| controller.child_changed(&pod.metadata));
+        });
         let controller = Arc::clone(self);
         self.context.informers.revisions.on_change(move |delta| controller.child_changed(&delta.object().metadata));
         let controller = Arc::clone(self);

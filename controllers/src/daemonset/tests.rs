@@ -1,5 +1,8 @@
+use super::controller::Controller;
 use super::fit::{Fit, fit, target, template_for};
 use super::plan::{self, Observed};
+use crate::testing;
+use api_client::testing::Server;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -136,4 +139,17 @@ fn the_status_counts_nodes() {
     );
     assert_eq!((status.number_ready, status.number_available, status.number_unavailable), (1, Some(1), Some(1)));
     assert_eq!((status.updated_number_scheduled, status.observed_generation), (Some(1), Some(2)));
+}
+
+#[tokio::test]
+async fn a_set_is_reconciled_when_a_pod_loses_its_owner_and_its_labels_at_once() {
+    let context = testing::context(&Server::default().client());
+    let controller = Controller::new(&context);
+    let owner = json!({"kind": "DaemonSet", "name": "agent", "uid": "u", "controller": true});
+    for (version, owners) in [("1", json!([owner])), ("2", json!([]))] {
+        let metadata = json!({"name": "p", "namespace": "a", "resourceVersion": version, "ownerReferences": owners});
+        context.informers.pods.apply(testing::typed(json!({"metadata": metadata})));
+        assert_eq!(controller.queue.len(), 1, "version {version}");
+        controller.queue.done(&controller.queue.next().await);
+    }
 }
