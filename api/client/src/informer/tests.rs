@@ -232,8 +232,14 @@ async fn an_object_that_cannot_be_decoded_does_not_stop_the_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn objects_are_listed_if_the_server_cannot_send_initial_events() {
+    for code in [422, 500] {
+        check_list_after_rejection(code).await;
+    }
+}
+
+async fn check_list_after_rejection(code: u16) {
     let mut rejection = gone();
-    rejection["object"]["code"] = json!(422);
+    rejection["object"]["code"] = json!(code);
     let page = |name: &str, next: &str| {
         let items = [event("ADDED", name, "u", 3)["object"].clone()];
         vec![json!({"metadata": {"resourceVersion": "5", "continue": next}, "items": items})]

@@ -42,8 +42,10 @@ impl<K: Cached> Watch<K> {
         loop {
             let start = Instant::now();
             let mut outcome = self.follow(&mut position).await;
-            // Many extension API servers reject `sendInitialEvents`.
-            if position.is_none() && matches!(&outcome, Err(Error::Api(status)) if matches!(status.code, 400 | 422)) {
+            // Many extension API servers reject `sendInitialEvents`; with 500 if their etcd is too old for it.
+            if position.is_none()
+                && matches!(&outcome, Err(Error::Api(status)) if matches!(status.code, 400 | 422 | 500))
+            {
                 outcome = self.list().await.map(|version| *position = version);
             }
             if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
