@@ -11,7 +11,8 @@ use tempfile::TempDir;
 /// The separator between the results in the output of ginkgo.
 const RULE: &str = "\n------------------------------\n";
 
-/// A fake ginkgo. It prints one passed test if the node is ready, the API server has an endpoint and the image is imported.
+/// A fake ginkgo. It prints one passed test if the node is ready, the API server has an endpoint and the image is imported
+/// and served.
 const GINKGO: &str = r#"#!/bin/bash
 set -e
 for argument; do
@@ -25,6 +26,7 @@ done
 [ "$("$kubectl" get nodes --no-headers | grep -cw Ready)" = 2 ]
 "$kubectl" get endpoints kubernetes -o jsonpath='{.subsets[0].addresses[0].ip}' | grep -qx 192.0.2.1
 ctr -a "$(dirname "$KUBECONFIG")/node/containerd/containerd.sock" -n k8s.io images ls -q | grep -qx raftsman.local/hello:1
+busybox wget -qO- http://192.0.2.1:5000/v2/hello/manifests/1 | grep -q schemaVersion
 printf '%s\n' 'Running Suite' ------------------------------ '• [0.301 seconds]' "$labels $focus [sig-apps, Conformance]" file:1
 "#;
 
