@@ -1,5 +1,5 @@
 //! Reads a database page by page. The content is not trusted: positions are checked, and keys must be in ascending order, so
-//! that references cannot form a loop.
+//! that references cannot form a loop. Reading a bucket never returns more bytes than the file has.
 
 use std::fs::File;
 use std::io;
@@ -31,6 +31,13 @@ pub(in crate::backup) struct Reader {
 pub(in crate::backup) enum Bucket {
     Tree(u64),
     Inline(Vec<u8>),
+}
+
+/// The progress of reading one bucket.
+struct Walk {
+    previous_key: Option<Vec<u8>>,
+    /// Bytes of pages that may still be read.
+    bytes_left: u64,
 }
 
 /// A page that holds elements.
@@ -123,43 +130,38 @@ impl Reader {
     }
 
     fn walk(&self, bucket: &Bucket, each: &mut Visit<'_>) -> io::Result<()> {
-        let mut previous = None;
+        let mut walk = Walk { previous_key: None, bytes_left: self.pages * self.page_bytes };
         match bucket {
-            Bucket::Tree(root) => self.walk_page(*root, 0, &mut previous, each),
+            Bucket::Tree(root) => self.walk_page(*root, 0, &mut walk, each),
             Bucket::Inline(page) => {
                 let node = Node::parse(page)?;
                 if !node.is_leaf {
                     return Err(malformed("a bucket within a value has branches"));
                 }
-                node.each(&mut previous, each)
+                node.each(&mut walk.previous_key, each)
             }
         }
     }
 
-    fn walk_page(
-        &self,
-        page: u64,
-        level: usize,
-        previous: &mut Option<Vec<u8>>,
-        each: &mut Visit<'_>,
-    ) -> io::Result<()> {
+    fn walk_page(&self, page: u64, level: usize, walk: &mut Walk, each: &mut Visit<'_>) -> io::Result<()> {
         if level == LEVELS_MAX {
             return Err(malformed("a tree is too deep"));
         }
         let bytes = self.page(page)?;
+        walk.bytes_left = walk.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(|| malformed("pages overlap"))?;
         let node = Node::parse(&bytes)?;
         if node.is_leaf {
             if node.elements == 0 && level > 0 {
                 return Err(malformed(format!("page {page} is empty")));
             }
-            return node.each(previous, each);
+            return node.each(&mut walk.previous_key, each);
         }
         let children: Vec<u64> = (0..node.elements).map(|index| node.child(index)).collect::<io::Result<_>>()?;
         if children.is_empty() {
             return Err(malformed(format!("page {page} is empty")));
         }
         drop(bytes);
-        children.into_iter().try_for_each(|child| self.walk_page(child, level + 1, previous, each))
+        children.into_iter().try_for_each(|child| self.walk_page(child, level + 1, walk, each))
     }
 
     /// A page with its overflow.
@@ -201,8 +203,11 @@ impl<'a> Node<'a> {
     }
 
     fn each(&self, previous: &mut Option<Vec<u8>>, each: &mut Visit<'_>) -> io::Result<()> {
+        let mut bytes_left = self.bytes.len();
         for index in 0..self.elements {
             let (flags, key, value) = self.leaf_element(index)?;
+            bytes_left =
+                bytes_left.checked_sub(key.len() + value.len()).ok_or_else(|| malformed("elements overlap"))?;
             if previous.as_deref().is_some_and(|previous| previous >= key) {
                 return Err(malformed("keys are out of order"));
             }

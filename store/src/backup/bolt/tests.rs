@@ -86,3 +86,16 @@ fn a_damaged_database_is_an_error_and_never_a_panic_or_an_endless_loop() {
         assert!(open(&good[..pages * PAGE_BYTES]).is_err(), "{pages} pages");
     }
 }
+
+/// Otherwise a small file could return the same bytes thousands of times, and exhaust memory or time.
+#[test]
+fn elements_and_pages_that_overlap_are_rejected() {
+    let first_leaf = 3 * PAGE_BYTES;
+    // The length of the first value, and the number of overflow pages.
+    for (pairs, at, number) in [(numbered(2, 1_900), 28, 4_000_u32), (numbered(4, 60_000), 12, 59)] {
+        let mut file = write(&[("key", pairs)]);
+        file[first_leaf + at..][..4].copy_from_slice(&number.to_le_bytes());
+        let error = read(&open(&file).unwrap(), "key").map(drop).unwrap_err().to_string();
+        assert!(error.ends_with("overlap"), "{error}");
+    }
+}
