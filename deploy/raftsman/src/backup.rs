@@ -73,6 +73,9 @@ impl Save {
 
 /// Writes a backup of a running or stopped server, and opens it.
 pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
+    if data_dir.join(crate::server::etcd::FOLDER).exists() {
+        bail!("the state of this server is in etcd (--etcd-servers), and not in {}", data_dir.display());
+    }
     let mut target = Target::create(file)?;
     let is_running = socket::receive(data_dir, &mut target)?;
     if !is_running {

@@ -1,6 +1,6 @@
 //! Imports a small cluster in the formats of kubeadm and kube-apiserver, and exports it again.
 
-use crate::config::Settings;
+use crate::config::{Component, Settings};
 use crate::pki::{Facts, Pki};
 use anyhow::Result;
 use api::auth::keys::SigningKey;
@@ -43,6 +43,12 @@ fn object(api_version: &str, kind: &str, path: &str, mut fields: Value) -> Value
     }
     api_machinery::meta::set_gvk(&mut fields, api_version, kind);
     fields
+}
+
+fn control_plane(name: &str) -> Value {
+    let mut node = object("v1", "Node", name, json!({}));
+    node["metadata"]["labels"] = json!({"node-role.kubernetes.io/control-plane": ""});
+    node
 }
 
 fn encoded(object: &Value) -> Vec<u8> {
@@ -108,7 +114,7 @@ impl Old {
         let client_ca = json!({"data": {"client-ca-file": ca}});
         let metrics = json!({"spec": {"maxReplicas": 2, "targetCPUUtilizationPercentage": 50}});
         old.put("namespaces", "v1", "Namespace", "kube-system", json!({}));
-        old.put("minions", "v1", "Node", "one", json!({}));
+        old.put_control_plane("one");
         old.put("services/specs", "v1", "Service", "default/kubernetes", service);
         old.put("configmaps", "v1", "ConfigMap", "kube-system/extension-apiserver-authentication", client_ca);
         old.put(
@@ -145,6 +151,16 @@ impl Old {
 
     fn put(&mut self, prefix: &str, api_version: &str, kind: &str, path: &str, fields: Value) {
         self.set(&format!("/registry/{prefix}/{path}"), encoded(&object(api_version, kind, path, fields)));
+    }
+
+    fn put_control_plane(&mut self, name: &str) {
+        self.set(&format!("/registry/minions/{name}"), encoded(&control_plane(name)));
+    }
+
+    fn put_mirror_pod(&mut self, name: &str, node: &str, flags: &str) {
+        let containers = json!([{"name": "c", "command": flags.split(' ').collect::<Vec<_>>()}]);
+        let pod = json!({"spec": {"nodeName": node, "containers": containers}});
+        self.put("pods", "v1", "Pod", &format!("kube-system/kube-{name}"), pod);
     }
 
     /// Runs a command. `@` stands for the folder.
@@ -197,7 +213,7 @@ fn objects_get_the_keys_and_versions_of_this_server_and_return_to_those_of_kube_
         let plain = encryption().open(location.group, location.resource, &pair.key, &pair.value).unwrap();
         serde_json::from_slice(offline::json(&plain).unwrap()).unwrap()
     };
-    assert_eq!(stored("/registry/nodes/one")["metadata"], object("", "", "one", json!({}))["metadata"]);
+    assert_eq!(stored("/registry/nodes/one")["metadata"], control_plane("one")["metadata"]);
     assert_eq!(stored("/registry/services/default/kubernetes")["spec"]["clusterIPs"], json!(["10.112.0.1"]));
     let scaler = stored("/registry/horizontalpodautoscalers.autoscaling/default/h");
     assert_eq!(scaler["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
@@ -269,15 +285,75 @@ fn given_settings_win_over_the_mirror_pods_of_this_machine_and_these_over_kubead
         ("apiserver-one", "one", format!("{flags} --profiling --service-account-issuer https://own")),
         ("controller-manager-one", "one", String::new()),
     ] {
-        let containers = json!([{"name": "c", "command": flags.split(' ').collect::<Vec<_>>()}]);
-        let pod = json!({"spec": {"nodeName": node, "containers": containers}});
-        old.put("pods", "v1", "Pod", &format!("kube-system/kube-{name}"), pod);
+        old.put_mirror_pod(name, node, &flags);
     }
     old.import(&format!("{WITH_KEYS} --secure-port 2")).unwrap();
     let settings = old.settings();
     assert_eq!((settings.service_account_issuer.as_deref(), settings.secure_port), (Some("https://own"), Some(2)));
     assert_eq!(settings.kubelet_insecure_tls, Some(false));
-    assert_eq!(settings.controllers, ["*", "-node-ipam-controller"]);
+    assert_eq!(settings.controllers, ["*", "-machine-approver-controller", "-node-ipam-controller"]);
+}
+
+/// A bootstrap token allows every name of a node, such as `kubernetes`, which is in the certificate of each kube-apiserver.
+#[test]
+fn a_worker_with_a_name_of_the_api_cannot_choose_the_settings() {
+    let mut old = Old::small();
+    old.put("minions", "v1", "Node", "api.example", json!({}));
+    old.put_mirror_pod("apiserver-api.example", "api.example", "--service-cluster-ip-range=10.112.0.0/12");
+    let flags = "--service-cluster-ip-range=10.112.0.0/12 --kubelet-certificate-authority=ca.crt";
+    old.put_mirror_pod("apiserver-one", "one", flags);
+    old.import(WITH_KEYS).unwrap();
+    assert_eq!(old.settings().kubelet_insecure_tls, Some(false));
+}
+
+#[test]
+fn the_address_of_another_control_plane_machine_is_not_taken_over() {
+    let mut old = Old::small();
+    for (node, address) in [("api.example", "192.0.2.11"), ("one", "192.0.2.10")] {
+        old.put_control_plane(node);
+        let flags = format!("--service-cluster-ip-range=10.112.0.0/12 --advertise-address={address}");
+        old.put_mirror_pod(&format!("apiserver-{node}"), node, &flags);
+    }
+    assert!(old.failure(&format!("{WITH_KEYS} --node-name new")).contains("choose one with --node-name"));
+    old.import(&format!("{WITH_KEYS} --node-name one")).unwrap();
+    assert_eq!(old.settings().advertise_address, Some([192, 0, 2, 10].into()));
+}
+
+#[test]
+fn kubelets_cannot_get_the_rights_of_agents() {
+    let is_approving = |flags: &str| {
+        let old = Old::small();
+        old.import(&format!("{WITH_KEYS} {flags}")).unwrap();
+        old.settings().resolve().unwrap().controllers.contains("machine-approver-controller")
+    };
+    assert!(!is_approving("") && !is_approving("--controllers *,-ttl-controller"));
+    assert!(is_approving("--controllers *,machine-approver-controller"));
+}
+
+#[test]
+fn disabling_one_component_does_not_enable_the_others() {
+    let old = Old::small();
+    old.import(&format!("{WITH_KEYS} --disable scheduler")).unwrap();
+    let disabled = old.settings().disable;
+    assert!(disabled.contains(&Component::Scheduler) && disabled.contains(&Component::LoadBalancer), "{disabled:?}");
+}
+
+#[test]
+fn a_snapshot_that_lacks_the_objects_of_another_etcd_is_rejected() {
+    let mut old = Old::small();
+    let flags = "--service-cluster-ip-range=10.112.0.0/12 --etcd-servers-overrides=/events#https://a";
+    old.put_mirror_pod("apiserver-one", "one", &format!("{flags},apps/deployments#https://b"));
+    assert!(old.failure(WITH_KEYS).contains("apps/deployments"));
+    old.put_mirror_pod("apiserver-one", "one", flags);
+    old.import(WITH_KEYS).unwrap();
+}
+
+#[test]
+fn the_export_of_a_server_with_etcd_names_the_reason() {
+    let old = Old::small();
+    std::fs::create_dir_all(old.path("data").join(crate::server::etcd::FOLDER)).unwrap();
+    let message = crate::message(&old.run("export @out --data-dir @data").unwrap_err());
+    assert!(message.contains("--etcd-servers") && !old.path("out").exists(), "{message}");
 }
 
 #[test]

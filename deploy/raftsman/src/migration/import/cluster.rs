@@ -3,23 +3,42 @@
 //! The flags are those of the mirror pods of the machine that the certificates are from. Without these pods, they follow from
 //! kubeadm's configuration, which lacks the changes that were made in the manifests.
 
-use crate::config::{Component, Settings};
+use crate::config::{self, Component, Settings};
 use crate::pki::{self, API_SERVICE_IP, Facts};
 use anyhow::{Context, Result, anyhow, ensure};
 use api_machinery::codec::{self, Format};
-use api_machinery::value;
+use api_machinery::{meta, value};
 use controllers::node_ipam;
 use ipnet::IpNet;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::str::FromStr;
 
 const CLIENT_CA: &str = "configmaps/kube-system/extension-apiserver-authentication";
 const KUBEADM: &str = "configmaps/kube-system/kubeadm-config";
+const NODES: &str = "minions/";
 const SERVICE: &str = "services/specs/default/kubernetes";
 const SERVICE_CIDR: &str = "servicecidrs/kubernetes";
 const STATIC_PODS: &str = "pods/kube-system/kube-";
+
+/// A label that kubelets cannot set.
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// Gives every kubelet that asks the rights of an agent, which can read all nodes and volumes.
+const MACHINE_APPROVER: &str = "machine-approver-controller";
+/// The cluster has its own programs for the network.
+const REPLACED: [Component; 5] =
+    [Component::Proxy, Component::Dns, Component::LoadBalancer, Component::Ingress, Component::NetworkPolicy];
+/// Resources that their writers create again, as `--etcd-servers-overrides` names them.
+const TRANSIENT: [&str; 2] = ["/events", "coordination.k8s.io/leases"];
+/// Flags of kube-apiserver, and the files that the import uses in their place.
+const FILES: [(&str, &str); 4] = [
+    ("client-ca-file", "ca.crt"),
+    ("kubelet-certificate-authority", "ca.crt"),
+    ("service-account-signing-key-file", "sa.key"),
+    ("tls-cert-file", "apiserver.crt"),
+];
 
 /// Beginnings of the flags of kube-apiserver that need no warning: they are taken over, or the server behaves so anyway. A space
 /// marks the end of the value.
@@ -57,7 +76,11 @@ struct Flags(Vec<(String, String)>);
 
 impl Cluster {
     pub(super) fn observe(&mut self, key: &str, object: Value) {
-        if [CLIENT_CA, KUBEADM, SERVICE, SERVICE_CIDR].contains(&key) || key.starts_with(STATIC_PODS) {
+        let is_control_plane = key.starts_with(NODES) && meta::label(&object, CONTROL_PLANE).is_some();
+        if [CLIENT_CA, KUBEADM, SERVICE, SERVICE_CIDR].contains(&key)
+            || key.starts_with(STATIC_PODS)
+            || is_control_plane
+        {
             self.0.insert(key.to_owned(), object);
         }
     }
@@ -88,7 +111,9 @@ impl Cluster {
 
     /// Completes the given settings. `names` are those of the old serving certificate. Also returns warnings.
     pub(super) fn settings(&self, mut given: Settings, names: &[String]) -> Result<(Settings, Vec<String>)> {
-        let [api, manager] = self.flags(names)?;
+        let node = self.node(&given, names)?;
+        let [api, manager] = self.flags(node)?;
+        api.check_one_etcd()?;
         let mut warnings = api.warnings(&given)?;
         let stored_cidr = self.get(SERVICE_CIDR)["spec"]["cidrs"][0].as_str().and_then(|cidr| cidr.parse().ok());
         let service_cidr = stored_cidr.or(api.list::<IpNet>("service-cluster-ip-range")?.first().copied());
@@ -105,7 +130,14 @@ impl Cluster {
         let issuers: Vec<String> = api.list("service-account-issuer")?;
         let audiences: Vec<String> = api.list("api-audiences")?;
         let assigns_ranges = manager.last("allocate-node-cidrs")? == Some(true) || !given.cluster_cidr.is_empty();
-        let without_ranges = vec!["*".to_owned(), format!("-{}", node_ipam::NAME)];
+        if given.controllers.is_empty() {
+            given.controllers.push("*".to_owned());
+        }
+        // The first mention of a controller wins, so the given ones do.
+        given.controllers.push(format!("-{MACHINE_APPROVER}"));
+        given.controllers.extend((!assigns_ranges).then(|| format!("-{}", node_ipam::NAME)));
+        given.disable.retain(|component| !REPLACED.contains(component));
+        given.disable.extend(REPLACED);
         given.tls_san.extend(names.iter().cloned());
         let settings = given.or(Settings {
             advertise_address,
@@ -118,19 +150,11 @@ impl Cluster {
             kubelet_insecure_tls: Some(api.values("kubelet-certificate-authority").next().is_none()),
             cluster_cidr: manager.list("cluster-cidr")?,
             node_cidr_mask_size: manager.last("node-cidr-mask-size-ipv4")?.or(manager.ipv4_mask_size()?),
-            controllers: if assigns_ranges { Vec::new() } else { without_ranges },
-            // The cluster has its kubelets, and its own programs for the network.
+            // The machine has a kubelet.
             no_node: true,
-            disable: vec![
-                Component::Proxy,
-                Component::Dns,
-                Component::LoadBalancer,
-                Component::Ingress,
-                Component::NetworkPolicy,
-            ],
             ..Settings::default()
         });
-        if self.mirror_pod("apiserver", names).is_none() {
+        if self.mirror_pod("apiserver", node).is_none() {
             warnings.push("the snapshot has no pod of kube-apiserver: compare the settings with its manifest".into());
         }
         if settings.service_account_issuer.is_none() {
@@ -138,7 +162,10 @@ impl Cluster {
                 .push("the issuer of tokens is unknown; if the default is wrong, set service-account-issuer".into());
         }
         if settings.kubelet_insecure_tls == Some(true) {
-            warnings.push("as before, the certificates of kubelets are not verified (kubelet-insecure-tls)".into());
+            warnings.push(
+                "the certificates of kubelets are not verified (kubelet-insecure-tls), as is the default of kubeadm"
+                    .into(),
+            );
         }
         Ok((settings, warnings))
     }
@@ -147,15 +174,27 @@ impl Cluster {
         self.0.get(key).unwrap_or(&Value::Null)
     }
 
-    /// The pod of a program on a node with one of these names. Every kubelet can create mirror pods, but only for its own node.
-    fn mirror_pod(&self, program: &str, names: &[String]) -> Option<&Value> {
-        names.iter().find_map(|node| {
-            self.0.get(&format!("{STATIC_PODS}{program}-{node}")).filter(|pod| pod["spec"]["nodeName"] == **node)
-        })
+    /// The control plane node that the certificates are from. A name in `names` does not suffice: a worker can have it, too.
+    fn node<'a>(&self, given: &Settings, names: &'a [String]) -> Result<Option<&'a str>> {
+        let is_control_plane = |name: &&str| self.0.contains_key(&format!("{NODES}{name}"));
+        let nodes: Vec<&str> = names.iter().map(String::as_str).filter(is_control_plane).collect();
+        if nodes.len() <= 1 {
+            return Ok(nodes.first().copied());
+        }
+        let own = given.node_name.clone().map_or_else(config::default_node_name, Ok)?;
+        let found = nodes.iter().copied().find(|node| *node == own);
+        ensure!(found.is_some(), "apiserver.crt is for the nodes {}: choose one with --node-name", nodes.join(", "));
+        Ok(found)
+    }
+
+    /// The pod of a program on a node. Every kubelet can create mirror pods, but only for its own node.
+    fn mirror_pod(&self, program: &str, node: Option<&str>) -> Option<&Value> {
+        let node = node?;
+        self.0.get(&format!("{STATIC_PODS}{program}-{node}")).filter(|pod| pod["spec"]["nodeName"] == node)
     }
 
     /// The flags of kube-apiserver and of kube-controller-manager.
-    fn flags(&self, names: &[String]) -> Result<[Flags; 2]> {
+    fn flags(&self, node: Option<&str>) -> Result<[Flags; 2]> {
         let config = match value::str_at(self.get(KUBEADM), &["data", "ClusterConfiguration"]) {
             Some(yaml) => codec::decode(Format::Yaml, yaml.as_bytes()).context("ConfigMap kubeadm-config")?.value,
             None => Value::Null,
@@ -168,7 +207,7 @@ impl Cluster {
         let manager = [("cluster-cidr", pods), ("allocate-node-cidrs", pods.map(|_| "true"))];
         let flags = |program: &str, section: &str, defaults: &[(&str, Option<&str>)]| {
             let configured = || Flags::of_kubeadm(&config[section]["extraArgs"], defaults);
-            self.mirror_pod(program, names).map_or_else(configured, Flags::of_pod)
+            self.mirror_pod(program, node).map_or_else(configured, Flags::of_pod)
         };
         Ok([flags("apiserver", "apiServer", &api), flags("controller-manager", "controllerManager", &manager)])
     }
@@ -225,6 +264,17 @@ impl Flags {
         Ok(self.last("node-cidr-mask-size")?.filter(|_| has_ipv4))
     }
 
+    /// Checks that kube-apiserver has kept no lasting objects in another etcd. They would count as deleted.
+    fn check_one_etcd(&self) -> Result<()> {
+        for resource in self.values("etcd-servers-overrides").filter_map(|text| Some(text.split_once('#')?.0)) {
+            ensure!(
+                TRANSIENT.contains(&resource),
+                "the snapshot lacks {resource}, which --etcd-servers-overrides has put in another etcd"
+            );
+        }
+        Ok(())
+    }
+
     /// Warnings about the flags of kube-apiserver that neither the import nor the given settings take over.
     fn warnings(&self, given: &Settings) -> Result<Vec<String>> {
         let [given, unset] = [given, &Settings::default()].map(serde_json::to_value);
@@ -236,6 +286,13 @@ impl Flags {
         let missing = self.0.iter().filter(is_missing);
         let mut warnings: Vec<String> =
             missing.map(|(name, text)| format!("--{name}={text} of kube-apiserver is not taken over")).collect();
+        for (name, file) in FILES {
+            for path in self.values(name).filter(|path| !Path::new(path).ends_with(file)) {
+                warnings.push(format!(
+                    "--{name}={path} of kube-apiserver is not taken over; the server uses {file} of --pki"
+                ));
+            }
+        }
         for (name, effect) in [
             ("service-account-issuer", "only the tokens of the first issuer stay valid"),
             ("service-account-key-file", "only the tokens that sa.key has signed stay valid"),
@@ -265,5 +322,14 @@ mod tests {
         let flags: Vec<&str> = warnings.iter().filter_map(|warning| warning.split(' ').next()).collect();
         let lost = ["--audit-log-path=a", "--authorization-mode=Node,RBAC,Webhook", "--tls-min-version=v"];
         assert_eq!(flags, [&lost[..], &["--service-account-issuer"]].concat());
+    }
+
+    /// The file with kubeadm's name may hold a key that the cluster has retired.
+    #[test]
+    fn keys_in_files_with_other_names_get_a_warning() {
+        let extra = json!({"client-ca-file": "/pki/ca.crt", "service-account-signing-key-file": "/pki/new-sa.key"});
+        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default()).unwrap();
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].contains("/pki/new-sa.key") && warnings[0].contains("uses sa.key"), "{warnings:?}");
     }
 }
