@@ -14,7 +14,7 @@ use crate::node::heartbeat::Heartbeat;
 use crate::node::object::Machine;
 use crate::node::runtime::{self, RuntimeState};
 use crate::node::state::State;
-use crate::options::Options;
+use crate::options::{Options, Real};
 use crate::pods::admission;
 use crate::pods::observed::uid;
 use crate::pods::roster::Roster;
@@ -104,7 +104,7 @@ async fn start_agent(
             runtime_name: version.name.clone(),
             samples: samples.clone(),
             node_name: options.node_name.clone(),
-            root: options.real.as_ref().map(|real| real.root.clone()).unwrap_or_default(),
+            logs: options.real.as_ref().map(Real::logs).unwrap_or_default(),
         };
         options.server_port = server::start(server, backend, supervisor).await?.port();
     }
@@ -136,8 +136,8 @@ async fn start_agent(
     };
     spawn(supervisor, HEARTBEAT, heartbeat);
     if let Some(real) = &options.real {
-        let (root, runtime) = (real.root.clone(), Arc::clone(&runtime));
-        spawn(supervisor, LOGS, move || rotation::run(root.clone(), Arc::clone(&runtime)));
+        let (folders, runtime) = (real.logs(), Arc::clone(&runtime));
+        spawn(supervisor, LOGS, move || rotation::run(folders.clone(), Arc::clone(&runtime)));
     }
     let setup =
         options.real.clone().map(|real| Arc::new(ContainerSetup::new(client.clone(), Arc::clone(&options), real)));

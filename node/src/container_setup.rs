@@ -16,7 +16,7 @@ pub mod usage;
 
 use crate::csi::Csi;
 use crate::files::{self, tree};
-use crate::logs::{LogFile, rotation};
+use crate::logs::{LogFile, folders};
 use crate::options::{Options, Real};
 use crate::pods::admission::sysctls::with_dots;
 use crate::pods::observed::uid;
@@ -200,6 +200,19 @@ impl ContainerSetup {
         Ok(config)
     }
 
+    /// Creates the folder of a pod's logs, and returns its path.
+    pub(crate) async fn create_log_folder(&self, pod: &Pod) -> io::Result<String> {
+        let (logs, name) = (self.settings.logs(), folders::name(pod));
+        Ok(blocking(move || logs.create(&name)).await?.display().to_string())
+    }
+
+    /// Creates the link by which log collectors find the log of a container.
+    pub(crate) async fn link_log(&self, pod: &Pod, container: &ContainerConfig, id: &str) -> io::Result<()> {
+        let (logs, name, log) = (self.settings.logs(), folders::name(pod), container.log_path.clone());
+        let link_name = folders::link_name(pod, &container.name, id);
+        blocking(move || logs.link(&name, &log, &link_name)).await
+    }
+
     /// Reads the termination message of a container that has ended.
     pub async fn termination_message(&self, pod_uid: &str, container: &str, attempt: u32) -> Option<String> {
         let folder = volumes::pod_folder(&self.settings.root, pod_uid);
@@ -209,16 +222,15 @@ impl ContainerSetup {
         Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|text| !text.is_empty())
     }
 
-    /// Removes the log of a container, its rotated files, and its termination message.
+    /// Removes the log of a container, its link and rotated files, and its termination message.
     ///
     /// # Errors
     /// A file cannot be removed.
     pub async fn remove_container(&self, pod: &Pod, container: &str, attempt: u32) -> io::Result<()> {
-        let logs = PathBuf::from(config::log_directory(&self.settings.root, pod));
-        let log = logs.join(config::log_path(container, attempt));
+        let (logs, name, log) = (self.settings.logs(), folders::name(pod), config::log_path(container, attempt));
         let message = volumes::pod_folder(&self.settings.root, uid(pod)).join(termination_file(container, attempt));
         let removed = tokio::task::spawn_blocking(move || {
-            rotation::remove(&log)?;
+            logs.remove_log(&name, &log)?;
             tree::remove(&message)
         });
         removed.await.map_err(io::Error::other)?
@@ -226,7 +238,7 @@ impl ContainerSetup {
 
     /// Reads the end of a container's log, which can serve as its termination message.
     pub async fn termination_message_from_log(&self, log_path: &str) -> io::Result<String> {
-        LogFile::new(&self.settings.root, log_path).termination_message().await
+        LogFile::new(&self.settings.logs(), log_path).termination_message().await
     }
 
     pub(crate) fn fetcher(&self) -> &Fetcher {

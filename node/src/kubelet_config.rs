@@ -1,7 +1,7 @@
 //! Reads the kubelet's configuration file (`KubeletConfiguration` of `kubelet.config.k8s.io/v1beta1`).
 //!
 //! Fields that the agent does not use are logged and ignored, so that files of kubeadm and other installers work. Defaults are
-//! the kubelet's, except for the free disk space of eviction and image garbage collection, and for `cgroupRoot`.
+//! the kubelet's, except for the free disk space of eviction and image garbage collection, for `cgroupRoot` and for `podLogsDir`.
 
 mod fields;
 
@@ -40,6 +40,8 @@ pub struct KubeletConfig {
     pub(crate) seccomp_default: bool,
     /// A manifest, or a folder of them.
     pub(crate) static_pod_path: Option<PathBuf>,
+    /// Parent of the log folders of new pods. Without it, they are in the agent's folder.
+    pub pod_logs_dir: Option<PathBuf>,
     pub(crate) shutdown: Vec<shutdown::Stage>,
 }
 
@@ -97,8 +99,13 @@ impl KubeletConfig {
         if runtime_socket.as_ref().is_some_and(|path| path.is_relative()) {
             return Err("containerRuntimeEndpoint: must have the form unix:///PATH".to_owned());
         }
+        let pod_logs_dir = fields.text("podLogsDir")?.map(PathBuf::from);
+        if pod_logs_dir.as_ref().is_some_and(|path| path.is_relative() || path.file_name().is_none()) {
+            return Err("podLogsDir: must be an absolute path that ends with the name of a folder".to_owned());
+        }
         Ok(Self {
             runtime_socket,
+            pod_logs_dir,
             max_pods: fields.take("maxPods")?.filter(|pods| *pods > 0),
             pod_pids_limit: fields.take::<i64>("podPidsLimit")?.filter(|pids| *pids > 0).map(i64::unsigned_abs),
             reserved: reserved(fields)?,
@@ -181,6 +188,8 @@ mod tests {
     fn the_error_names_the_invalid_field() {
         for text in [
             "maxPods: -1",
+            "podLogsDir: pods",
+            "podLogsDir: /",
             "cgroupDriver: none",
             "kubeReserved: {gpu: 1}",
             "systemReserved: {cpu: -1}",

@@ -4,12 +4,13 @@
 //! [`Filter`] selects what a client gets of each line; [`LogFile::stream`] reads a file and can wait for more. A line may
 //! have any length: it is read and sent in pieces.
 
+pub mod folders;
 pub mod rotation;
 mod runtime_log;
 
 use crate::files;
-use crate::pods::config::LOGS;
 use bytes::Bytes;
+use folders::LogFolders;
 use futures::Stream;
 use jiff::Timestamp;
 use std::future::Future;
@@ -134,17 +135,20 @@ impl Filter {
 /// The log of one container.
 #[derive(Clone, Debug)]
 pub struct LogFile {
-    /// The folder of all logs.
+    /// The parent of the pod's folder.
     folder: PathBuf,
     /// `NAMESPACE_NAME_UID/CONTAINER/ATTEMPT.log` in `folder`. No symbolic link in this path is followed.
     path: PathBuf,
 }
 
 impl LogFile {
-    /// The log at `path`, as the runtime reports it. `root` is the agent's folder.
-    pub fn new(root: &Path, path: &str) -> Self {
+    /// The log at `path`, as the runtime reports it.
+    pub fn new(folders: &LogFolders, path: &str) -> Self {
         let parts: Vec<_> = Path::new(path).components().collect();
-        Self { folder: root.join(LOGS), path: parts[parts.len().saturating_sub(3)..].iter().collect() }
+        let path: PathBuf = parts[parts.len().saturating_sub(3)..].iter().collect();
+        let mut folder = folders.path(&path.iter().next().unwrap_or_default().to_string_lossy());
+        folder.pop();
+        Self { folder, path }
     }
 
     /// Reads the file. With `follow` it waits for more as long as `is_running` returns true, and continues with the new file

@@ -1,6 +1,7 @@
 //! Settings of node agents.
 
 use crate::KubeletConfig;
+use crate::logs::folders::LogFolders;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -83,6 +84,12 @@ pub struct Real {
     pub cluster_dns: Vec<IpAddr>,
     /// True to keep secrets and tokens in memory file systems. False only if the process is not allowed to mount.
     pub secrets_in_memory: bool,
+}
+
+impl Real {
+    pub(crate) fn logs(&self) -> LogFolders {
+        LogFolders::new(&self.root, self.kubelet.pod_logs_dir.clone())
+    }
 }
 
 /// Resources that a node offers to its pods.

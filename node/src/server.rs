@@ -7,6 +7,7 @@ pub mod container_logs;
 mod streams;
 pub mod tls;
 
+use crate::logs::folders::LogFolders;
 use crate::options::ServerOptions;
 use crate::tasks;
 use access::{Access, Subject};
@@ -27,7 +28,6 @@ use node_cri::Runtime;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -63,8 +63,8 @@ pub struct Backend {
     pub runtime_name: String,
     pub samples: crate::stats::Samples,
     pub node_name: String,
-    /// The agent's folder, which contains the logs; empty for simulated nodes.
-    pub root: PathBuf,
+    /// Empty for simulated nodes.
+    pub logs: LogFolders,
 }
 
 /// Starts the server and returns its address.

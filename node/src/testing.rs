@@ -37,6 +37,14 @@ pub(crate) fn kubelet_config(fields: &str) -> Result<KubeletConfig, String> {
     KubeletConfig::parse(text.as_bytes())
 }
 
+/// The names in a folder, sorted.
+pub(crate) fn file_names(folder: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(folder).unwrap();
+    let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
 /// A process that has a write lease on a file and never releases it.
 pub(crate) struct Lease(Child);
 

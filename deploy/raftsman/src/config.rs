@@ -20,7 +20,7 @@ use std::time::Duration;
 use store_types::version;
 
 /// Default data directory of a server.
-const DATA_DIR: &str = "/var/lib/raftsman";
+pub(crate) const DATA_DIR: &str = "/var/lib/raftsman";
 const SECURE_PORT: u16 = 6443;
 const KUBELET_PORT: u16 = 10250;
 /// etcd's port for peers.

@@ -3,12 +3,11 @@
 //! Search and removal run in the background, since the runtime may hang. Between the two steps the agent takes everything
 //! out of the search result that belongs to a pod it knows.
 
+use crate::container_setup::storage::Folder;
 use crate::pods::worker::Shared;
 use crate::tasks;
-use crate::volumes::mounts;
 use daemon::{OnError, Supervisor, TaskKind};
 use node_cri::SandboxStatus;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
@@ -24,8 +23,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Found {
     sandboxes: Vec<SandboxStatus>,
-    /// With the pod's UID.
-    folders: Vec<(String, PathBuf)>,
+    folders: Vec<Folder>,
 }
 
 impl Found {
@@ -68,7 +66,7 @@ impl Orphans {
     /// background and is retried until it succeeds.
     pub(super) fn remove(&self, mut found: Found, is_known: impl Fn(&str) -> bool) {
         found.sandboxes.retain(|sandbox| !is_known(&sandbox.uid));
-        found.folders.retain(|(uid, _)| !is_known(uid));
+        found.folders.retain(|folder| !is_known(folder.pod_uid()));
         self.unwanted.send_replace(found);
     }
 }
@@ -139,20 +137,20 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
             left.sandboxes.push(sandbox);
         }
     }
-    for (uid, folder) in found.folders {
-        if is_outdated() || left.sandboxes.iter().any(|sandbox| sandbox.uid == uid) {
-            left.folders.push((uid, folder));
+    let Some(setup) = &shared.setup else { return left };
+    for folder in found.folders {
+        if is_outdated() || left.sandboxes.iter().any(|sandbox| sandbox.uid == folder.pod_uid()) {
+            left.folders.push(folder);
             continue;
         }
-        tracing::info!(folder = %folder.display(), "removing a folder without a pod");
-        let path = folder.clone();
+        tracing::info!(?folder, "removing a folder without a pod");
         let removed = async {
-            shared.release(&uid).await?;
-            tasks::blocking(move || mounts::remove(&path)).await
+            shared.release(folder.pod_uid()).await?;
+            setup.remove_folder(folder.clone()).await
         };
         if let Err(error) = removed.await {
-            tracing::warn!(folder = %folder.display(), %error, "failed to remove a folder without a pod; retrying");
-            left.folders.push((uid, folder));
+            tracing::warn!(?folder, %error, "failed to remove a folder without a pod; retrying");
+            left.folders.push(folder);
         }
     }
     left

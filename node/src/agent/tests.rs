@@ -4,7 +4,7 @@ use super::*;
 use crate::pods::config::IMAGE_ANNOTATION;
 use crate::testing::api::{FakeApi, Write};
 use crate::testing::runtime::{Fault, FaultyRuntime};
-use crate::testing::{kubelet_config, options};
+use crate::testing::{file_names, kubelet_config, options};
 use node_cri::{ContainerConfig, ContainerState, SandboxConfig};
 use serde_json::{Value, json};
 
@@ -450,4 +450,32 @@ async fn a_start_that_a_crash_of_the_agent_has_interrupted_is_repeated() {
     let decided = |status: &Value| status["phase"] == "Running" || status["phase"] == "Failed";
     let status = api.until(|write| Some(&write.body["status"]).filter(|status| decided(status)).cloned()).await;
     assert_eq!((&status["phase"], &status["containerStatuses"][0]["restartCount"]), (&json!("Running"), &json!(0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_links_and_removes_only_its_own_logs_in_a_shared_folder() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("web"));
+    pod["metadata"]["uid"] = json!("u");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    let [pods, links] = ["log/pods", "log/containers"].map(|path| folder.path().join(path));
+    let (mut options, mut real) = options(&folder.path().join("node"));
+    let config = format!("cgroupsPerQOS: false\nevictionHard: {{}}\npodLogsDir: {}", pods.display());
+    real.kubelet = kubelet_config(&config).unwrap().into();
+    let other_node = Real { root: folder.path().join("other"), ..real.clone() };
+    for (node, name) in [(&real, "a_deleted_1"), (&other_node, "a_other_2")] {
+        node.logs().create(name).unwrap();
+        node.logs().link(name, "c/0.log", name).unwrap();
+    }
+    options.real = Some(real);
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    api.until(|write| (write.body["status"]["phase"] == "Running").then_some(())).await;
+    let link = format!("web_a_c-{}.log", runtime.inner.list_containers(None).await.unwrap()[0].id);
+    assert_eq!(std::fs::read_link(links.join(&link)).unwrap(), pods.join("a_web_u/c/0.log"));
+    until(|| file_names(&pods) == ["a_other_2", "a_web_u"]).await;
+    assert_eq!(file_names(&links), ["a_other_2", link.as_str()]);
+    delete(&mut pod);
+    api.change("pods", pod);
+    until(|| file_names(&folder.path().join("node/logs")).is_empty()).await;
+    assert_eq!([file_names(&pods), file_names(&links)], [["a_other_2"]; 2]);
 }

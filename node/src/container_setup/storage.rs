@@ -7,9 +7,11 @@ mod remote;
 use super::environment::expand;
 use super::{API_MAX, ContainerSetup};
 use crate::csi;
+use crate::logs::folders;
+use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
-use crate::pods::{config, ephemeral};
+use crate::tasks::blocking;
 use crate::volumes::claims::Bound;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::payload::{self, Payload};
@@ -50,6 +52,23 @@ const GROUP_MODE: u32 = 0o770;
 const SET_GID: u32 = 0o2000;
 /// The kernel accepts no longer path.
 const PATH_BYTES_MAX: usize = 4096;
+
+/// A folder of a pod, by its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Folder {
+    /// That of its volumes and other files.
+    Pod(String),
+    Logs(String),
+}
+
+impl Folder {
+    pub(crate) fn pod_uid(&self) -> &str {
+        match self {
+            Self::Pod(uid) => uid,
+            Self::Logs(name) => folders::pod_uid(name),
+        }
+    }
+}
 
 /// State of the volumes of one pod.
 #[derive(Debug, Default)]
@@ -185,10 +204,18 @@ impl ContainerSetup {
     /// # Errors
     /// A mount remains, or a file cannot be removed.
     pub async fn remove(&self, pod: &Pod) -> io::Result<()> {
-        let folder = pod_folder(&self.settings().root, uid(pod));
-        let logs = PathBuf::from(config::log_directory(&self.settings().root, pod));
-        let removed = tokio::task::spawn_blocking(move || mounts::remove(&folder).and_then(|()| mounts::remove(&logs)));
-        removed.await.map_err(io::Error::other)?
+        self.remove_folder(Folder::Pod(uid(pod).to_owned())).await?;
+        self.remove_folder(Folder::Logs(folders::name(pod))).await
+    }
+
+    /// As [`Self::remove`], for one folder.
+    pub(crate) async fn remove_folder(&self, folder: Folder) -> io::Result<()> {
+        let settings = self.settings().clone();
+        let remove = move || match folder {
+            Folder::Pod(uid) => mounts::remove(&pod_folder(&settings.root, &uid)),
+            Folder::Logs(name) => settings.logs().remove(&name),
+        };
+        blocking(remove).await
     }
 
     /// Unmounts and removes the volumes of a pod that has ended. Its logs and termination messages stay.
@@ -205,10 +232,15 @@ impl ContainerSetup {
         removed.await.map_err(io::Error::other)?
     }
 
-    /// Lists the folders of all pods, for volumes and for logs, each with the pod's UID.
-    pub async fn folders(&self) -> Vec<(String, PathBuf)> {
-        let root = self.settings().root.clone();
-        tokio::task::spawn_blocking(move || folders(&root)).await.unwrap_or_default()
+    /// Lists the folders of all pods of this node.
+    pub(crate) async fn folders(&self) -> Vec<Folder> {
+        let (pods, logs) = (pod_folder(&self.settings().root, ""), self.settings().logs());
+        let list = move || {
+            let entries = fs::read_dir(pods).into_iter().flatten().flatten();
+            let uids = entries.filter_map(|entry| entry.file_name().into_string().ok());
+            uids.map(Folder::Pod).chain(logs.list().into_iter().map(Folder::Logs)).collect::<Vec<_>>()
+        };
+        tokio::task::spawn_blocking(list).await.unwrap_or_default()
     }
 }
 
@@ -235,17 +267,6 @@ fn with_mounted_volumes(pod: &Pod) -> Pod {
         }
     }
     pod
-}
-
-fn folders(root: &Path) -> Vec<(String, PathBuf)> {
-    let parents = [pod_folder(root, ""), root.join(config::LOGS)];
-    let entries = parents.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
-    let by_uid = entries.filter_map(|folder| {
-        // The folder of a pod's logs is named `NAMESPACE_NAME_UID`.
-        let uid = folder.file_name()?.to_str()?.rsplit('_').next()?.to_owned();
-        Some((uid, folder))
-    });
-    by_uid.collect()
 }
 
 /// Returns the volume mounts of a container.
@@ -495,13 +516,15 @@ mod tests {
         assert_eq!(size([json!({"memory": "1Ki"}), json!({})], Value::Null), None);
     }
 
-    #[test]
-    fn folders_of_volumes_and_logs_are_found_with_their_pods() {
+    #[tokio::test]
+    async fn folders_of_volumes_and_logs_are_found_with_their_pods() {
         let root = tempfile::tempdir().unwrap();
         let made = ["pods/u1", "logs/n_p_u2"].map(|one| root.path().join(one));
         made.iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
-        let [volumes, logs] = made;
-        assert_eq!(folders(root.path()), [("u1".to_owned(), volumes), ("u2".to_owned(), logs)]);
+        let (options, real) = testing::options(root.path());
+        let found = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real).folders().await;
+        assert_eq!(found, [Folder::Pod("u1".to_owned()), Folder::Logs("n_p_u2".to_owned())]);
+        assert_eq!(Vec::from_iter(found.iter().map(Folder::pod_uid)), ["u1", "u2"]);
     }
 
     #[tokio::test]

@@ -3,8 +3,8 @@
 //! A log that is too long is renamed, with the time in its new name, and the runtime continues in a new file. Older files
 //! are compressed, and only the newest are kept. `kubectl logs` shows the current file only.
 
+use super::folders::{LogFolders, pod_uid};
 use crate::files::{self, tree};
-use crate::pods::config::LOGS;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
@@ -25,12 +25,12 @@ const COMPRESSED: &str = "gz";
 /// Extension of a file that is being compressed. An interrupted agent leaves such a file behind.
 const UNFINISHED: &str = "tmp";
 
-/// Checks the logs below `root` periodically and rotates those that are too long.
-pub async fn run(root: PathBuf, runtime: Arc<dyn Runtime>) {
+/// Checks the logs of this node periodically and rotates those that are too long.
+pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
     loop {
         tokio::time::sleep(PERIOD).await;
-        let folder = root.join(LOGS);
-        let long = tokio::task::spawn_blocking(move || too_long(&folder, LOG_BYTES_MAX)).await;
+        let folders = folders.clone();
+        let long = tokio::task::spawn_blocking(move || too_long(&folders, LOG_BYTES_MAX)).await;
         for log in long.unwrap_or_default() {
             if let Err(error) = rotate(runtime.as_ref(), &log).await {
                 tracing::warn!(log = %log.path.display(), error, "failed to rotate the log of a container");
@@ -47,16 +47,14 @@ struct Log {
 }
 
 /// Finds the logs (`NAMESPACE_NAME_UID/CONTAINER/ATTEMPT.log`) that are longer than `bytes_max`.
-fn too_long(folder: &Path, bytes_max: u64) -> Vec<Log> {
+fn too_long(folders: &LogFolders, bytes_max: u64) -> Vec<Log> {
     let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut found = Vec::new();
-    for pod in entries(folder) {
-        let name = pod.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let pod_uid = name.rsplit('_').next().unwrap_or_default();
-        for path in entries(&pod).flat_map(|container| entries(&container)) {
+    for name in folders.list() {
+        for path in entries(&folders.path(&name)).flat_map(|container| entries(&container)) {
             let is_log = path.extension().is_some_and(|extension| extension == "log");
             if is_log && path.symlink_metadata().is_ok_and(|meta| meta.is_file() && meta.len() > bytes_max) {
-                found.push(Log { pod_uid: pod_uid.to_owned(), path });
+                found.push(Log { pod_uid: pod_uid(&name).to_owned(), path });
             }
         }
     }
@@ -143,15 +141,9 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::file_names;
     use flate2::read::GzDecoder;
     use std::io::Read;
-
-    fn names(folder: &Path) -> Vec<String> {
-        let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let mut names: Vec<String> = names.collect();
-        names.sort();
-        names
-    }
 
     #[test]
     fn rotated_logs_are_compressed_and_the_oldest_are_removed() {
@@ -165,7 +157,7 @@ mod tests {
         }
         let at = |second: i64, rest: &str| format!("0.log.19700101-00000{second}{rest}");
         assert_eq!(
-            names(folder.path()),
+            file_names(folder.path()),
             [at(3, ".gz"), at(4, ".gz"), at(5, ".gz"), at(6, ""), "10.log".to_owned()],
             "five files with the current log"
         );
@@ -187,19 +179,20 @@ mod tests {
         std::os::unix::fs::symlink(&secret, with_suffix(&log, "20260101-000002.tmp")).unwrap();
         fs::write(&log, "new").unwrap();
         rename_log(&log, Timestamp::UNIX_EPOCH).unwrap();
-        assert_eq!(names(folder.path()), ["0.log.19700101-000000", "secret"]);
+        assert_eq!(file_names(folder.path()), ["0.log.19700101-000000", "secret"]);
         assert_eq!(fs::read_to_string(&secret).unwrap(), "secret");
     }
 
     #[test]
     fn logs_that_are_too_long_are_found_with_their_pods() {
         let root = tempfile::tempdir().unwrap();
-        let container = root.path().join("ns_pod_u-1/c");
+        let folders = LogFolders::new(root.path(), Some(root.path().join("log/pods")));
+        let container = folders.create("ns_pod_u-1").unwrap().join("c");
         fs::create_dir_all(&container).unwrap();
         for (name, length) in [("0.log", 11), ("1.log", 10), ("0.log.20260101-000000", 99)] {
             fs::write(container.join(name), "x".repeat(length)).unwrap();
         }
         let wanted = Log { pod_uid: "u-1".to_owned(), path: container.join("0.log") };
-        assert_eq!(too_long(root.path(), 10), [wanted]);
+        assert_eq!(too_long(&folders, 10), [wanted]);
     }
 }

@@ -21,11 +21,11 @@ impl Logs {
     }
 
     fn path(&self) -> PathBuf {
-        self.0.path().join(LOGS).join("n_p_u/c/0.log")
+        self.0.path().join("logs/n_p_u/c/0.log")
     }
 
     fn file(&self) -> LogFile {
-        LogFile::new(self.0.path(), self.path().to_str().unwrap())
+        LogFile::new(&LogFolders::new(self.0.path(), None), self.path().to_str().unwrap())
     }
 
     async fn read(&self, options: LogOptions) -> String {

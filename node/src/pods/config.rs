@@ -7,7 +7,6 @@ use node_cri::{
     PortMapping, SandboxConfig,
 };
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// Annotation with the image that the pod's spec named when the container was created. If the spec names another image
 /// now, the container is replaced; no other change of a pod requires that. The image in the container's status cannot be
@@ -63,17 +62,6 @@ fn annotations(all: Option<&BTreeMap<String, String>>) -> BTreeMap<String, Strin
         fits
     });
     short.map(|(key, value)| (key.clone(), value.clone())).collect()
-}
-
-/// Folder of all logs, in the agent's folder.
-pub const LOGS: &str = "logs";
-
-/// The folder of a pod's logs, `logs/NAMESPACE_NAME_UID` below `root`.
-pub fn log_directory(root: &Path, pod: &Pod) -> String {
-    let meta = &pod.metadata;
-    let [namespace, name, uid] =
-        [&meta.namespace, &meta.name, &meta.uid].map(|text| text.as_deref().unwrap_or_default());
-    root.join(LOGS).join(format!("{namespace}_{name}_{uid}")).display().to_string()
 }
 
 /// The path of a container's log in the folder of its pod.

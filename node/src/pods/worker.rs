@@ -81,11 +81,6 @@ impl Shared {
         }
         self.unmount_images(&real.root, uid).await
     }
-
-    /// The folder of the pod's logs; empty for simulated nodes.
-    fn log_directory(&self, pod: &Pod) -> String {
-        self.options.real.as_ref().map(|real| config::log_directory(&real.root, pod)).unwrap_or_default()
-    }
 }
 
 /// One pod's worker.
@@ -370,13 +365,13 @@ impl Worker {
     }
 
     async fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<SandboxConfig, Failure> {
-        let mut sandbox = config::sandbox(pod, attempt, self.shared.log_directory(pod));
+        let mut sandbox = config::sandbox(pod, attempt, String::new());
         sandbox.cgroup_parent = self.shared.cgroups.as_ref().map(|cgroups| cgroups.path_of(pod)).unwrap_or_default();
         sandbox.resources = Size::of_pod(pod).for_kernel();
-        match &self.shared.setup {
-            Some(setup) => setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox),
-            None => Ok(sandbox),
-        }
+        let Some(setup) = &self.shared.setup else { return Ok(sandbox) };
+        let failed = |error| Failure::Sandbox(format!("failed to create the folder of the pod's logs: {error}"));
+        sandbox.log_directory = setup.create_log_folder(pod).await.map_err(failed)?;
+        setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox)
     }
 
     /// Records an event when the pod as a whole fails, but only once.

@@ -78,7 +78,7 @@ async fn open(
         let first = read().await.map_err(|error| failed(&error))?;
         return Ok(Body::from_stream(logs::stream_runtime_log(first, options, read, is_running)));
     }
-    let file = LogFile::new(&backend.root, &status.log_path);
+    let file = LogFile::new(&backend.logs, &status.log_path);
     let lines = file.stream(options, is_running).await.map_err(|error| failed(&error))?;
     // One HTTP chunk per line would cost more than the lines themselves.
     let chunks = lines.try_ready_chunks(LINES_AT_ONCE_MAX).map_ok(|lines| Bytes::from(lines.concat()));

@@ -42,6 +42,8 @@ spec:
         cluster.path("data/node/logs").join(format!("default_orphan_{uid}")),
     ];
     ensure!(folders.iter().all(|folder| folder.is_dir()), "{folders:?}");
+    let links = cluster.path("data/node/containers");
+    cluster.shell(&format!("test -f {}/orphan_default_c-*.log", links.display()))?;
     cluster.end_server()?;
     cluster.run_server(&["--no-node"])?;
     cluster.until_holds("kubectl get pods", "orphan")?;
@@ -55,6 +57,7 @@ spec:
         format!("ctr -a {} -n k8s.io containers ls -q 'labels.\"io.kubernetes.pod.uid\"=={uid}'", socket.display());
     cluster.until(&left, "")?;
     cluster.until_some("true", |_| folders.iter().all(|folder| !folder.exists()).then_some(()))?;
+    cluster.until(&format!("find {} -name 'orphan_*'", links.display()), "")?;
     let other = fs::read_dir(cluster.path("data/node/pods"))?.count();
     ensure!(other > 0, "the folders of other pods were removed");
     cluster.until_holds("kubectl get deployment web", "2/2")

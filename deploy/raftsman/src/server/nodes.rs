@@ -14,10 +14,13 @@ use node::pod_network::{MODE_LABEL, Peers};
 use node::{Capacity, CertificateSource, Certificates, Engine, HollowOptions, Options, Real, ServerOptions, Tools};
 use parking_lot::Mutex;
 use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Age at which the certificate of a simulated node is replaced; it is valid for a year.
 const HOLLOW_CERTIFICATE_AGE: Duration = Duration::from_secs(200 * 24 * 60 * 60);
+/// The kubelet's default of `podLogsDir`, where log collectors read.
+const POD_LOGS_DIR: &str = "/var/log/pods";
 
 /// Starts the simulated nodes, and this machine's node if it is wanted and the machine can run containers.
 pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: &Supervisor) -> Result<()> {
@@ -116,6 +119,8 @@ fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
 pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<IpAddr>) -> Result<Options> {
     let mode = config.node.pod_network.to_possible_value().map(|mode| mode.get_name().to_owned());
     let kubelet = config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose()?;
+    let mut kubelet = kubelet.unwrap_or_default();
+    kubelet.pod_logs_dir = kubelet.pod_logs_dir.or_else(|| default_pod_logs_dir(&config.data_dir));
     Ok(Options {
         node_name: config.node.name.clone(),
         node_ip: config.advertise_address,
@@ -125,10 +130,31 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
         server: Some(server),
         real: Some(Real {
             root: config.data_dir.join("node"),
-            kubelet: kubelet.unwrap_or_default().into(),
+            kubelet: kubelet.into(),
             cluster_domain: "cluster.local".to_owned(),
             cluster_dns,
             secrets_in_memory: true,
         }),
     })
+}
+
+/// A node in the data directory of a packaged service is the node of its machine. Others, such as those of tests, write only to their
+/// data directory.
+fn default_pod_logs_dir(data_dir: &Path) -> Option<PathBuf> {
+    [crate::config::DATA_DIR, crate::agent::DATA_DIR].map(Path::new).contains(&data_dir).then(|| POD_LOGS_DIR.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_nodes_in_a_standard_data_directory_log_to_the_folder_of_the_machine() {
+        let check = |data_dir: &str| default_pod_logs_dir(Path::new(data_dir));
+        assert_eq!(
+            ["/var/lib/raftsman", "/var/lib/raftsman-agent/"].map(check),
+            [POD_LOGS_DIR; 2].map(|it| Some(it.into()))
+        );
+        assert_eq!(["/var/lib/raftsman/second", "/var/lib/raftsman-2", "data"].map(check), [None, None, None]);
+    }
 }

@@ -3,8 +3,9 @@
 
 use super::Usage;
 use crate::container_setup::storage::empty_dir_folder;
-use crate::container_setup::{ContainerSetup, HOSTS_FILE, TERMINATION_FOLDER, config};
+use crate::container_setup::{ContainerSetup, HOSTS_FILE, TERMINATION_FOLDER};
 use crate::files::tree::{disk_usage, walk};
+use crate::logs::folders;
 use crate::pods::observed::{Observed, reported, uid};
 use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
@@ -98,7 +99,7 @@ impl Folders {
             volumes: empty_dirs
                 .map(|volume| (volume.name.clone(), empty_dir_folder(root, uid(pod), &volume.name)))
                 .collect(),
-            logs: PathBuf::from(config::log_directory(root, pod)),
+            logs: setup.settings().logs().path(&folders::name(pod)),
             files: [HOSTS_FILE, TERMINATION_FOLDER].map(|name| pod_folder(root, uid(pod)).join(name)),
         }
     }

@@ -81,6 +81,12 @@ impl Worker {
         };
         self.context.applied.insert(id.clone(), Applied::of(pod, container));
         self.shared.recorder.pod(pod, Some(name), false, "Created", "Container created".to_owned());
+        // Before the start, so that no container runs without its link after a crash of the agent.
+        if let Some(setup) = &self.shared.setup
+            && let Err(error) = setup.link_log(pod, &container_config, &id).await
+        {
+            tracing::warn!(pod = pod.metadata.name, container = name, %error, "failed to create the link to a log");
+        }
         if let Err(error) = runtime.start_container(&id).await {
             // The runtime keeps the container as ended. Its status has the cause, and it counts as a start.
             return Ok(self.cannot_start(pod, name, "RunContainerError", error.description()));
