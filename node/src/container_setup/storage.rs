@@ -645,4 +645,20 @@ mod tests {
         mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
         assert_eq!(["a/b", "d", "a/b/c", "f"].map(|path| folder.join(path).is_dir()), [true, true, false, false]);
     }
+
+    #[tokio::test]
+    async fn a_failed_remote_volume_does_not_prevent_updates_of_the_next_one() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        // The server is rejected after the mount point has been created.
+        let nfs = json!({"server": "-invalid", "path": "/"});
+        let pod = pod(json!([{"name": "first", "nfs": nfs}, {"name": "next", "nfs": nfs}]), json!([]));
+        for made_at in [None, Some(Instant::now())] {
+            let mut state = State { made_at, ..State::default() };
+            let error = setup.ensure_remote(&pod, BTreeMap::new(), &mut state).await.unwrap_err();
+            assert!(error.contains("first"), "{error}");
+            assert_eq!(volume_folder(root.path(), "u1", NFS, "next").exists(), made_at.is_some());
+        }
+    }
 }

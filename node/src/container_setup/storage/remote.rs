@@ -18,25 +18,35 @@ impl ContainerSetup {
         state: &mut State,
     ) -> Result<(), String> {
         let Some(volumes) = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref()) else { return Ok(()) };
+        let mut outcome = Ok(());
         for volume in volumes {
-            let name = volume.name.as_str();
-            match bound.remove(name).or_else(|| inline(pod, volume)) {
-                None => {}
-                Some(Remote::Nfs(source, options)) => {
-                    let target = volume_folder(&self.settings().root, uid(pod), kind(volume), name);
-                    nfs::mount(&source, &options, &target).await.map_err(|error| of_volume(name, error.to_string()))?;
-                }
-                Some(Remote::Csi(mut found)) => {
-                    if super::is_read_only(volume) {
-                        found.source.read_only = Some(true);
-                    }
-                    let published = self.csi.set_up(pod, name, &found, state.published.contains(name)).await;
-                    published.map_err(|error| of_volume(name, error))?;
-                    state.published.insert(name.to_owned());
-                }
+            let Some(source) = bound.remove(&volume.name).or_else(|| inline(pod, volume)) else { continue };
+            let mounted = self.mount_remote(pod, volume, source, state).await;
+            outcome = outcome.and(mounted.map_err(|error| of_volume(&volume.name, error)));
+            // A new pod cannot start anyway, and each attempt can take minutes. A running one needs the updates of the others.
+            if outcome.is_err() && !state.is_made() {
+                break;
             }
         }
-        Ok(())
+        outcome
+    }
+
+    async fn mount_remote(&self, pod: &Pod, volume: &Volume, source: Remote, state: &mut State) -> Result<(), String> {
+        let name = volume.name.as_str();
+        match source {
+            Remote::Nfs(source, options) => {
+                let target = volume_folder(&self.settings().root, uid(pod), kind(volume), name);
+                nfs::mount(&source, &options, &target).await.map_err(|error| error.to_string())
+            }
+            Remote::Csi(mut found) => {
+                if super::is_read_only(volume) {
+                    found.source.read_only = Some(true);
+                }
+                self.csi.set_up(pod, name, &found, state.published.contains(name)).await?;
+                state.published.insert(name.to_owned());
+                Ok(())
+            }
+        }
     }
 }
 
