@@ -130,7 +130,7 @@ impl Discovery {
     ///
     /// # Errors
     /// 406 if the client accepts no media type of objects.
-    pub fn answer(&self, path: &str, headers: &HeaderMap) -> Result<Option<Response<Body>>, Status> {
+    pub fn reply(&self, path: &str, headers: &HeaderMap) -> Result<Option<Response<Body>>, Status> {
         if let Some(Document { bytes, etag, media_type }) =
             self.aggregated.get(path).filter(|_| wants_aggregated(headers))
         {

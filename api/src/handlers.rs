@@ -3,7 +3,6 @@
 //! A handler reads the request, calls the registry or storage, and writes the response; it makes no decisions about
 //! objects. Objects that are only read are never parsed: their bytes are copied into the response.
 
-mod answer;
 mod apply;
 mod body;
 mod computed;
@@ -25,6 +24,7 @@ mod pieces;
 pub mod pretty;
 mod protobuf;
 mod proxy;
+mod reply;
 mod resource_metrics;
 mod reviews;
 mod selectors;
@@ -119,14 +119,14 @@ impl Handlers {
         if !self.serves(cx) && info.group().contains('.') {
             // The client may know of a definition that has not reached this server yet.
             if let Err(status) = self.registry.load_definitions().boxed().await {
-                return refuse(info.query(), &head.headers, &status);
+                return reject(info.query(), &head.headers, &status);
             }
             cx.renew_snapshot(&self.registry);
         }
         let Some(kind) = cx.kind(&self.registry) else {
             let known = cx.snapshot(&self.registry).kinds().iter().any(|kind| kind.info.group == info.group());
             return if known {
-                refuse(info.query(), &head.headers, &Status::unknown_resource())
+                reject(info.query(), &head.headers, &Status::unknown_resource())
             } else {
                 page_not_found()
             };
@@ -170,7 +170,7 @@ impl Handlers {
         }
         match outcome {
             Ok(response) => response,
-            Err(status) => refuse(info.query(), &head.headers, &status),
+            Err(status) => reject(info.query(), &head.headers, &status),
         }
     }
 }
@@ -353,7 +353,7 @@ impl Call<'_> {
 }
 
 /// An error response in a media type that the client accepts.
-pub(crate) fn refuse(query: &Query, headers: &HeaderMap, status: &Status) -> Response<Body> {
+pub(crate) fn reject(query: &Query, headers: &HeaderMap, status: &Status) -> Response<Body> {
     let mut response = respond::status(status);
     let json = status.to_json();
     let pretty = pretty::wanted(query, headers);

@@ -131,7 +131,7 @@ impl Health {
 
     /// The response to a path of [`Self::paths`], or `None` for other paths. A trailing slash makes it another path, as in
     /// kube-apiserver.
-    pub async fn answer(&self, path: &str, query: &Query) -> Option<Response<Body>> {
+    pub async fn reply(&self, path: &str, query: &Query) -> Option<Response<Body>> {
         let mut segments = path.strip_prefix('/')?.splitn(2, '/');
         let root = match segments.next()? {
             "healthz" => Root::Healthz,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     async fn ask(health: &Health, path: &str, query: &str) -> (u16, String) {
-        let response = health.answer(path, &Query::parse(query)).await.expect("a path of health");
+        let response = health.reply(path, &Query::parse(query)).await.expect("a path of health");
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("in memory").to_bytes();
         (code, String::from_utf8(bytes.to_vec()).expect("text"))
@@ -293,9 +293,9 @@ mod tests {
             let (code, text) = ask(&health, path, query).await;
             assert_eq!((code, text.as_str()), want, "{path}?{query}");
         }
-        assert!(health.answer("/livez/shutdown", &Query::default()).await.is_none(), "livez does not run this check");
+        assert!(health.reply("/livez/shutdown", &Query::default()).await.is_none(), "livez does not run this check");
         for path in ["/livezz", "/livez/", "/livez/etcd/", "//livez"] {
-            assert!(health.answer(path, &Query::default()).await.is_none(), "{path}");
+            assert!(health.reply(path, &Query::default()).await.is_none(), "{path}");
         }
     }
 }

@@ -112,7 +112,7 @@ impl OpenApi {
     }
 
     /// Responds to a path below `/openapi/`.
-    pub fn answer(&self, path: &str, query: &Query, headers: &HeaderMap) -> Option<Response<Body>> {
+    pub fn reply(&self, path: &str, query: &Query, headers: &HeaderMap) -> Option<Response<Body>> {
         if path == "/openapi/v3" {
             // kube-apiserver sends the index as plain text.
             return Some(respond::with_type(StatusCode::OK, respond::TEXT, self.index()));
@@ -135,7 +135,7 @@ impl OpenApi {
             response.headers_mut().insert(LOCATION, to);
             return Some(response);
         }
-        let mut response = document.answer(headers, respond::JSON);
+        let mut response = document.reply(headers, respond::JSON);
         let headers = response.headers_mut();
         if asked.is_some() {
             let until = jiff::Timestamp::try_from(SystemTime::now() + Duration::from_secs(IMMUTABLE_SECONDS));
@@ -159,11 +159,11 @@ impl OpenApi {
         if accepts(headers, |media_type| openapi_v2::PROTOBUF_MEDIA_TYPES.contains(&media_type)) {
             let document =
                 self.v2_protobuf.get_or_init(|| Document::new(&openapi_v2::to_protobuf("Kubernetes", "1.37", all)));
-            return document.answer(headers, HeaderValue::from_static(openapi_v2::PROTOBUF_MEDIA_TYPES[1]));
+            return document.reply(headers, HeaderValue::from_static(openapi_v2::PROTOBUF_MEDIA_TYPES[1]));
         }
         if takes_json(headers) {
             let document = self.v2_json.get_or_init(|| Document::new(&openapi_v2::to_json("Kubernetes", "1.37", all)));
-            return document.answer(headers, respond::JSON);
+            return document.reply(headers, respond::JSON);
         }
         not_acceptable()
     }
@@ -209,7 +209,7 @@ impl Document {
         Bytes::from(content)
     }
 
-    fn answer(&self, headers: &HeaderMap, media_type: HeaderValue) -> Response<Body> {
+    fn reply(&self, headers: &HeaderMap, media_type: HeaderValue) -> Response<Body> {
         let mut response = if compress::wanted(headers) {
             let mut response = respond::tagged(headers, &self.etag, media_type, self.gzip.clone());
             response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));

@@ -134,15 +134,15 @@ pub(crate) fn claim(
 
 /// The ids of this member in a directory that exists.
 fn owner(config: &Config, found: &Record) -> Result<Identity, StartError> {
-    let refused = |found, expected| Err(StartError::DataDirOfOther { path: config.data_dir.clone(), found, expected });
+    let rejected = |found, expected| Err(StartError::DataDirOfOther { path: config.data_dir.clone(), found, expected });
     let derived = identity::derive(config, found.restore_id);
     match (found.identity, &found.name) {
         (None, _) => Ok(derived),
         (Some(identity), Some(name)) if *name == config.name => Ok(identity),
-        (Some(_), Some(name)) => refused(format!("member {name:?}"), format!("member {:?}", config.name)),
+        (Some(_), Some(name)) => rejected(format!("member {name:?}"), format!("member {:?}", config.name)),
         // Written by a release whose members could not change.
         (Some(identity), None) if identity == derived => Ok(identity),
-        (Some(identity), None) => refused(identity.to_string(), derived.to_string()),
+        (Some(identity), None) => rejected(identity.to_string(), derived.to_string()),
     }
 }
 

@@ -35,7 +35,7 @@ pub use yaml_list::YamlList;
 pub const NESTING_DEPTH_MAX: usize = 120;
 
 /// Maximum number of errors about duplicate and unknown fields that are reported for one request, as in kube-apiserver.
-pub const COMPLAINTS_MAX: usize = 100;
+pub const PROBLEMS_MAX: usize = 100;
 
 /// Maximum number of bytes of a body that an error message shows.
 const SUMMARY_BYTES_MAX: usize = 30;
@@ -86,7 +86,7 @@ pub enum DecodeError {
 pub struct Decoded {
     /// The JSON value. For a duplicate field it has the last value.
     pub value: Value,
-    /// One error for each duplicate field, in document order and at most [`COMPLAINTS_MAX`], with the message of
+    /// One error for each duplicate field, in document order and at most [`PROBLEMS_MAX`], with the message of
     /// kube-apiserver's strict decoder.
     pub duplicates: Vec<String>,
     /// Approximate memory that the value uses.

@@ -22,10 +22,10 @@ pub use other::{
 pub use qualified::{is_label_value, is_qualified_name};
 
 /// Error messages about a value; empty if it is valid.
-pub type Complaints = Vec<String>;
+pub type Problems = Vec<String>;
 
 /// Checks a name. The flag is true if the name is only a prefix (a `generateName`).
-pub type NameCheck = fn(&str, bool) -> Complaints;
+pub type NameCheck = fn(&str, bool) -> Problems;
 
 /// An error message with a regular expression and examples, formatted as in apimachinery.
 pub fn regex_error(message: &str, regex: &str, examples: &[&str]) -> String {
@@ -45,10 +45,10 @@ fn mask_trailing_dash(name: &str) -> String {
 }
 
 /// Checks the name of a kind.
-pub fn is_kind(kind: &str) -> Complaints {
+pub fn is_kind(kind: &str) -> Problems {
     match is_dns1035_label(&kind.to_ascii_lowercase()) {
-        complaints if complaints.is_empty() => complaints,
-        complaints => vec![format!("may have mixed case, but should otherwise match: {}", complaints.join(","))],
+        problems if problems.is_empty() => problems,
+        problems => vec![format!("may have mixed case, but should otherwise match: {}", problems.join(","))],
     }
 }
 

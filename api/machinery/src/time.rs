@@ -43,23 +43,23 @@ pub fn parse_as(text: &str, layout: Layout) -> Option<Timestamp> {
 /// The message of Go's `time.Parse` for an invalid timestamp.
 pub fn parse_error(text: &str, layout: Layout) -> String {
     let quoted = quote(text);
-    match complaint(text, layout) {
-        Complaint::Part { rest, part } => {
+    match problem(text, layout) {
+        Problem::Part { rest, part } => {
             format!("parsing time {quoted} as {}: cannot parse {} as {}", quote(layout.go()), quote(rest), quote(part))
         }
-        Complaint::Range(what) => format!("parsing time {quoted}: {what} out of range"),
-        Complaint::Extra(rest) => format!("parsing time {quoted}: extra text: {}", quote(rest)),
+        Problem::Range(what) => format!("parsing time {quoted}: {what} out of range"),
+        Problem::Extra(rest) => format!("parsing time {quoted}: extra text: {}", quote(rest)),
     }
 }
 
-enum Complaint<'a> {
+enum Problem<'a> {
     Part { rest: &'a str, part: &'static str },
     Range(&'static str),
     Extra(&'a str),
 }
 
 /// Finds the first error of a timestamp in the same order as Go.
-fn complaint(text: &str, layout: Layout) -> Complaint<'_> {
+fn problem(text: &str, layout: Layout) -> Problem<'_> {
     // Part of the layout, number of digits, valid range and name.
     const PARTS: [(&str, usize, std::ops::RangeInclusive<u32>, &str); 6] = [
         ("2006", 4, 0..=9999, "year"),
@@ -74,44 +74,44 @@ fn complaint(text: &str, layout: Layout) -> Complaint<'_> {
     for (index, (part, digits, range, name)) in PARTS.into_iter().enumerate() {
         let number = rest.get(..digits).filter(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
         let Some(number) = number.and_then(|number| number.parse().ok()) else {
-            return Complaint::Part { rest, part };
+            return Problem::Part { rest, part };
         };
         if !range.contains(&number) {
-            return Complaint::Range(name);
+            return Problem::Range(name);
         }
         rest = &rest[digits..];
         if let Some(between) = BETWEEN.get(index) {
             match rest.strip_prefix(between) {
                 Some(after) => rest = after,
-                None => return Complaint::Part { rest, part: between },
+                None => return Problem::Part { rest, part: between },
             }
         }
     }
     if layout == Layout::Micros {
         match parse_micros(rest) {
             Ok(after) => rest = after,
-            Err(complaint) => return complaint,
+            Err(problem) => return problem,
         }
     } else if let Some(fraction) = rest.strip_prefix('.') {
         rest = fraction.trim_start_matches(|c: char| c.is_ascii_digit());
     }
     match (rest.strip_prefix('Z'), rest.as_bytes()) {
-        (Some(""), _) => Complaint::Range("day"),
-        (Some(after), _) => Complaint::Extra(after),
-        (None, [b'+' | b'-', _, _, b':', _, _, ..]) if rest.len() > 6 => Complaint::Extra(&rest[6..]),
-        _ => Complaint::Part { rest, part: "Z07:00" },
+        (Some(""), _) => Problem::Range("day"),
+        (Some(after), _) => Problem::Extra(after),
+        (None, [b'+' | b'-', _, _, b':', _, _, ..]) if rest.len() > 6 => Problem::Extra(&rest[6..]),
+        _ => Problem::Part { rest, part: "Z07:00" },
     }
 }
 
 /// Checks that the text begins with six digits of a second, and returns the rest if it can be a time zone.
-fn parse_micros(rest: &str) -> Result<&str, Complaint<'_>> {
+fn parse_micros(rest: &str) -> Result<&str, Problem<'_>> {
     let digits = rest.strip_prefix('.').and_then(|fraction| fraction.get(..6));
     match digits {
         Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => match &rest[7..] {
             zone if zone.starts_with(['Z', '+', '-']) => Ok(zone),
-            rest => Err(Complaint::Part { rest, part: "Z07:00" }),
+            rest => Err(Problem::Part { rest, part: "Z07:00" }),
         },
-        _ => Err(Complaint::Part { rest, part: ".000000" }),
+        _ => Err(Problem::Part { rest, part: ".000000" }),
     }
 }
 

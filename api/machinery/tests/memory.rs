@@ -1,7 +1,7 @@
 //! Peak memory of decoding malicious bodies and patches, measured at the allocator. This program has only one test, because
 //! the measurement covers the whole process.
 
-use api_machinery::codec::{self, COMPLAINTS_MAX, DECODED_BYTES_MAX, DecodeError, Format};
+use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError, Format, PROBLEMS_MAX};
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::patch::{Patch, PatchType};
 use api_machinery::schema::{FieldValidation, Schema, decode_body, decode_protobuf};
@@ -55,7 +55,7 @@ fn duplicates() {
     let pairs: String = (0..10_000).map(|number| format!("\"{number}\":0,\"{number}\":0,")).collect();
     let body = format!("{{\"{}\":{{{pairs}\"a\":0}}}}", "x".repeat(64 * 1024));
     let (decoded, bytes) = peak(|| codec::decode(Format::Json, body.as_bytes()).expect("valid JSON"));
-    assert_eq!(decoded.duplicates.len(), COMPLAINTS_MAX);
+    assert_eq!(decoded.duplicates.len(), PROBLEMS_MAX);
     assert!(bytes < 16 * body.len(), "{bytes} bytes for a body of {}", body.len());
 }
 
@@ -102,8 +102,9 @@ fn protobuf() {
     };
     let kind = [field(1, b"v1"), field(2, b"Pod")].concat();
     let body = [b"k8s\0".to_vec(), field(1, &kind), field(2, &field(2, &spec))].concat();
-    let (refused, bytes) = peak(|| decode_protobuf(Schema::built_in(), &body, &pod(), FieldValidation::Warn).map(drop));
-    assert_eq!(refused.map_err(|status| status.code), Err(413));
+    let (rejected, bytes) =
+        peak(|| decode_protobuf(Schema::built_in(), &body, &pod(), FieldValidation::Warn).map(drop));
+    assert_eq!(rejected.map_err(|status| status.code), Err(413));
     assert!(bytes < PEAK_BYTES_MAX, "{bytes} bytes");
 }
 
@@ -114,9 +115,9 @@ fn json_patches() {
         (0..30).map(|number| json!({"op": "copy", "from": "/list", "path": format!("/{number}")})).collect();
     let patch = Patch::parse(PatchType::Json, &codec::encode(&copies.into())).expect("a patch");
     let kind = GroupVersionKind::new("", "v1", "ConfigMap");
-    let (refused, bytes): (Result<Value, Status>, usize) =
+    let (rejected, bytes): (Result<Value, Status>, usize) =
         peak(|| patch.apply_unchecked(Schema::built_in(), &original, &kind));
-    assert_eq!(refused.map_err(|status| status.code), Err(422), "what is copied is larger in memory than as JSON");
+    assert_eq!(rejected.map_err(|status| status.code), Err(422), "what is copied is larger in memory than as JSON");
     assert!(bytes < PEAK_BYTES_MAX, "{bytes} bytes");
 }
 

@@ -30,7 +30,7 @@ pub(super) fn delete_class(kind: &Kind, name: &str) -> Result<(), Status> {
 pub(super) async fn create_pod(registry: &Registry, kind: &Kind, pod: &mut Value) -> Result<(), Status> {
     let Some(classes) = registry.kinds().stored("scheduling.k8s.io", "priorityclasses") else { return Ok(()) };
     let name = value::str_or_empty(pod, &["spec", "priorityClassName"]).to_owned();
-    let refuse = |why: String| Status::forbidden(kind.resource(), super::name_of(pod), why);
+    let reject = |why: String| Status::forbidden(kind.resource(), super::name_of(pod), why);
     let class = if name.is_empty() {
         default_class(classes).await?
     } else {
@@ -38,14 +38,14 @@ pub(super) async fn create_pod(registry: &Registry, kind: &Kind, pod: &mut Value
         match classes.store()?.get(None, &name, ReadRevision::Any).await {
             Ok(stored) => Some(read(&stored.decode().map_err(fail)?)),
             Err(StorageError::NotFound { .. }) => {
-                return Err(refuse(format!("no PriorityClass with name {name} was found")));
+                return Err(reject(format!("no PriorityClass with name {name} was found")));
             }
             Err(error) => return Err(fail(error)),
         }
     };
     let class = class.unwrap_or(Class { name: String::new(), priority: 0, preemption: PREEMPT_LOWER.to_owned() });
     if let Some(wanted) = value::i64_at(pod, &["spec", "priority"]).filter(|wanted| *wanted != class.priority) {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "the integer value of priority ({wanted}) must not be provided in pod spec; priority admission controller \
              computed {} from the given PriorityClass name",
             class.priority
@@ -53,7 +53,7 @@ pub(super) async fn create_pod(registry: &Registry, kind: &Kind, pod: &mut Value
     }
     match value::str_at(pod, &["spec", "preemptionPolicy"]) {
         Some(wanted) if wanted != class.preemption => {
-            return Err(refuse(format!(
+            return Err(reject(format!(
                 "the string value of PreemptionPolicy ({wanted}) must not be provided in pod spec; priority admission \
                  controller computed {} from the given PriorityClass name",
                 class.preemption

@@ -11,18 +11,17 @@ use serde_json::{Map, Value};
 const MERGED_MAX: usize = 100;
 
 pub(super) async fn create(registry: &Registry, kind: &Kind, pod: &mut Value) -> Result<(), Status> {
-    let class = match value::str_at(pod, &["spec", "runtimeClassName"]) {
-        Some(name) => Some(
-            find(registry, name)
-                .await?
-                .ok_or_else(|| refusal(kind, pod, format!("pod rejected: RuntimeClass {} not found", quote(name))))?,
-        ),
-        None => None,
-    };
-    apply(pod, &class.unwrap_or_default()).map_err(|why| refusal(kind, pod, why))
+    let class =
+        match value::str_at(pod, &["spec", "runtimeClassName"]) {
+            Some(name) => Some(find(registry, name).await?.ok_or_else(|| {
+                rejection(kind, pod, format!("pod rejected: RuntimeClass {} not found", quote(name)))
+            })?),
+            None => None,
+        };
+    apply(pod, &class.unwrap_or_default()).map_err(|why| rejection(kind, pod, why))
 }
 
-fn refusal(kind: &Kind, pod: &Value, why: String) -> Status {
+fn rejection(kind: &Kind, pod: &Value, why: String) -> Status {
     Status::forbidden(kind.resource(), super::name_of(pod), why)
 }
 
@@ -147,8 +146,8 @@ mod tests {
             (json!({"overhead": {"cpu": "1"}}), &class, "pod rejected: Pod's Overhead doesn't match"),
             (json!({"overhead": {"cpu": "1"}}), &Value::Null, "pod rejected: Pod Overhead set without corresponding"),
         ] {
-            let refused = apply(&mut json!({ "spec": spec }), class).expect_err("it does not fit");
-            assert!(refused.starts_with(wanted), "{refused}");
+            let rejected = apply(&mut json!({ "spec": spec }), class).expect_err("it does not fit");
+            assert!(rejected.starts_with(wanted), "{rejected}");
         }
     }
 

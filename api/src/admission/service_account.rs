@@ -98,12 +98,12 @@ async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Value, Str
 /// Validates a mirror pod, which represents a static pod in the API. It must not get permissions that the static pod does
 /// not have.
 fn check_mirror(kind: &Kind, pod: &Value) -> Result<(), Status> {
-    let refuse = |why: &str| Err(Status::forbidden(kind.resource(), super::name_of(pod), why));
+    let reject = |why: &str| Err(Status::forbidden(kind.resource(), super::name_of(pod), why));
     if !value::str_or_empty(pod, &["spec", "serviceAccountName"]).is_empty() {
-        return refuse("a mirror pod may not reference service accounts");
+        return reject("a mirror pod may not reference service accounts");
     }
     if references(pod).iter().any(|(kind, _)| *kind == Referenced::Secret) {
-        return refuse("a mirror pod may not reference secrets");
+        return reject("a mirror pod may not reference secrets");
     }
     let projects_token = value::items_at(pod, &["spec", "volumes"]).iter().any(|volume| {
         value::items_at(volume, &["projected", "sources"])
@@ -111,7 +111,7 @@ fn check_mirror(kind: &Kind, pod: &Value) -> Result<(), Status> {
             .any(|source| source.get("serviceAccountToken").is_some())
     });
     if projects_token {
-        return refuse("a mirror pod may not use ServiceAccountToken volume projections");
+        return reject("a mirror pod may not use ServiceAccountToken volume projections");
     }
     Ok(())
 }

@@ -30,13 +30,13 @@ pub(super) async fn check_resize(registry: &Registry, kind: &Kind, new: &Value, 
     if size(new).unwrap_or(Quantity::ZERO) <= size(old).unwrap_or(Quantity::ZERO) {
         return Ok(());
     }
-    let refuse = |why| Err(Status::forbidden(kind.resource(), super::name_of(new), why));
+    let reject = |why| Err(Status::forbidden(kind.resource(), super::name_of(new), why));
     if str_or_empty(old, &["status", "phase"]) != "Bound" {
-        return refuse("Only bound persistent volume claims can be expanded");
+        return reject("Only bound persistent volume claims can be expanded");
     }
     let class = storage_class(new);
     if class.is_empty() || class != storage_class(old) || !can_expand(registry, class).await {
-        return refuse(
+        return reject(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
         );
     }

@@ -60,7 +60,7 @@ fn accept(value: &'static str) -> HeaderMap {
 }
 
 async fn get(path: &str, headers: &HeaderMap) -> Value {
-    let response = discovery().answer(path, headers).expect("acceptable").expect("a document");
+    let response = discovery().reply(path, headers).expect("acceptable").expect("a document");
     let bytes = response.into_body().collect().await.expect("in memory").to_bytes();
     serde_json::from_slice(&bytes).expect("JSON")
 }
@@ -91,7 +91,7 @@ async fn legacy_discovery_lists_the_served_resources_with_their_verbs() {
     let reviews = get("/apis/authentication.k8s.io/v1", &none).await;
     assert_eq!(reviews["resources"][0]["verbs"], json!(["create"]));
     assert_eq!(reviews["resources"][0]["storageVersionHash"], Value::Null);
-    assert!(discovery().answer("/apis/batch", &none).expect("acceptable").is_none());
+    assert!(discovery().reply("/apis/batch", &none).expect("acceptable").is_none());
 }
 
 // proves: AM-42
@@ -116,17 +116,17 @@ async fn aggregated_discovery_has_all_groups_in_one_document() {
 #[test]
 fn a_client_that_has_the_document_gets_304() {
     let kubectl = accept("application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
-    let first = discovery().answer("/apis", &kubectl).expect("acceptable").expect("a document");
+    let first = discovery().reply("/apis", &kubectl).expect("acceptable").expect("a document");
     let mut again = kubectl.clone();
     again.insert(::http::header::IF_NONE_MATCH, first.headers()[::http::header::ETAG].clone());
-    assert_eq!(discovery().answer("/apis", &again).expect("acceptable").expect("a document").status(), 304);
+    assert_eq!(discovery().reply("/apis", &again).expect("acceptable").expect("a document").status(), 304);
 }
 
 #[tokio::test]
 async fn fields_have_the_same_order_as_in_kube_apiserver() {
     let discovery = discovery();
     let text = async |path: &str| {
-        let response = discovery.answer(path, &HeaderMap::new()).expect("acceptable").expect("a document");
+        let response = discovery.reply(path, &HeaderMap::new()).expect("acceptable").expect("a document");
         String::from_utf8(response.into_body().collect().await.expect("in memory").to_bytes().to_vec()).expect("text")
     };
     assert_eq!(
@@ -148,7 +148,7 @@ async fn fields_have_the_same_order_as_in_kube_apiserver() {
 #[tokio::test]
 async fn documents_are_served_as_json_or_yaml_and_other_media_types_get_406() {
     let ask = async |path: &str, text: &'static str| {
-        let response = discovery().answer(path, &accept(text)).map_err(|status| status.message)?.expect("a document");
+        let response = discovery().reply(path, &accept(text)).map_err(|status| status.message)?.expect("a document");
         let media_type = response.headers()[::http::header::CONTENT_TYPE].to_str().expect("text").to_owned();
         let bytes = response.into_body().collect().await.expect("in memory").to_bytes();
         Ok::<_, String>((media_type, String::from_utf8_lossy(&bytes).into_owned()))

@@ -36,16 +36,16 @@ impl Call<'_> {
         let path = format!("/containerLogs/{}/{}/{container}{query}", self.namespace(), self.name());
         // The kubelet of Kubernetes responds when it has the first line, which can take any time if it follows the log.
         let response_time = (self.query().flag("follow") != Some(true)).then_some(RESPONSE_TIMEOUT);
-        let answer = self.kubelets()?.get(&kubelet, &path, response_time).await;
+        let reply = self.kubelets()?.get(&kubelet, &path, response_time).await;
         // kube-apiserver returns these errors unchanged, without a reason.
-        let answer = answer.map_err(|error| Status::failure(500, "", format!("Get \"{path}\": {error}")))?;
-        if !(200..=206).contains(&answer.status().as_u16()) {
-            return Err(self.refusal(answer).await);
+        let reply = reply.map_err(|error| Status::failure(500, "", format!("Get \"{path}\": {error}")))?;
+        if !(200..=206).contains(&reply.status().as_u16()) {
+            return Err(self.rejection(reply).await);
         }
         if self.wants_websocket() {
-            return self.log_over_websocket(Body::boxed(answer.into_body()));
+            return self.log_over_websocket(Body::boxed(reply.into_body()));
         }
-        let mut response = respond::with_body(StatusCode::OK, Body::boxed(answer.into_body()));
+        let mut response = respond::with_body(StatusCode::OK, Body::boxed(reply.into_body()));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         Ok(response)
     }
@@ -79,9 +79,9 @@ impl Call<'_> {
     }
 
     /// Converts a kubelet's error response to a Status. Redirects are errors too.
-    async fn refusal(&self, answer: Response<client::Body>) -> Status {
-        let code = answer.status().as_u16();
-        let text = error_text(answer).await;
+    async fn rejection(&self, reply: Response<client::Body>) -> Status {
+        let code = reply.status().as_u16();
+        let text = error_text(reply).await;
         match code {
             500 => Status::internal_error(text),
             400 => Status::bad_request(text),
@@ -108,10 +108,10 @@ impl Call<'_> {
             ("tailLines", 0, "must be greater than or equal to 0"),
             ("limitBytes", 1, "must be greater than 0"),
         ];
-        for (name, least, complaint) in numbers {
+        for (name, least, problem) in numbers {
             if let Some(number) = query.number(name)? {
                 if number < least {
-                    errors.push(Error::invalid(&Path::root(name), number, complaint));
+                    errors.push(Error::invalid(&Path::root(name), number, problem));
                 }
                 add(name, &number.to_string());
             }

@@ -343,17 +343,17 @@ mod tests {
             output(&[(ACCEPT, accept.parse().expect("a header"))].into_iter().collect()).and_then(stream)
         };
         assert_eq!(ask("application/json;stream=watch, application/yaml"), Ok(Output::JSON));
-        let refused = |accept| ask(accept).expect_err("it is refused").message;
+        let rejected = |accept| ask(accept).expect_err("it is refused").message;
         for accept in ["application/yaml", "application/yaml, application/json"] {
             assert_eq!(
-                refused(accept),
+                rejected(accept),
                 "only the following media types are accepted: application/json;stream=watch, \
                  application/vnd.kubernetes.protobuf;stream=watch"
             );
         }
         let all = "only the following media types are accepted: application/json, application/yaml, \
             application/vnd.kubernetes.protobuf";
-        assert_eq!(refused("application/json;stream=foo"), all);
+        assert_eq!(rejected("application/json;stream=foo"), all);
     }
 
     #[test]

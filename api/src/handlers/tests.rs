@@ -58,20 +58,20 @@ struct Server {
 }
 
 #[derive(Debug)]
-struct Answer {
+struct Reply {
     code: u16,
     headers: HeaderMap,
     bytes: Bytes,
     warnings: Vec<String>,
 }
 
-impl Answer {
+impl Reply {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_else(|error| panic!("{error}: {:?}", self.bytes))
     }
 
     /// Code, reason and message of a Status.
-    fn refusal(&self) -> (u16, String, String) {
+    fn rejection(&self) -> (u16, String, String) {
         let status = self.json();
         assert_eq!(status["kind"], "Status", "{status}");
         assert_eq!(status["code"], self.code);
@@ -136,39 +136,39 @@ impl Server {
         (response, cx.take_warnings())
     }
 
-    async fn send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Answer {
+    async fn send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Reply {
         let (response, warnings) = self.open(method, path, headers, body.into()).await;
         let (head, body) = response.into_parts();
         let bytes = body.collect().await.expect("a body").to_bytes();
-        Answer { code: head.status.as_u16(), headers: head.headers, bytes, warnings }
+        Reply { code: head.status.as_u16(), headers: head.headers, bytes, warnings }
     }
 
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> Reply {
         self.send(Method::GET, path, &[], "").await
     }
 
-    async fn get_as(&self, path: &str, accept: &str) -> Answer {
+    async fn get_as(&self, path: &str, accept: &str) -> Reply {
         self.send(Method::GET, path, &[("accept", accept)], "").await
     }
 
-    async fn post(&self, path: &str, body: &Value) -> Answer {
+    async fn post(&self, path: &str, body: &Value) -> Reply {
         self.send(Method::POST, path, &[("content-type", "application/json")], body.to_string()).await
     }
 
-    async fn put(&self, path: &str, body: &Value) -> Answer {
+    async fn put(&self, path: &str, body: &Value) -> Reply {
         self.send(Method::PUT, path, &[("content-type", "application/json")], body.to_string()).await
     }
 
-    async fn patch(&self, path: &str, patch_type: &str, body: &Value) -> Answer {
+    async fn patch(&self, path: &str, patch_type: &str, body: &Value) -> Reply {
         let media_type = format!("application/{patch_type}+json");
         self.send(Method::PATCH, path, &[("content-type", &media_type)], body.to_string()).await
     }
 
-    async fn delete(&self, path: &str) -> Answer {
+    async fn delete(&self, path: &str) -> Reply {
         self.send(Method::DELETE, path, &[], "").await
     }
 
-    async fn delete_with(&self, path: &str, options: &Value) -> Answer {
+    async fn delete_with(&self, path: &str, options: &Value) -> Reply {
         self.send(Method::DELETE, path, &[("content-type", "application/json")], options.to_string()).await
     }
 }

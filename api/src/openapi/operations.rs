@@ -20,7 +20,7 @@ pub(super) struct Operation<'a> {
     /// Schema of the request body; `None` for reads.
     pub body: Option<&'a str>,
     /// Schema of the response; `None` for plain text.
-    pub answer: Option<&'a str>,
+    pub reply: Option<&'a str>,
     /// Query parameters: names from [`parameter`].
     pub parameters: &'a [&'a str],
 }
@@ -64,8 +64,8 @@ impl Operation<'_> {
             info.definition.is_none() || !media_type.contains("protobuf") && !media_type.contains("strategic")
         };
         let (group, version, kind) = self.gvk;
-        let mut answers = Map::new();
-        let content = match self.answer {
+        let mut replies = Map::new();
+        let content = match self.reply {
             Some(name) => {
                 let mut types = Map::new();
                 for media_type in ["application/json", "application/vnd.kubernetes.protobuf", "application/yaml"] {
@@ -83,16 +83,16 @@ impl Operation<'_> {
             }
             None => json!({"text/plain": {"schema": {"type": "string"}}}),
         };
-        answers.insert("200".into(), json!({"description": "OK", "content": content}));
+        replies.insert("200".into(), json!({"description": "OK", "content": content}));
         if matches!(self.action, "post" | "put" | "patch") {
-            answers.insert("201".into(), answers["200"].clone());
-            answers["201"]["description"] = "Created".into();
+            replies.insert("201".into(), replies["200"].clone());
+            replies["201"]["description"] = "Created".into();
         }
-        answers.insert("401".into(), json!({"description": "Unauthorized"}));
+        replies.insert("401".into(), json!({"description": "Unauthorized"}));
         let mut value = json!({
             "tags": [self.tag],
             "operationId": self.id,
-            "responses": answers,
+            "responses": replies,
             "x-kubernetes-action": self.action,
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
@@ -139,7 +139,7 @@ pub(super) fn connect(
         _ => (&["delete", "get", "patch", "post", "put"], &[]),
     };
     let operation =
-        |id: &str| Operation { id, action: "connect", tag, gvk, body: None, answer: None, parameters }.to_value(info);
+        |id: &str| Operation { id, action: "connect", tag, gvk, body: None, reply: None, parameters }.to_value(info);
     methods.iter().map(|method| ((*method).to_owned(), operation(&id(method)))).collect()
 }
 

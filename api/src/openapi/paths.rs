@@ -66,21 +66,21 @@ impl<'a> Builder<'a> {
         let id = |verb: &str, suffix: &str| operation_id(verb, info, scope, suffix);
 
         let mut item = Map::new();
-        for (verb, method, action, body, answer, parameters) in [
+        for (verb, method, action, body, reply, parameters) in [
             ("list", "get", "list", None, list.unwrap_or(own), LIST),
             ("create", "post", "post", Some(own), own, WRITE),
             ("deletecollection", "delete", "deletecollection", Some(DELETE_OPTIONS), STATUS, DELETE),
         ] {
             if info.verbs.contains(&verb) {
                 let id = id(if verb == "deletecollection" { "deleteCollection" } else { verb }, "");
-                let operation = Operation { id: &id, action, tag: &tag, gvk, body, answer: Some(answer), parameters };
+                let operation = Operation { id: &id, action, tag: &tag, gvk, body, reply: Some(reply), parameters };
                 item.insert(method.into(), operation.to_value(info));
             }
         }
         self.path(&collection, info, false, item);
 
         let mut item = Map::new();
-        for (verb, method, action, body, answer, parameters) in [
+        for (verb, method, action, body, reply, parameters) in [
             ("get", "get", "get", None, own, &[][..]),
             ("update", "put", "put", Some(own), own, WRITE),
             ("patch", "patch", "patch", Some(PATCH_BODY), own, PATCH),
@@ -88,7 +88,7 @@ impl<'a> Builder<'a> {
         ] {
             if info.verbs.contains(&verb) {
                 let id = id(if verb == "get" { "read" } else { if verb == "update" { "replace" } else { verb } }, "");
-                let operation = Operation { id: &id, action, tag: &tag, gvk, body, answer: Some(answer), parameters };
+                let operation = Operation { id: &id, action, tag: &tag, gvk, body, reply: Some(reply), parameters };
                 item.insert(method.into(), operation.to_value(info));
             }
         }
@@ -97,8 +97,8 @@ impl<'a> Builder<'a> {
 
         if info.namespaced && info.verbs.contains(&"list") {
             let id = format!("list{}{}ForAllNamespaces", camel_tag(info), info.kind);
-            let answer = Some(list.unwrap_or(own));
-            let operation = Operation { id: &id, action: "list", tag: &tag, gvk, body: None, answer, parameters: LIST };
+            let reply = Some(list.unwrap_or(own));
+            let operation = Operation { id: &id, action: "list", tag: &tag, gvk, body: None, reply, parameters: LIST };
             let item = Map::from_iter([("get".to_owned(), operation.to_value(info))]);
             self.paths.insert(format!("/{}/{}", self.root, info.resource), with_common(item, &[]));
         }
@@ -138,8 +138,8 @@ impl<'a> Builder<'a> {
                         other => other,
                     };
                     let id = id(word, &capitalized(subresource.name));
-                    let answer = (!log).then_some(body);
-                    let operation = Operation { id: &id, action, tag: &tag, gvk, body: sent, answer, parameters };
+                    let reply = (!log).then_some(body);
+                    let operation = Operation { id: &id, action, tag: &tag, gvk, body: sent, reply, parameters };
                     item.insert(method.into(), operation.to_value(info));
                 }
             }

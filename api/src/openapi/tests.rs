@@ -15,7 +15,7 @@ async fn json(response: Response<Body>) -> Value {
 
 fn get(openapi: &OpenApi, url: &str, headers: &HeaderMap) -> Response<Body> {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
-    openapi.answer(path, &Query::parse(query), headers).expect("a document")
+    openapi.reply(path, &Query::parse(query), headers).expect("a document")
 }
 
 // proves: AM-44
@@ -32,7 +32,7 @@ async fn the_index_leads_to_documents_that_never_change_under_their_hash() {
     assert_eq!(get(&openapi, &url, &known).status(), 304);
     let moved = get(&openapi, "/openapi/v3/api/v1?hash=OLD", &none);
     assert_eq!((moved.status().as_u16(), moved.headers()[LOCATION].to_str().expect("text")), (301, url.as_str()));
-    assert!(openapi.answer("/openapi/v3/apis/batch/v1", &Query::default(), &none).is_none());
+    assert!(openapi.reply("/openapi/v3/apis/batch/v1", &Query::default(), &none).is_none());
 }
 
 // proves: AM-44

@@ -140,7 +140,7 @@ impl Kind {
             NameRule::Subdomain => names::name_is_dns_subdomain,
             NameRule::Label => names::name_is_dns_label,
             NameRule::PathSegment => names::name_is_path_segment,
-            NameRule::Any => |_, _| names::Complaints::new(),
+            NameRule::Any => |_, _| names::Problems::new(),
         }
     }
 

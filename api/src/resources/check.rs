@@ -24,8 +24,8 @@ pub(crate) const IMMUTABLE: &str = "field is immutable";
 const COMPARED_BYTES_MAX: usize = 256;
 
 /// Adds one Invalid error for each message about `value`.
-pub(crate) fn add_invalid(complaints: names::Complaints, value: &str, path: &Path, errors: &mut ErrorList) {
-    errors.extend(complaints.into_iter().map(|complaint| Error::invalid(path, value, complaint)));
+pub(crate) fn add_invalid(problems: names::Problems, value: &str, path: &Path, errors: &mut ErrorList) {
+    errors.extend(problems.into_iter().map(|problem| Error::invalid(path, value, problem)));
 }
 
 pub(crate) fn dns_label(value: &str, path: &Path, errors: &mut ErrorList) {
@@ -112,7 +112,7 @@ pub(crate) fn required_one_of(value: &str, allowed: &[&str], path: &Path, errors
 }
 
 pub(crate) fn port_number(value: i64, path: &Path, errors: &mut ErrorList) {
-    errors.extend(names::is_port_number(value).into_iter().map(|complaint| Error::invalid(path, value, complaint)));
+    errors.extend(names::is_port_number(value).into_iter().map(|problem| Error::invalid(path, value, problem)));
 }
 
 pub(crate) fn port_name(value: &str, path: &Path, errors: &mut ErrorList) {
@@ -309,7 +309,7 @@ pub(crate) fn immutable_shown(new: &Value, old: &Value, kind: &str, path: &Path,
 mod tests {
     use super::*;
 
-    fn complaints(check: fn(&str, &Path, &mut ErrorList), value: &str) -> String {
+    fn problems(check: fn(&str, &Path, &mut ErrorList), value: &str) -> String {
         let mut errors = ErrorList::new();
         check(value, &Path::root("a"), &mut errors);
         errors.iter().map(|error| error.detail.clone()).collect::<Vec<_>>().join("; ")
@@ -330,11 +330,11 @@ mod tests {
             ("x", invalid),
         ];
         for (value, wanted) in cases {
-            assert_eq!(complaints(ip, value), wanted, "{value}");
+            assert_eq!(problems(ip, value), wanted, "{value}");
         }
-        assert_eq!(complaints(canonical_ip, "2001:DB8::1"), "must be in canonical form (\"2001:db8::1\")");
-        assert_eq!(complaints(canonical_ip, "x"), invalid);
-        assert_eq!(complaints(ordinary_ip, "010.0.0.1"), "", "leading zeros are reported by `ip`");
+        assert_eq!(problems(canonical_ip, "2001:DB8::1"), "must be in canonical form (\"2001:db8::1\")");
+        assert_eq!(problems(canonical_ip, "x"), invalid);
+        assert_eq!(problems(ordinary_ip, "010.0.0.1"), "", "leading zeros are reported by `ip`");
     }
 
     // proves: AM-33
@@ -352,7 +352,7 @@ mod tests {
             ("x", invalid),
         ];
         for (value, wanted) in cases {
-            assert_eq!(complaints(cidr, value), wanted, "{value}");
+            assert_eq!(problems(cidr, value), wanted, "{value}");
         }
     }
 

@@ -211,7 +211,7 @@ impl App {
         let (info, user) = (&cx.info, &*cx.user);
         if let Err(status) = self.blocked.check(info, user, request.headers()) {
             metrics::request(info, Labels::default(), status.http_code(), started.elapsed());
-            return handlers::refuse(info.query(), request.headers(), &status);
+            return handlers::reject(info.query(), request.headers(), &status);
         }
         let permit = self.blocked.permit(info, user, request.headers());
         let labels = self.labels(&cx);
@@ -300,7 +300,7 @@ impl App {
     /// Authorizes the request and runs its handler.
     async fn authorized(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
         let outcome = match authorize::check(&self.authorizer, cx).await {
-            Err(status) => Ok(unsniffed(handlers::refuse(cx.info.query(), request.headers(), &status))),
+            Err(status) => Ok(unsniffed(handlers::reject(cx.info.query(), request.headers(), &status))),
             Ok(()) if cx.info.path() == crate::tunnels::PATH => {
                 self.registry.tunnels.accept(&cx.user, &request.into_parts().0)
             }
@@ -312,7 +312,7 @@ impl App {
             Ok(()) => {
                 let (head, _) = request.into_parts();
                 let found = self.document(cx.snapshot(&self.registry), &cx.info, &head).await;
-                Ok(found.unwrap_or_else(|status| handlers::refuse(cx.info.query(), &head.headers, &status)))
+                Ok(found.unwrap_or_else(|status| handlers::reject(cx.info.query(), &head.headers, &status)))
             }
         };
         let mut response = outcome.unwrap_or_else(|status: Status| respond::status(&status));
@@ -345,7 +345,7 @@ impl App {
             negotiate::admit(headers, produced)?;
         }
         let query = info.query();
-        if let Some(response) = self.health.answer(info.path(), query).await {
+        if let Some(response) = self.health.reply(info.path(), query).await {
             return Ok(response);
         }
         if let Capacity::Fair(fairness) = &self.capacity
@@ -372,11 +372,11 @@ impl App {
                 let turn = Arc::clone(&self.openapi_turn).lock_owned().await;
                 let respond = move || {
                     let _turn = turn;
-                    snapshot.openapi().answer(&path, &query, &headers)
+                    snapshot.openapi().reply(&path, &query, &headers)
                 };
                 tokio::task::spawn_blocking(respond).await.map_err(Status::internal_error)?
             }
-            _ => self.discovery(snapshot).answer(path, headers)?,
+            _ => self.discovery(snapshot).reply(path, headers)?,
         };
         found.map_or_else(|| self.missing_path(snapshot, path), Ok)
     }

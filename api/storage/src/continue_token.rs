@@ -136,9 +136,9 @@ mod tests {
     fn invalid_base64_is_rejected_with_gos_error_message() {
         let key = ContinueKey::new(b"secret");
         for (token, at) in [("x", 0), ("!", 0), ("AAAA?", 4), ("AAAAA", 4)] {
-            let refused = decode(&key, &range(), token).unwrap_err();
+            let rejected = decode(&key, &range(), token).unwrap_err();
             assert_eq!(
-                refused,
+                rejected,
                 format!("continue key is not valid: illegal base64 data at input byte {at}"),
                 "{token}"
             );

@@ -140,7 +140,7 @@ pub enum UpdateError<E> {
     Storage(#[from] StorageError),
     /// The caller's function rejected the current state.
     #[error("{0}")]
-    Refused(E),
+    Rejected(E),
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Extension API servers, and the metrics API.
 
 use crate::backend::{self, UPGRADED, response};
-use crate::client::{Answer, Connection};
+use crate::client::{Connection, Reply};
 use crate::pki::Ca;
 use crate::streams::{add_pod, open};
 use crate::{Server, configured};
@@ -58,7 +58,7 @@ async fn add_service(admin: &mut Connection, name: &str) {
     until_reason(admin, name, "Passed").await;
 }
 
-async fn until(admin: &mut Connection, path: &str, is_done: impl Fn(&Answer) -> bool) -> Answer {
+async fn until(admin: &mut Connection, path: &str, is_done: impl Fn(&Reply) -> bool) -> Reply {
     for _ in 0..2000 {
         let got = admin.get(path).await;
         if is_done(&got) {

@@ -35,9 +35,9 @@ async fn authorization_and_the_list_parse_a_query_in_the_same_way() {
         "fieldSelector=type%3DOpaque%5C,metadata.name%3Dmine",
         "fieldselector=metadata.name%3Dmine",
     ] {
-        let answer = jane.get(&format!("{SECRETS}?{query}")).await;
-        assert!(!answer.text.contains("theirs"), "{query}: {}", answer.text);
-        assert_eq!(answer.code, 403, "{query}: {}", answer.text);
+        let reply = jane.get(&format!("{SECRETS}?{query}")).await;
+        assert!(!reply.text.contains("theirs"), "{query}: {}", reply.text);
+        assert_eq!(reply.code, 403, "{query}: {}", reply.text);
     }
 }
 
@@ -73,6 +73,6 @@ async fn the_first_of_several_impersonation_headers_counts() {
     let mut admin = server.admin().await;
     let review = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let headers = [("content-type", "application/json"), ("impersonate-user", "a"), ("impersonate-user", "b")];
-    let answer = admin.ask(Method::POST, review, &headers, b"{}".to_vec()).await;
-    assert_eq!(answer.json()["status"]["userInfo"]["username"], "a");
+    let reply = admin.ask(Method::POST, review, &headers, b"{}".to_vec()).await;
+    assert_eq!(reply.json()["status"]["userInfo"]["username"], "a");
 }

@@ -32,13 +32,13 @@ pub(crate) enum Connection {
 
 /// A complete response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Reply {
     pub(crate) code: u16,
     pub(crate) headers: http::HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl Reply {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {}", self.text))
     }
@@ -105,7 +105,7 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn ask(&mut self, method: Method, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Answer {
+    pub(crate) async fn ask(&mut self, method: Method, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Reply {
         let mut request = Request::builder().method(method).uri(format!("https://localhost{path}"));
         if matches!(self, Self::One(_)) {
             request = request.header("host", "localhost").uri(path);
@@ -117,14 +117,14 @@ impl Connection {
         let response = self.send(request).await.expect("a response");
         let (head, body) = response.into_parts();
         let bytes = body.collect().await.expect("a body").to_bytes();
-        Answer { code: head.status.as_u16(), headers: head.headers, text: String::from_utf8_lossy(&bytes).into_owned() }
+        Reply { code: head.status.as_u16(), headers: head.headers, text: String::from_utf8_lossy(&bytes).into_owned() }
     }
 
-    pub(crate) async fn get(&mut self, path: &str) -> Answer {
+    pub(crate) async fn get(&mut self, path: &str) -> Reply {
         self.ask(Method::GET, path, &[], Vec::new()).await
     }
 
-    pub(crate) async fn post(&mut self, path: &str, body: Value) -> Answer {
+    pub(crate) async fn post(&mut self, path: &str, body: Value) -> Reply {
         let headers = [("content-type", "application/json")];
         self.ask(Method::POST, path, &headers, body.to_string().into_bytes()).await
     }

@@ -1,7 +1,7 @@
 //! API Priority and Fairness, and requests that an administrator blocks, with the stored objects that configure them.
 
 use crate::attacks::slow::{self, Sender};
-use crate::client::{Answer, Connection};
+use crate::client::{Connection, Reply};
 use crate::gate::Gate;
 use crate::pki::Identity;
 use crate::{Server, config_map, json, server, server_on};
@@ -37,11 +37,11 @@ async fn uid(admin: &mut Connection, path: &str) -> String {
 }
 
 /// Repeats a GET until the response meets the condition.
-async fn until(connection: &mut Connection, path: &str, is_expected: impl Fn(&Answer) -> bool) -> Answer {
+async fn until(connection: &mut Connection, path: &str, is_expected: impl Fn(&Reply) -> bool) -> Reply {
     loop {
-        let answer = connection.get(path).await;
-        if is_expected(&answer) {
-            return answer;
+        let reply = connection.get(path).await;
+        if is_expected(&reply) {
+            return reply;
         }
     }
 }
@@ -56,9 +56,9 @@ async fn limit(server: &Server, identity: &Identity, user: &str, response: Value
     assert_eq!(schema.code, 201, "{}", schema.text);
     let (schema, level) = (schema.json()["metadata"]["uid"].clone(), level.json()["metadata"]["uid"].clone());
     let mut client = server.dial(Some(identity)).connect(server.address).await;
-    until(&mut client, "/api", |answer| {
-        answer.headers[FLOW_SCHEMA_UID] == schema.as_str().expect("a uid")
-            && answer.headers[PRIORITY_LEVEL_UID] == level.as_str().expect("a uid")
+    until(&mut client, "/api", |reply| {
+        reply.headers[FLOW_SCHEMA_UID] == schema.as_str().expect("a uid")
+            && reply.headers[PRIORITY_LEVEL_UID] == level.as_str().expect("a uid")
     })
     .await;
 }
@@ -80,8 +80,8 @@ async fn responses_name_the_flow_schema_and_the_priority_level() {
         let schema = uid(&mut admin, &format!("flowschemas/{schema}")).await;
         let level = uid(&mut admin, &format!("prioritylevelconfigurations/{level}")).await;
         let client = if is_admin { &mut admin } else { &mut jane };
-        let answer = until(client, "/api", |answer| answer.headers[FLOW_SCHEMA_UID] == schema).await;
-        assert_eq!(answer.headers[PRIORITY_LEVEL_UID], level);
+        let reply = until(client, "/api", |reply| reply.headers[FLOW_SCHEMA_UID] == schema).await;
+        assert_eq!(reply.headers[PRIORITY_LEVEL_UID], level);
     }
 }
 
@@ -115,7 +115,7 @@ async fn a_full_priority_level_rejects_requests_and_others_are_not_affected() {
                       reason=\"concurrency-limit\"} 1";
     assert!(metrics.contains(rejections), "{metrics}");
     store.set_open(true);
-    until(&mut next, "/api", |answer| answer.code == 200).await;
+    until(&mut next, "/api", |reply| reply.code == 200).await;
 }
 
 // proves: OP-01
@@ -137,7 +137,7 @@ async fn requests_wait_in_queues_that_administrators_can_read() {
     };
     let observed = async {
         let levels = format!("{folder}/dump_priority_levels");
-        let busy = until(&mut admin, &levels, |answer| row(&answer.text, "small")[0][4..6] == ["2", "3"]).await;
+        let busy = until(&mut admin, &levels, |reply| row(&reply.text, "small")[0][4..6] == ["2", "3"]).await;
         assert!(busy.text.starts_with("PriorityLevelName, ActiveQueues, IsIdle, IsQuiescing, "), "{}", busy.text);
         let queues = row(&admin.get(&format!("{folder}/dump_queues")).await.text, "small");
         let waiting: u32 = queues.iter().map(|queue| queue[2].parse::<u32>().expect("a number")).sum();
@@ -172,7 +172,7 @@ async fn is_rejected_within(count: usize, method: Method, path: &str, body: &str
             cells[0] == "small" && cells[4] == waiting.to_string() && cells[5] == "3"
         };
         let levels = "/debug/api_priority_and_fairness/dump_priority_levels";
-        until(&mut admin, levels, |answer| answer.text.lines().any(has_counts)).await;
+        until(&mut admin, levels, |reply| reply.text.lines().any(has_counts)).await;
     };
     let send = |method: Method, path: &str, body: &str| {
         Box::pin(sender.clone().send_request(slow::request(method, path, slow::whole(body))))
@@ -212,7 +212,7 @@ async fn the_status_of_a_flow_schema_follows_its_priority_level() {
     assert_eq!(created.code, 201, "{}", created.text);
     let path = format!("{FLOW_CONTROL}/flowschemas/a");
     let is_dangling =
-        |status: &'static str| move |answer: &Answer| answer.json()["status"]["conditions"][0]["status"] == status;
+        |status: &'static str| move |reply: &Reply| reply.json()["status"]["conditions"][0]["status"] == status;
     until(&mut admin, &path, is_dangling("True")).await;
     let level = small_level("late", json!({"type": "Reject"}));
     assert_eq!(admin.post(&format!("{FLOW_CONTROL}/prioritylevelconfigurations"), level).await.code, 201);
@@ -246,7 +246,7 @@ async fn an_administrator_can_block_a_user_and_end_the_block() {
     assert_eq!(invalid.code, 422, "{}", invalid.text);
     assert!(invalid.text.contains("data[jane]") && invalid.text.contains("unknown attribute"), "{}", invalid.text);
     assert_eq!(admin.post(blocks, block("user=jane,resource=configmaps")).await.code, 201);
-    let rejected = until(&mut client, &path, |answer| answer.code != 200).await;
+    let rejected = until(&mut client, &path, |reply| reply.code != 200).await;
     assert_eq!(rejected.code, 403);
     assert!(rejected.text.contains("blocked such requests with the rule \\\"jane\\\""), "{}", rejected.text);
     assert_eq!(client.get("/api").await.code, 200);
@@ -257,5 +257,5 @@ async fn an_administrator_can_block_a_user_and_end_the_block() {
 
     let path_of_blocks = format!("{blocks}/blocked-requests");
     assert_eq!(admin.ask(Method::DELETE, &path_of_blocks, &[], Vec::new()).await.code, 200);
-    until(&mut client, &path, |answer| answer.code == 200).await;
+    until(&mut client, &path, |reply| reply.code == 200).await;
 }

@@ -131,17 +131,17 @@ async fn http_1_and_2_are_served_only_over_tls_1_2_and_newer() {
     static OLD: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS12];
     for (http2, versions) in [(true, NEW), (false, OLD)] {
         let dial = Dial { http2, versions, ..server.dial(Some(&server.admin)) };
-        let answer = dial.connect(server.address).await.get("/api/v1/namespaces/default").await;
-        assert_eq!((answer.code, &answer.json()["metadata"]["name"]), (200, &json!("default")));
-        assert!(answer.headers.contains_key("audit-id"));
-        assert_eq!(answer.headers["cache-control"], "no-cache, private");
+        let reply = dial.connect(server.address).await.get("/api/v1/namespaces/default").await;
+        assert_eq!((reply.code, &reply.json()["metadata"]["name"]), (200, &json!("default")));
+        assert!(reply.headers.contains_key("audit-id"));
+        assert_eq!(reply.headers["cache-control"], "no-cache, private");
     }
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut plain = tokio::net::TcpStream::connect(server.address).await.expect("TCP");
     plain.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sends");
-    let mut answer = Vec::new();
-    let _ = plain.read_to_end(&mut answer).await;
-    assert!(!answer.starts_with(b"HTTP/"), "{answer:?}");
+    let mut reply = Vec::new();
+    let _ = plain.read_to_end(&mut reply).await;
+    assert!(!reply.starts_with(b"HTTP/"), "{reply:?}");
 }
 
 // proves: SE-01
@@ -409,9 +409,9 @@ async fn a_request_with_content_length_and_transfer_encoding_gets_400() {
     let request = "POST /api/v1/namespaces HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 4\r\n\
                    transfer-encoding: chunked\r\n\r\n0\r\n\r\n";
     stream.write_all(request.as_bytes()).await.expect("sends");
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer).await;
-    assert!(answer.starts_with(b"HTTP/1.1 400"), "{}", String::from_utf8_lossy(&answer));
+    let mut reply = Vec::new();
+    let _ = stream.read_to_end(&mut reply).await;
+    assert!(reply.starts_with(b"HTTP/1.1 400"), "{}", String::from_utf8_lossy(&reply));
 }
 
 // proves: SE-20

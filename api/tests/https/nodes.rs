@@ -1,6 +1,6 @@
 //! The permissions of a kubelet certificate, which limit what a compromised node can do.
 
-use super::client::{Answer, Connection};
+use super::client::{Connection, Reply};
 use super::{Method, Server, Value, json, server};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
@@ -25,7 +25,7 @@ fn node(name: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}})
 }
 
-async fn write(connection: &mut Connection, method: &str, path: &str, body: &Value) -> Answer {
+async fn write(connection: &mut Connection, method: &str, path: &str, body: &Value) -> Reply {
     let kind = match (method, body) {
         ("PATCH", Value::Array(_)) => "application/json-patch+json",
         ("PATCH", _) => "application/merge-patch+json",
@@ -59,9 +59,9 @@ impl Cluster {
 
     /// Sends a write as the kubelet. Returns the status code, and the message of an error.
     async fn attack(&mut self, method: &str, path: &str, body: &Value) -> (u16, String) {
-        let answer = write(&mut self.kubelet, method, path, body).await;
-        let message = if answer.code >= 400 { answer.json()["message"].as_str().map(str::to_owned) } else { None };
-        (answer.code, message.unwrap_or_default())
+        let reply = write(&mut self.kubelet, method, path, body).await;
+        let message = if reply.code >= 400 { reply.json()["message"].as_str().map(str::to_owned) } else { None };
+        (reply.code, message.unwrap_or_default())
     }
 }
 
@@ -96,9 +96,9 @@ async fn a_kubelet_may_send_the_requests_that_it_needs() {
         "/api/v1/namespaces/default/secrets?fieldSelector=metadata.name%3Down",
         "/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
     ] {
-        let answer = kubelet.get(path).await;
+        let reply = kubelet.get(path).await;
         // The ConfigMap of the pod's token volume does not exist, because no controller runs.
-        assert_eq!(answer.code, if path.ends_with(".crt") { 404 } else { 200 }, "{path}: {}", answer.text);
+        assert_eq!(reply.code, if path.ends_with(".crt") { 404 } else { 200 }, "{path}: {}", reply.text);
     }
     let (status, metadata) = (json!({"status": {"phase": "Running"}}), json!({"metadata": {"labels": {"zone": "a"}}}));
     let lease = json!({"metadata": {"name": "n1"}, "spec": {"holderIdentity": "n1"}});
@@ -114,8 +114,8 @@ async fn a_kubelet_may_send_the_requests_that_it_needs() {
         ("POST", format!("{DEFAULT}/serviceaccounts/default/token"), token_request(&cluster.own, &[]), 201),
         ("DELETE", format!("{DEFAULT}/pods/own"), json!({"gracePeriodSeconds": 0}), 200),
     ] {
-        let answer = write(kubelet, method, &path, &body).await;
-        assert_eq!(answer.code, code, "{method} {path}: {}", answer.text);
+        let reply = write(kubelet, method, &path, &body).await;
+        assert_eq!(reply.code, code, "{method} {path}: {}", reply.text);
     }
 }
 
@@ -139,9 +139,9 @@ async fn a_kubelet_cannot_read_objects_of_other_nodes() {
         ("/api/v1/nodes", "node 'n1' cannot read all nodes, only its own Node object"),
         ("/api/v1/nodes/n2", "node 'n1' cannot read 'n2', only its own Node object"),
     ] {
-        let answer = cluster.kubelet.get(path).await;
-        assert_eq!(answer.code, 403, "{path}: {}", answer.text);
-        let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
+        let reply = cluster.kubelet.get(path).await;
+        assert_eq!(reply.code, 403, "{path}: {}", reply.text);
+        let message = reply.json()["message"].as_str().unwrap_or_default().to_owned();
         assert!(message.contains(&format!(": node: {why}")), "{path}: {message}");
     }
     // The selector allows the request, so the server must not ignore it in favour of the name in the path.

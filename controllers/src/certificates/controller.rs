@@ -112,8 +112,8 @@ impl Controller {
                 ..SubjectAccessReviewSpec::default()
             };
             let review = SubjectAccessReview { spec, ..SubjectAccessReview::default() };
-            let answer = reviews.create(&PostParams::default(), &review).await?;
-            if answer.status.is_some_and(|status| status.allowed) {
+            let reply = reviews.create(&PostParams::default(), &review).await?;
+            if reply.status.is_some_and(|status| status.allowed) {
                 return Ok(Some(*permission));
             }
         }

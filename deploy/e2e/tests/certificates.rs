@@ -95,8 +95,9 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     rotation.kill()?;
-    let refused = servers.run(leader, &["certificate", "rotate-ca", "--remove-old"]).map_err(|error| error.to_string());
-    ensure!(refused.as_ref().is_err_and(|error| error.contains("not in use everywhere yet")), "{refused:?}");
+    let rejected =
+        servers.run(leader, &["certificate", "rotate-ca", "--remove-old"]).map_err(|error| error.to_string());
+    ensure!(rejected.as_ref().is_err_and(|error| error.contains("not in use everywhere yet")), "{rejected:?}");
     servers.start(down)?;
     servers.until_ready(down).await?;
     // Continues the exchange instead of beginning another one.

@@ -176,8 +176,8 @@ async fn a_lost_server_is_replaced_and_the_last_one_goes_on_alone() -> Result<()
     let leads = |member: &Value| member["name"] == "s1" && member["role"] == "leader";
     ensure!(moved["members"].as_array().is_some_and(|members| members.iter().any(leads)), "{moved}");
 
-    let refused = servers.run(0, &["member", "replace", "s2"]).map_err(|error| format!("{error:#}"));
-    ensure!(refused.as_ref().is_err_and(|error| error.contains("is running")), "{refused:?}");
+    let rejected = servers.run(0, &["member", "replace", "s2"]).map_err(|error| format!("{error:#}"));
+    ensure!(rejected.as_ref().is_err_and(|error| error.contains("is running")), "{rejected:?}");
     servers.kill(2)?;
     std::fs::remove_dir_all(servers.data_dir(2))?;
     let replacement = servers.join_with(0, &["member", "replace", "s2"])?;

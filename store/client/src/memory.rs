@@ -54,11 +54,11 @@ impl MemoryStore {
 
     /// Makes the next transaction that would write a key with this prefix return [`Error::TIMEOUT`], as if its response
     /// was lost. The transaction is still applied if `is_applied` is true.
-    pub fn lose_answer(&self, prefix: impl Into<Bytes>, is_applied: bool) {
+    pub fn lose_reply(&self, prefix: impl Into<Bytes>, is_applied: bool) {
         *self.lost.lock() = Some(LostResponse { prefix: prefix.into(), is_applied });
     }
 
-    /// If [`Self::lose_answer`] selected this transaction, returns whether to apply it.
+    /// If [`Self::lose_reply`] selected this transaction, returns whether to apply it.
     fn take_lost(&self, request: &pb::TxnRequest) -> Option<bool> {
         let mut lost = self.lost.lock();
         let prefix = &lost.as_ref()?.prefix;

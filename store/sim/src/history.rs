@@ -64,12 +64,12 @@ pub struct Operation {
     /// Position in the order of all requests and responses.
     pub called: u64,
     /// `None` if the outcome is unknown: it may take effect at any time after `called`, or never.
-    pub answer: Option<Answer>,
+    pub reply: Option<Reply>,
 }
 
 /// The response to an [`Operation`].
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Reply {
     /// Position in the order of all requests and responses.
     pub at: u64,
     /// Revision in the response.
@@ -168,6 +168,6 @@ impl Request {
 impl Operation {
     /// True if the response confirms a write.
     pub fn wrote(&self) -> bool {
-        self.answer.as_ref().is_some_and(|answer| matches!(answer.response, Response::Wrote(true)))
+        self.reply.as_ref().is_some_and(|reply| matches!(reply.response, Response::Wrote(true)))
     }
 }

@@ -36,7 +36,7 @@ pub struct Step {
     pub action: Action,
     pub called: u64,
     /// `None` if the outcome is unknown: it may take effect at any time after the call, or never.
-    pub answered: Option<u64>,
+    pub replied: Option<u64>,
 }
 
 /// Search steps after which the result is [`Verdict::Unknown`].
@@ -57,14 +57,14 @@ pub enum Verdict {
 }
 
 /// The register's value after the operation; `None` if its response contradicts `value`.
-fn step(value: u64, action: Action, answered: bool) -> Option<u64> {
+fn step(value: u64, action: Action, replied: bool) -> Option<u64> {
     match action {
         Action::Read { found } => (found == value).then_some(value),
         Action::Write { value: written } => Some(written),
         Action::Swap { expected, value: written, swapped } => {
             let swaps = expected == value;
             match swapped {
-                Some(swapped) if answered && swapped != swaps => None,
+                Some(swapped) if replied && swapped != swaps => None,
                 _ if swaps => Some(written),
                 _ => Some(value),
             }
@@ -90,7 +90,7 @@ fn without_unseen(operations: &[Step]) -> Vec<Step> {
     }
     let mut seen: BTreeSet<u64> = BTreeSet::from([0]);
     let is_relevant = |seen: &BTreeSet<u64>, step: &Step| match step.action {
-        _ if step.answered.is_some() => true,
+        _ if step.replied.is_some() => true,
         Action::Read { .. } => false,
         Action::Write { value } | Action::Swap { value, .. } => seen.contains(&value),
     };
@@ -123,7 +123,7 @@ struct Search<'a> {
     events: Vec<Event>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    answer_of: Vec<usize>,
+    reply_of: Vec<usize>,
     done: Vec<u64>,
 }
 
@@ -132,38 +132,38 @@ impl<'a> Search<'a> {
         let mut order: Vec<(u64, Event)> = Vec::with_capacity(2 * operations.len());
         for (operation, what) in operations.iter().enumerate() {
             order.push((what.called, Event { operation, is_call: true }));
-            order.push((what.answered.unwrap_or(u64::MAX), Event { operation, is_call: false }));
+            order.push((what.replied.unwrap_or(u64::MAX), Event { operation, is_call: false }));
         }
         order.sort_by_key(|(time, event)| (*time, !event.is_call));
         let mut events = vec![Event { operation: usize::MAX, is_call: false }];
         events.extend(order.into_iter().map(|(_, event)| event));
         let count = events.len();
-        let mut answer_of = vec![0; operations.len()];
+        let mut reply_of = vec![0; operations.len()];
         for (at, event) in events.iter().enumerate().skip(1).filter(|(_, event)| !event.is_call) {
-            answer_of[event.operation] = at;
+            reply_of[event.operation] = at;
         }
         Search {
             operations,
             next: (1..=count).collect(),
             previous: (0..count + 1).map(|at| at.saturating_sub(1)).collect(),
             events,
-            answer_of,
+            reply_of,
             done: vec![0; operations.len().div_ceil(64)],
         }
     }
 
     fn run(&mut self, steps_max: usize) -> Verdict {
         let end = self.events.len();
-        let answered = self.operations.iter().filter(|operation| operation.answered.is_some()).count();
+        let replied = self.operations.iter().filter(|operation| operation.replied.is_some()).count();
         let mut visited: HashSet<(Vec<u64>, u64)> = HashSet::new();
         let mut stack: Vec<(usize, u64)> = Vec::new();
         let mut value = 0;
-        let mut explained_answers = 0;
+        let mut explained_replies = 0;
         let mut best = 0;
         let mut at = self.next[0];
         for _ in 0..steps_max {
             // The remaining operations have no response and need not have happened.
-            if explained_answers == answered {
+            if explained_replies == replied {
                 return Verdict::Linearizable;
             }
             best = best.max(stack.len());
@@ -171,7 +171,7 @@ impl<'a> Search<'a> {
             match event {
                 Some(event) if event.is_call => {
                     let operation = self.operations[event.operation];
-                    let next_value = step(value, operation.action, operation.answered.is_some());
+                    let next_value = step(value, operation.action, operation.replied.is_some());
                     let fresh = next_value.is_some_and(|next_value| {
                         self.mark(event.operation, true);
                         let fresh = visited.insert((self.done.clone(), next_value));
@@ -183,7 +183,7 @@ impl<'a> Search<'a> {
                     if let Some(next_value) = next_value.filter(|_| fresh) {
                         stack.push((at, value));
                         value = next_value;
-                        explained_answers += usize::from(operation.answered.is_some());
+                        explained_replies += usize::from(operation.replied.is_some());
                         self.lift(at);
                         at = self.next[0];
                     } else {
@@ -195,7 +195,7 @@ impl<'a> Search<'a> {
                     let Some((call, before)) = stack.pop() else { return Verdict::Illegal { explained: best } };
                     let operation = self.events[call].operation;
                     value = before;
-                    explained_answers -= usize::from(self.operations[operation].answered.is_some());
+                    explained_replies -= usize::from(self.operations[operation].replied.is_some());
                     self.mark(operation, false);
                     self.unlift(call);
                     at = self.next[call];
@@ -215,7 +215,7 @@ impl<'a> Search<'a> {
 
     /// Removes a call and its response from the list.
     fn lift(&mut self, call: usize) {
-        for at in [call, self.answer_of[self.events[call].operation]] {
+        for at in [call, self.reply_of[self.events[call].operation]] {
             let (previous, next) = (self.previous[at], self.next[at]);
             self.next[previous] = next;
             self.previous[next] = previous;
@@ -224,7 +224,7 @@ impl<'a> Search<'a> {
 
     /// Inserts them again, in the opposite order.
     fn unlift(&mut self, call: usize) {
-        for at in [self.answer_of[self.events[call].operation], call] {
+        for at in [self.reply_of[self.events[call].operation], call] {
             let (previous, next) = (self.previous[at], self.next[at]);
             self.next[previous] = at;
             self.previous[next] = at;
@@ -236,20 +236,20 @@ impl<'a> Search<'a> {
 mod tests {
     use super::*;
 
-    fn operation(action: Action, call: u64, answer: u64) -> Step {
-        Step { action, called: call, answered: (answer > 0).then_some(answer) }
+    fn operation(action: Action, call: u64, reply: u64) -> Step {
+        Step { action, called: call, replied: (reply > 0).then_some(reply) }
     }
 
-    fn read(found: u64, call: u64, answer: u64) -> Step {
-        operation(Action::Read { found }, call, answer)
+    fn read(found: u64, call: u64, reply: u64) -> Step {
+        operation(Action::Read { found }, call, reply)
     }
 
-    fn write(value: u64, call: u64, answer: u64) -> Step {
-        operation(Action::Write { value }, call, answer)
+    fn write(value: u64, call: u64, reply: u64) -> Step {
+        operation(Action::Write { value }, call, reply)
     }
 
-    fn swap(expected: u64, value: u64, swapped: Option<bool>, call: u64, answer: u64) -> Step {
-        operation(Action::Swap { expected, value, swapped }, call, answer)
+    fn swap(expected: u64, value: u64, swapped: Option<bool>, call: u64, reply: u64) -> Step {
+        operation(Action::Swap { expected, value, swapped }, call, reply)
     }
 
     fn is_linearizable(operations: &[Step]) -> bool {

@@ -135,12 +135,12 @@ impl Bootstrap {
         let greeting = Greeting::decode(greeting.clone()).map_err(|error| error.to_string())?;
         self.record_report(from, &greeting);
         let held = LogId::new_term_index(greeting.last_term, greeting.last_index);
-        let answer = Greeting {
+        let reply = Greeting {
             entries_lost: acknowledged.is_some_and(|last| last > held),
             removed: self.is_removed(from, greeting.membership_index),
             ..self.greeting()
         };
-        Ok(answer.encode_to_vec().into())
+        Ok(reply.encode_to_vec().into())
     }
 
     /// True if a member was removed after the entry `known`, which had it among the members. Ids are never used again.
@@ -201,11 +201,11 @@ impl Bootstrap {
     pub(super) async fn greet(&self, transport: &dyn Transport) -> Vec<(Target, Option<Greeting>)> {
         let greeting = &Bytes::from(self.greeting().encode_to_vec());
         let calls = self.own.peers.all().into_iter().map(|other| async move {
-            let answer = transport.call(&other, Method::Greet, greeting.clone(), GREETING_TIMEOUT).await;
-            match answer.map(Greeting::decode) {
-                Ok(Ok(answer)) => {
-                    self.record_report(other.id, &answer);
-                    return (other, Some(answer));
+            let reply = transport.call(&other, Method::Greet, greeting.clone(), GREETING_TIMEOUT).await;
+            match reply.map(Greeting::decode) {
+                Ok(Ok(reply)) => {
+                    self.record_report(other.id, &reply);
+                    return (other, Some(reply));
                 }
                 Ok(Err(error)) => tracing::warn!(member = %other, %error, "failed to decode the greeting of a member"),
                 Err(error) => tracing::debug!(member = %other, %error, "failed to greet a member"),

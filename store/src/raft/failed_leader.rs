@@ -40,7 +40,7 @@ impl FailedLeaderWatch {
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), std::convert::Infallible> {
         let mut ticks = interval(self.heartbeat_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut refusals = 0;
+        let mut rejections = 0;
         loop {
             tokio::select! {
                 biased;
@@ -48,19 +48,19 @@ impl FailedLeaderWatch {
                 _ = ticks.tick() => {}
             }
             let silent = self.leadership.silent_leader(self.heartbeat_interval * MISSING_HEARTBEATS_MIN);
-            let refused = match &silent {
+            let rejected = match &silent {
                 Some(leader) => self.transport.is_refused(&leader.target, self.heartbeat_interval).await,
                 None => false,
             };
-            let Some(leader) = silent.filter(|_| refused) else {
-                refusals = 0;
+            let Some(leader) = silent.filter(|_| rejected) else {
+                rejections = 0;
                 continue;
             };
             let (position, voters) = leader.position;
             // One after the other, so that they do not compete. A member whose log is too old does not stop the next one.
-            let is_next = refusals % voters == position;
-            refusals += 1;
-            if refusals == 1 {
+            let is_next = rejections % voters == position;
+            rejections += 1;
+            if rejections == 1 {
                 tracing::info!(leader = %leader.target, "the leader's process has ended: electing another one");
             }
             if self.replace(leader, is_next).await.is_err() {

@@ -83,11 +83,11 @@ pub(super) async fn send(
 ) {
     let version = state.cluster_version();
     let (operations, waiting): (Vec<_>, Vec<_>) =
-        proposals.into_iter().map(|proposal| (proposal.operation, proposal.answer)).unzip();
+        proposals.into_iter().map(|proposal| (proposal.operation, proposal.reply)).unzip();
     let message = ForwardRequest { operations, id: (version >= VERSION_WITH_ID).then_some(id) };
-    let answer = transport.call(&leader, Method::Propose, codec::encode_in(version, &message), limit).await;
-    let forwarded = match answer {
-        Ok(answer) => codec::decode_in::<ForwardResponse>(&answer)
+    let reply = transport.call(&leader, Method::Propose, codec::encode_in(version, &message), limit).await;
+    let forwarded = match reply {
+        Ok(reply) => codec::decode_in::<ForwardResponse>(&reply)
             .map_err(|_| Error::new(Code::Internal, "etcdserver: malformed response from the leader")),
         Err(CallError::Rejected(reason)) => Err(Error::new(Code::Unavailable, format!("etcdserver: {reason}"))),
         // It may or may not have been delivered.
@@ -100,9 +100,9 @@ pub(super) async fn send(
     if tokio::time::timeout(limit, state.wait_applied(index)).await.is_err() {
         tracing::debug!(index, "responding before this member has applied the forwarded commands");
     }
-    for ((operation, answer), outcome) in message.operations.into_iter().zip(waiting).zip(outcomes) {
+    for ((operation, reply), outcome) in message.operations.into_iter().zip(waiting).zip(outcomes) {
         // Sending fails if the client has left.
-        let _ = answer.send(match outcome {
+        let _ = reply.send(match outcome {
             Err(error) if error.is_not_leader() => ProposalResponse::NotProposed(Box::new(operation)),
             outcome => ProposalResponse::Outcome(outcome.map_err(Error::from), index),
         });
@@ -115,8 +115,8 @@ pub(super) async fn request_read_index(
     leader: &Target,
     limit: Duration,
 ) -> Result<u64, Error> {
-    let answer = transport.call(leader, Method::ReadIndex, Bytes::new(), limit).await;
-    answer.ok().and_then(|answer| codec::decode(&answer).ok()).ok_or(Error::NO_LEADER)
+    let reply = transport.call(leader, Method::ReadIndex, Bytes::new(), limit).await;
+    reply.ok().and_then(|reply| codec::decode(&reply).ok()).ok_or(Error::NO_LEADER)
 }
 
 /// Sends a question about a lease to the leader; `None` if the lease does not exist.
@@ -126,10 +126,10 @@ pub(super) async fn request_lease(
     question: &LeaseRequest,
     limit: Duration,
 ) -> Result<Option<i64>, Error> {
-    let answer = transport.call(leader, Method::Lease, codec::encode(question), limit).await;
-    let answer = answer.map_err(|_| Error::TIMEOUT)?;
-    let answer: Result<Option<i64>, WireError> = codec::decode(&answer).map_err(|_| Error::TIMEOUT)?;
-    answer.map_err(Error::from)
+    let reply = transport.call(leader, Method::Lease, codec::encode(question), limit).await;
+    let reply = reply.map_err(|_| Error::TIMEOUT)?;
+    let reply: Result<Option<i64>, WireError> = codec::decode(&reply).map_err(|_| Error::TIMEOUT)?;
+    reply.map_err(Error::from)
 }
 
 impl WireError {

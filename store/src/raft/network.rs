@@ -95,8 +95,8 @@ impl Connection {
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let may_lead = self.known_committed.check(request.last_log_id);
         may_lead.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        let answer = self.call(RPCTypes::Vote, method, codec::encode(&VoteMessage::from(request)), limit).await?;
-        Ok(codec::decode::<VoteReply>(&answer).map_err(malformed)?.into())
+        let reply = self.call(RPCTypes::Vote, method, codec::encode(&VoteMessage::from(request)), limit).await?;
+        Ok(codec::decode::<VoteReply>(&reply).map_err(malformed)?.into())
     }
 }
 
@@ -116,9 +116,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             true => option.hard_ttl(),
             false => option.hard_ttl().max(APPEND_TIMEOUT_MIN),
         };
-        let answer = self.call(RPCTypes::AppendEntries, Method::Append, encode_append(&request), limit).await?;
-        let answer: AppendReply = codec::decode(&answer).map_err(malformed)?;
-        Ok(answer.into())
+        let reply = self.call(RPCTypes::AppendEntries, Method::Append, encode_append(&request), limit).await?;
+        let reply: AppendReply = codec::decode(&reply).map_err(malformed)?;
+        Ok(reply.into())
     }
 
     async fn vote(
@@ -178,8 +178,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             last: request.last_log_id().copied().map(Into::into),
         };
         let request = codec::encode(&message);
-        let answer = self.call(RPCTypes::TransferLeader, Method::TransferLeader, request, option.hard_ttl()).await?;
-        Ok(codec::decode::<TransferReply>(&answer).map_err(malformed)?.into())
+        let reply = self.call(RPCTypes::TransferLeader, Method::TransferLeader, request, option.hard_ttl()).await?;
+        Ok(codec::decode::<TransferReply>(&reply).map_err(malformed)?.into())
     }
 }
 
@@ -235,8 +235,8 @@ impl From<AppendEntriesResponse<TypeConfig>> for AppendReply {
 }
 
 impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
-    fn from(answer: AppendReply) -> Self {
-        match answer {
+    fn from(reply: AppendReply) -> Self {
+        match reply {
             AppendReply::Success => Self::Success,
             AppendReply::Partial(upto) => Self::PartialSuccess(upto.map(Into::into)),
             AppendReply::Conflict => Self::Conflict,
@@ -290,8 +290,8 @@ impl From<&VoteResponse<TypeConfig>> for VoteReply {
 }
 
 impl From<VoteReply> for VoteResponse<TypeConfig> {
-    fn from(answer: VoteReply) -> Self {
-        Self { vote: answer.vote.into(), vote_granted: answer.granted, last_log_id: answer.last.map(Into::into) }
+    fn from(reply: VoteReply) -> Self {
+        Self { vote: reply.vote.into(), vote_granted: reply.granted, last_log_id: reply.last.map(Into::into) }
     }
 }
 
@@ -332,8 +332,8 @@ impl From<TransferLeaderResponse<TypeConfig>> for TransferReply {
 }
 
 impl From<TransferReply> for TransferLeaderResponse<TypeConfig> {
-    fn from(answer: TransferReply) -> Self {
-        match answer {
+    fn from(reply: TransferReply) -> Self {
+        match reply {
             TransferReply::Accepted => Ok(()),
             TransferReply::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })

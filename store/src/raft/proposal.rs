@@ -10,7 +10,7 @@ use super::types::Outcome;
 /// A command, with the channel for its response.
 pub(crate) struct Proposal {
     pub(crate) operation: Operation,
-    pub(crate) answer: oneshot::Sender<ProposalResponse>,
+    pub(crate) reply: oneshot::Sender<ProposalResponse>,
     /// Fail if this member does not lead, instead of forwarding.
     pub(crate) as_leader: bool,
     /// Fail unless this member leads in this term.
@@ -29,8 +29,8 @@ pub(crate) enum ProposalResponse {
 
 /// Sends an error to all waiting clients.
 pub(super) fn fail_all(waiting: impl IntoIterator<Item = oneshot::Sender<ProposalResponse>>, error: &Error) {
-    for answer in waiting {
+    for reply in waiting {
         // Sending fails if the client has left.
-        let _ = answer.send(ProposalResponse::Outcome(Err(error.clone()), 0));
+        let _ = reply.send(ProposalResponse::Outcome(Err(error.clone()), 0));
     }
 }

@@ -81,7 +81,7 @@ impl Proposer {
             }
             let mut together = take_entry(&mut waiting);
             // As in etcd, a command whose client has given up is not proposed any more.
-            together.retain(|proposal| !proposal.answer.is_closed());
+            together.retain(|proposal| !proposal.reply.is_closed());
             while forwards.try_join_next().is_some() {}
             if self.leadership.is_leader() {
                 self.propose(together, permit).await;
@@ -89,7 +89,7 @@ impl Proposer {
             }
             drop(permit);
             let (local, together): (Vec<_>, Vec<_>) = together.into_iter().partition(|proposal| proposal.as_leader);
-            fail_all(local.into_iter().map(|proposal| proposal.answer), &Error::NOT_LEADER);
+            fail_all(local.into_iter().map(|proposal| proposal.reply), &Error::NOT_LEADER);
             match self.leadership.leader() {
                 Some(leader) if !together.is_empty() => {
                     if forwards.len() >= FORWARDS_UNDER_WAY_MAX {
@@ -106,7 +106,7 @@ impl Proposer {
         }
         self.queue.close();
         let queued = std::iter::from_fn(|| self.queue.try_recv().ok());
-        fail_all(waiting.into_iter().chain(queued).map(|proposal| proposal.answer), &Error::STOPPED);
+        fail_all(waiting.into_iter().chain(queued).map(|proposal| proposal.reply), &Error::STOPPED);
         Ok(())
     }
 
@@ -114,16 +114,16 @@ impl Proposer {
         let term = self.leadership.term();
         let (outdated, proposals): (Vec<_>, Vec<_>) =
             proposals.into_iter().partition(|proposal| proposal.term.is_some_and(|expected| expected != term));
-        fail_all(outdated.into_iter().map(|proposal| proposal.answer), &Error::NOT_LEADER);
+        fail_all(outdated.into_iter().map(|proposal| proposal.reply), &Error::NOT_LEADER);
         if proposals.is_empty() {
             return;
         }
         let expected = proposals.iter().any(|proposal| proposal.term.is_some()).then_some(term);
         let time_unix_ms = self.inputs.unix_ms();
-        let mut answers = Vec::with_capacity(proposals.len());
+        let mut replies = Vec::with_capacity(proposals.len());
         let mut commands = Vec::with_capacity(proposals.len());
         for proposal in proposals {
-            answers.push(proposal.answer);
+            replies.push(proposal.reply);
             commands.push(Command { time_unix_ms, operation: with_lease_id(proposal.operation, &self.inputs) });
         }
         let batch = {
@@ -133,7 +133,7 @@ impl Proposer {
         let proposed = batch.clone();
         let responder = Callback::new(move |result: ClientWriteResult<TypeConfig>| {
             drop(permit);
-            respond_to_all(answers, result, &proposed);
+            respond_to_all(replies, result, &proposed);
         });
         // A failure means that consensus has stopped: the responder is dropped and the clients see that.
         let _ = match expected {
@@ -144,7 +144,7 @@ impl Proposer {
 }
 
 fn respond_to_all(
-    answers: Vec<oneshot::Sender<ProposalResponse>>,
+    replies: Vec<oneshot::Sender<ProposalResponse>>,
     result: ClientWriteResult<TypeConfig>,
     proposed: &Batch,
 ) {
@@ -152,19 +152,19 @@ fn respond_to_all(
     match result {
         Ok(response) => {
             let index = response.log_id.index;
-            for (answer, outcome) in answers.into_iter().zip(response.data.outcomes) {
-                let _ = answer.send(ProposalResponse::Outcome(outcome, index));
+            for (reply, outcome) in replies.into_iter().zip(response.data.outcomes) {
+                let _ = reply.send(ProposalResponse::Outcome(outcome, index));
             }
         }
         Err(ClientWriteError::ForwardToLeader(_)) => {
             let commands = proposed.commands().unwrap_or_default();
-            for (answer, command) in answers.into_iter().zip(commands) {
-                let _ = answer.send(ProposalResponse::NotProposed(Box::new(command.operation.clone())));
+            for (reply, command) in replies.into_iter().zip(commands) {
+                let _ = reply.send(ProposalResponse::NotProposed(Box::new(command.operation.clone())));
             }
         }
         Err(_) => {
-            for answer in answers {
-                let _ = answer.send(ProposalResponse::Outcome(Err(Error::LEADER_CHANGED), 0));
+            for reply in replies {
+                let _ = reply.send(ProposalResponse::Outcome(Err(Error::LEADER_CHANGED), 0));
             }
         }
     }
@@ -172,7 +172,7 @@ fn respond_to_all(
 
 fn return_operations(proposals: Vec<Proposal>) {
     for proposal in proposals {
-        let _ = proposal.answer.send(ProposalResponse::NotProposed(Box::new(proposal.operation)));
+        let _ = proposal.reply.send(ProposalResponse::NotProposed(Box::new(proposal.operation)));
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
         let request = PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
         let share = Budget::new(usize::MAX).take(bytes + 1).unwrap();
         let operation = Operation::Put(request);
-        Proposal { operation, answer: oneshot::channel().0, as_leader: false, term: None, share }
+        Proposal { operation, reply: oneshot::channel().0, as_leader: false, term: None, share }
     }
 
     #[test]

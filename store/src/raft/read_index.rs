@@ -46,17 +46,17 @@ impl ReadIndexRequester {
                 () = stop.cancelled() => return Ok(()),
                 count = queue.recv_many(&mut batch, WAITING_READS_MAX) => if count == 0 { return Ok(()) },
             }
-            let answer = tokio::select! {
+            let reply = tokio::select! {
                 biased;
                 () = stop.cancelled() => Err(Error::STOPPED),
-                answer = self.request() => answer,
+                reply = self.request() => reply,
             };
             if planted(Bug::ReuseReadIndex) {
                 batch.extend(std::iter::from_fn(|| queue.try_recv().ok()));
             }
             for waiting in batch.drain(..) {
                 // Sending fails if the client has left.
-                let _ = waiting.send(answer.clone());
+                let _ = waiting.send(reply.clone());
             }
         }
     }

@@ -130,8 +130,8 @@ pub(super) async fn send(
     position: &SnapshotMeta,
 ) -> Result<VoteRecord, SendError> {
     let end = |id, meta| Message::End { id, vote, meta };
-    let answer = transfer(transport, target, id, checkpoints, position, end).await?;
-    let installed: Installed = codec::decode(&answer).map_err(|error| CallError::Rejected(error.to_string()))?;
+    let reply = transfer(transport, target, id, checkpoints, position, end).await?;
+    let installed: Installed = codec::decode(&reply).map_err(|error| CallError::Rejected(error.to_string()))?;
     Ok(installed.vote)
 }
 

@@ -46,13 +46,13 @@ impl HttpService {
         let limit = request.headers().get(GRPC_TIMEOUT).and_then(|value| timeout(value.as_bytes()));
         // Counted from here, so that it passes before the deadline of the gRPC library, which responds with another code.
         let deadline = limit.map(|limit| Instant::now() + limit);
-        let answer = self.dispatch.as_ref().and_then(|dispatch| dispatch.call(request));
+        let reply = self.dispatch.as_ref().and_then(|dispatch| dispatch.call(request));
         async move {
-            let answer = match answer {
-                Some(answer) => with_deadline(deadline, answer).await,
+            let reply = match reply {
+                Some(reply) => with_deadline(deadline, reply).await,
                 None => Status::unimplemented("").into_http(),
             };
-            follow(with_message_of_go(answer, &uri))
+            follow(with_message_of_go(reply, &uri))
         }
     }
 }
@@ -71,16 +71,16 @@ impl Service for HttpService {
 /// The response, or DEADLINE_EXCEEDED when the client's deadline passes. The gRPC library would return CANCELLED.
 async fn with_deadline(
     deadline: Option<Instant>,
-    answer: impl Future<Output = Result<Response<Body>, Infallible>>,
+    reply: impl Future<Output = Result<Response<Body>, Infallible>>,
 ) -> Response<Body> {
-    let Ok(answer) = match deadline {
-        None => answer.await,
-        Some(deadline) => match tokio::time::timeout_at(deadline, answer).await {
-            Ok(answer) => answer,
+    let Ok(reply) = match deadline {
+        None => reply.await,
+        Some(deadline) => match tokio::time::timeout_at(deadline, reply).await {
+            Ok(reply) => reply,
             Err(_) => Ok(Status::deadline_exceeded("context deadline exceeded").into_http()),
         },
     };
-    answer
+    reply
 }
 
 /// Reads gRPC's timeout of a call: at most eight digits and a unit.
@@ -99,9 +99,9 @@ fn timeout(value: &[u8]) -> Option<Duration> {
 }
 
 /// Replaces the message of an error that the gRPC library itself returned by that of gRPC for Go.
-fn with_message_of_go(answer: Response<Body>, uri: &Uri) -> Response<Body> {
-    match error_status(answer.headers()) {
-        None => answer,
+fn with_message_of_go(reply: Response<Body>, uri: &Uri) -> Response<Body> {
+    match error_status(reply.headers()) {
+        None => reply,
         Some(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
             Status::unimplemented(unknown_method(uri.path())).into_http()
         }
@@ -148,11 +148,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_past_its_deadline_fails_with_deadline_exceeded() {
-        let answer = with_deadline(Some(Instant::now()), std::future::pending()).await;
-        let status = error_status(answer.headers()).expect("it failed");
+        let reply = with_deadline(Some(Instant::now()), std::future::pending()).await;
+        let status = error_status(reply.headers()).expect("it failed");
         assert_eq!((status.code(), status.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
-        let answer = with_deadline(Some(Instant::now()), std::future::ready(Ok(Response::new(Body::empty())))).await;
-        assert!(error_status(answer.headers()).is_none(), "the response was ready in time");
+        let reply = with_deadline(Some(Instant::now()), std::future::ready(Ok(Response::new(Body::empty())))).await;
+        assert!(error_status(reply.headers()).is_none(), "the response was ready in time");
     }
 
     #[test]

@@ -103,10 +103,10 @@ struct Peers(PeerServer<PeerService>);
 
 impl Service for Peers {
     fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + use<> {
-        let answer = self.0.clone().call(request);
+        let reply = self.0.clone().call(request);
         async move {
-            let Ok(answer) = answer.await;
-            answer
+            let Ok(reply) = reply.await;
+            reply
         }
     }
 }

@@ -99,16 +99,16 @@ impl lease_server::Lease for Services {
         self.check_leader(&request)?;
         let lost = requires_leader(&request).then(|| self.store.replica().leadership().leader_lost());
         let store = Arc::clone(&self.store);
-        let answers = request.into_inner().then(move |request| {
+        let replies = request.into_inner().then(move |request| {
             let store = Arc::clone(&store);
             async move { store.lease_keep_alive(request.map_err(too_large)?).await.map_err(status) }
         });
-        let Some(lost) = lost else { return Ok(Response::new(Box::pin(answers))) };
+        let Some(lost) = lost else { return Ok(Response::new(Box::pin(replies))) };
         // Ends with the client's requests, or with the error when the leader is lost.
-        let answers = answers.map(Some).chain(futures::stream::once(ready(None)));
+        let replies = replies.map(Some).chain(futures::stream::once(ready(None)));
         let cut_off = futures::stream::once(lost.map(|()| Some(Err(status(Error::NO_LEADER)))));
-        let answers = futures::stream::select(answers, cut_off).take_while(|answer| ready(answer.is_some()));
-        Ok(Response::new(Box::pin(answers.filter_map(ready))))
+        let replies = futures::stream::select(replies, cut_off).take_while(|reply| ready(reply.is_some()));
+        Ok(Response::new(Box::pin(replies.filter_map(ready))))
     }
 
     async fn lease_time_to_live(

@@ -398,11 +398,11 @@ async fn bug_20418_a_read_index_is_not_used_for_later_reads() {
     let old = put_at(&writer, "k", "old").await;
     reader.range(get("k")).await.unwrap();
 
-    let answers = cluster.net.hold(Method::ReadIndex, None, true, 0);
+    let replies = cluster.net.hold(Method::ReadIndex, None, true, 0);
     let read = async || reader.range(get("k")).await.unwrap().kvs[0].mod_revision;
     let pause = || tokio::time::sleep(std::time::Duration::from_millis(50));
     let later = async {
-        let is_held = || async { (answers.reached.load(Ordering::SeqCst) > 0).then_some(()) };
+        let is_held = || async { (replies.reached.load(Ordering::SeqCst) > 0).then_some(()) };
         eventually("the leader has answered the first read", is_held).await;
         // The follower does not get the next write yet.
         let follower_id = cluster.member(follower).status().identity.member_id;
@@ -411,7 +411,7 @@ async fn bug_20418_a_read_index_is_not_used_for_later_reads() {
         let release = async {
             // The second read waits in the queue behind the first one.
             pause().await;
-            answers.permits.close();
+            replies.permits.close();
             pause().await;
             entries.permits.close();
         };

@@ -196,8 +196,8 @@ async fn a_member_whose_log_was_deleted_does_not_start() {
     put_at(&member.client(), "key", "value").await;
     member.shut_down().await;
     fs::remove_dir_all(directory.path().join("wal")).unwrap();
-    let refused = store::start(single(directory.path()), &daemon::Supervisor::new()).await.err();
-    assert!(matches!(refused, Some(StartError::LogLost(_))), "{refused:?}");
+    let rejected = store::start(single(directory.path()), &daemon::Supervisor::new()).await.err();
+    assert!(matches!(rejected, Some(StartError::LogLost(_))), "{rejected:?}");
 }
 
 #[tokio::test]
@@ -222,6 +222,6 @@ async fn a_deleted_state_is_rebuilt_from_a_complete_log_and_an_error_without_one
     eventually("the log is purged", || async { (!first_segment.exists()).then_some(()) }).await;
     member.shut_down().await;
     fs::remove_dir_all(directory.path().join("state")).unwrap();
-    let refused = start().await.err();
-    assert!(matches!(refused, Some(StartError::StateLost(_))), "{refused:?}");
+    let rejected = start().await.err();
+    assert!(matches!(rejected, Some(StartError::StateLost(_))), "{rejected:?}");
 }

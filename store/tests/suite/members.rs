@@ -103,12 +103,12 @@ async fn a_removed_member_ends_with_the_reason_and_cannot_come_back() {
     let reason = eventually("it ends", || async { cluster.failure(removed) }).await;
     assert!(reason.contains("was removed from the cluster"), "{reason}");
     cluster.stop_member(removed).await;
-    let refused = cluster.try_start_member(removed).await.err();
-    assert!(matches!(refused, Some(StartError::Removed(_))), "{refused:?}");
+    let rejected = cluster.try_start_member(removed).await.err();
+    assert!(matches!(rejected, Some(StartError::Removed(_))), "{rejected:?}");
     // Also with an empty directory, as a member of the initial cluster.
     fs::remove_dir_all(cluster.directory(removed)).unwrap();
-    let refused = cluster.try_start_member(removed).await.err();
-    assert!(matches!(refused, Some(StartError::Removed(_))), "{refused:?}");
+    let rejected = cluster.try_start_member(removed).await.err();
+    assert!(matches!(rejected, Some(StartError::Removed(_))), "{rejected:?}");
     assert_eq!(cluster.member(leader).status().term, term, "it caused an election");
 }
 
@@ -133,8 +133,8 @@ async fn an_added_member_that_lost_its_log_is_not_resumed() {
     cluster.until_voters(2).await;
     cluster.stop_member(added).await;
     fs::remove_dir_all(cluster.directory(added)).unwrap();
-    let refused = cluster.try_start_member(added).await.err().map(|error| error.to_string());
-    assert!(refused.as_ref().is_some_and(|reason| reason.contains("has started before")), "{refused:?}");
+    let rejected = cluster.try_start_member(added).await.err().map(|error| error.to_string());
+    assert!(rejected.as_ref().is_some_and(|reason| reason.contains("has started before")), "{rejected:?}");
 }
 
 #[tokio::test]

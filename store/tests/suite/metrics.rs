@@ -18,9 +18,9 @@ pub(crate) async fn request(address: std::net::SocketAddr, method: &str, path: &
     let mut connection = TcpStream::connect(address).await.unwrap();
     let message = format!("{method} {path} HTTP/1.1\r\nHost: store\r\nConnection: close\r\n\r\n");
     connection.write_all(message.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    tokio::time::timeout(LIMIT, connection.read_to_string(&mut answer)).await.expect("no response in time").unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut reply = String::new();
+    tokio::time::timeout(LIMIT, connection.read_to_string(&mut reply)).await.expect("no response in time").unwrap();
+    let (head, body) = reply.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
@@ -146,8 +146,8 @@ async fn health_and_version_are_served_as_in_etcd() {
             ("PUT", "/health", "405 Method Not Allowed", "Method Not Allowed\n"),
             ("GET", "/nothing", "404 Not Found", "404 page not found\n"),
         ] {
-            let answer = request(address, method, path).await;
-            assert_eq!(answer, (format!("HTTP/1.1 {status}"), body.to_owned()), "{method} {path}");
+            let reply = request(address, method, path).await;
+            assert_eq!(reply, (format!("HTTP/1.1 {status}"), body.to_owned()), "{method} {path}");
         }
     }
     member.shut_down().await;

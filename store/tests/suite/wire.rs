@@ -73,9 +73,9 @@ async fn a_negative_watch_id_is_accepted_and_a_negative_start_is_compacted() {
     let mut stream = Watches::open(&channel, &[]).await.unwrap();
     let chosen = stream.create(pb::WatchCreateRequest { watch_id: -3, ..watch_all(0) }).await;
     assert_eq!((chosen.created, chosen.canceled, chosen.watch_id), (true, false, -3));
-    let refused = stream.create(watch_all(-1)).await;
-    assert_eq!((refused.created, refused.canceled, refused.watch_id), (true, true, -1));
-    assert_eq!(refused.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
+    let rejected = stream.create(watch_all(-1)).await;
+    assert_eq!((rejected.created, rejected.canceled, rejected.watch_id), (true, true, -1));
+    assert_eq!(rejected.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
     member.shut_down().await;
 }
 
@@ -185,8 +185,8 @@ async fn a_stream_that_requires_a_leader_is_served_while_there_is_one() {
     let mut request = tonic::Request::new(get("k"));
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let codec: ProstCodec<pb::RangeRequest, pb::RangeResponse> = ProstCodec::default();
-    let answer = grpc.unary(request, PathAndQuery::from_static("/etcdserverpb.KV/Range"), codec).await;
-    assert!(answer.is_ok(), "{answer:?}");
+    let reply = grpc.unary(request, PathAndQuery::from_static("/etcdserverpb.KV/Range"), codec).await;
+    assert!(reply.is_ok(), "{reply:?}");
     member.shut_down().await;
 }
 
@@ -203,8 +203,8 @@ async fn the_lease_stream_responds_to_every_renewal_in_order() {
     }
     let mut got = Vec::new();
     for _ in 0..3 {
-        let answer = renewals.next().await;
-        got.push((answer.id, answer.ttl));
+        let reply = renewals.next().await;
+        got.push((reply.id, reply.ttl));
     }
     assert_eq!(got, [(5, 30), (6, 0), (5, 30)]);
     member.shut_down().await;
@@ -249,8 +249,8 @@ async fn a_streamed_range_is_the_range_in_chunks() {
         (pb::RangeRequest { sort_order: 2, ..all.clone() }, "RangeStream does not support custom sort orders"),
         (pb::RangeRequest { min_mod_revision: 3, ..all }, "RangeStream does not support revision filters"),
     ] {
-        let refused = server_stream::<_, pb::RangeStreamResponse>(&channel, PATH, request).await.unwrap_err();
-        assert_eq!((refused.code(), refused.message()), (tonic::Code::Unimplemented, text));
+        let rejected = server_stream::<_, pb::RangeStreamResponse>(&channel, PATH, request).await.unwrap_err();
+        assert_eq!((rejected.code(), rejected.message()), (tonic::Code::Unimplemented, text));
     }
     member.shut_down().await;
 }

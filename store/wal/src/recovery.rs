@@ -248,7 +248,7 @@ impl Replay {
             };
             match decide(&facts) {
                 Decision::Next => previous = Some((header.sequence + 1, scanned.next_batch)),
-                Decision::Refuse(damage) => return Err(damaged(segment, scanned.offset, damage)),
+                Decision::Reject(damage) => return Err(damaged(segment, scanned.offset, damage)),
                 decision => {
                     // Segments are removed only after a later one has a batch, which repeats vote and positions.
                     let is_alone = number == self.begins_at && header.sequence > 1;
@@ -267,7 +267,7 @@ impl Replay {
     fn start_at(&mut self, segment: &Found, found: &[Found], number: usize) -> Result<(), OpenError> {
         match decide(&unread(segment, found, number, Chain::Gap)) {
             Decision::StartHere => {}
-            Decision::Refuse(damage) => return Err(damaged(segment, 0, damage)),
+            Decision::Reject(damage) => return Err(damaged(segment, 0, damage)),
             other => unreachable!("a segment behind a gap was accepted as {other:?}"),
         }
         let left_over = found[..number].iter().map(|found| found.path.clone()).collect();
@@ -278,7 +278,7 @@ impl Replay {
     /// Returns the error for a segment whose batches cannot be read.
     fn reject(&self, segment: &Found, found: &[Found], number: usize) -> OpenError {
         match decide(&unread(segment, found, number, Chain::Follows)) {
-            Decision::Refuse(damage) => damaged(segment, 0, damage),
+            Decision::Reject(damage) => damaged(segment, 0, damage),
             other => unreachable!("a segment without a readable header was accepted as {other:?}"),
         }
     }

@@ -64,9 +64,9 @@ async fn a_leader_that_cannot_renew_stops_before_another_may_acquire_over() {
         tokio::time::sleep(LEASE_DURATION * 2).await;
         assert_eq!((term.fence.check(), term.token.is_cancelled()), (Ok(()), false));
         server.fail_requests(Some(500));
-        let refused = Instant::now();
+        let rejected = Instant::now();
         term.token.cancelled().await;
-        assert!(refused.elapsed() <= RENEW_DEADLINE, "{:?}", refused.elapsed());
+        assert!(rejected.elapsed() <= RENEW_DEADLINE, "{:?}", rejected.elapsed());
         assert_eq!(term.fence.check(), Err(NotLeading));
         server.fail_requests(None);
         assert!(terms.recv().await.is_some(), "it competes again");

@@ -8,14 +8,14 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Number, Value};
 
 use super::budget::{Budget, Exceeded};
-use super::{COMPLAINTS_MAX, NESTING_DEPTH_MAX};
+use super::{NESTING_DEPTH_MAX, PROBLEMS_MAX};
 
 /// Longest field name that the path in an error message shows, in bytes; longer ones are truncated. The longest valid name,
 /// the key of an annotation, has 317 bytes.
 const NAME_BYTES_MAX: usize = 320;
 
-/// Maximum number of duplicate fields that are examined. At most [`COMPLAINTS_MAX`] different ones are reported.
-const DUPLICATES_MAX: usize = 10 * COMPLAINTS_MAX;
+/// Maximum number of duplicate fields that are examined. At most [`PROBLEMS_MAX`] different ones are reported.
+const DUPLICATES_MAX: usize = 10 * PROBLEMS_MAX;
 
 /// Results of one decode besides the value.
 pub(super) struct Findings<'a> {
@@ -72,7 +72,7 @@ impl<'a> Findings<'a> {
     /// Records a duplicate field. Its path is built only here, and only for as many fields as are reported.
     fn duplicate(&self, place: &Place<'_>) {
         let mut duplicates = self.duplicates.borrow_mut();
-        if duplicates.len() >= COMPLAINTS_MAX || self.duplicates_left.get() == 0 {
+        if duplicates.len() >= PROBLEMS_MAX || self.duplicates_left.get() == 0 {
             return;
         }
         self.duplicates_left.set(self.duplicates_left.get() - 1);

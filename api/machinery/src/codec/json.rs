@@ -28,9 +28,9 @@ fn decode_text(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
             Some(Stop::Depth) => DecodeError::Json("exceeded max depth".into()),
             Some(Stop::Memory) => DecodeError::TooLarge,
             None => {
-                let complaint = Scanner { body, at: 0, depth: 0 }.complaint();
+                let problem = Scanner { body, at: 0, depth: 0 }.problem();
                 // Go accepts numbers of any size and lone surrogates; both are rejected here.
-                DecodeError::Json(complaint.unwrap_or_else(|| error.to_string()))
+                DecodeError::Json(problem.unwrap_or_else(|| error.to_string()))
             }
         }),
     }
@@ -46,7 +46,7 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
-    fn complaint(mut self) -> Option<String> {
+    fn problem(mut self) -> Option<String> {
         self.document().err()
     }
 

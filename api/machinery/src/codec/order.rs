@@ -12,12 +12,12 @@ const DUPLICATE: &str = "duplicate field \"";
 
 /// Sorts errors (`unknown field "a.b"`, `duplicate field "c"`) about a JSON body in the order in which Go's decoder reports
 /// them. A duplicate field that is also unknown is only reported as unknown.
-pub fn in_document_order(body: &[u8], complaints: Vec<String>) -> Vec<String> {
-    if complaints.len() < 2 {
-        return complaints;
+pub fn in_document_order(body: &[u8], problems: Vec<String>) -> Vec<String> {
+    if problems.len() < 2 {
+        return problems;
     }
     let mut places: Vec<Place<'_>> =
-        complaints.iter().filter_map(|complaint| Some(Place { path: path(complaint)?, met: [None; 2] })).collect();
+        problems.iter().filter_map(|problem| Some(Place { path: path(problem)?, met: [None; 2] })).collect();
     places.sort_unstable_by_key(|place| place.path);
     places.dedup_by_key(|place| place.path);
     let mut walk = Walk { seen: 0, places };
@@ -25,24 +25,24 @@ pub fn in_document_order(body: &[u8], complaints: Vec<String>) -> Vec<String> {
     let walked =
         Step { walk: &mut walk, near: all, path_bytes: 0 }.deserialize(&mut serde_json::Deserializer::from_slice(body));
     if walked.is_err() {
-        return complaints;
+        return problems;
     }
     let mut placed: Vec<(usize, &String)> = Vec::new();
-    for complaint in &complaints {
-        let met = path(complaint).and_then(|path| walk.find(path)).map_or([None; 2], |place| place.met);
-        let place = match complaint.strip_prefix(DUPLICATE) {
-            Some(rest) if complaints.iter().any(|one| one.strip_prefix(UNKNOWN) == Some(rest)) => continue,
+    for problem in &problems {
+        let met = path(problem).and_then(|path| walk.find(path)).map_or([None; 2], |place| place.met);
+        let place = match problem.strip_prefix(DUPLICATE) {
+            Some(rest) if problems.iter().any(|one| one.strip_prefix(UNKNOWN) == Some(rest)) => continue,
             Some(_) => met[1],
             None => met[0],
         };
-        placed.push((place.unwrap_or(usize::MAX), complaint));
+        placed.push((place.unwrap_or(usize::MAX), problem));
     }
     placed.sort_by_key(|(place, _)| *place);
-    placed.into_iter().map(|(_, complaint)| complaint.clone()).collect()
+    placed.into_iter().map(|(_, problem)| problem.clone()).collect()
 }
 
-fn path(complaint: &str) -> Option<&str> {
-    complaint.strip_prefix(UNKNOWN).or_else(|| complaint.strip_prefix(DUPLICATE))?.strip_suffix('"')
+fn path(problem: &str) -> Option<&str> {
+    problem.strip_prefix(UNKNOWN).or_else(|| problem.strip_prefix(DUPLICATE))?.strip_suffix('"')
 }
 
 /// Positions of the first and second occurrence of a field with an error. A position is the number of fields up to it.
@@ -151,14 +151,14 @@ mod tests {
     #[test]
     fn errors_are_in_document_order_and_unknown_fields_are_not_also_duplicates() {
         let body = br#"{"z": 1, "m": {"b": [{"q": 1}, {"q": 2, "p": 3}], "b": 1}, "a": 1, "a": 2}"#;
-        let complaints = [
+        let problems = [
             r#"duplicate field "a""#,
             r#"duplicate field "m.b""#,
             r#"unknown field "a""#,
             r#"unknown field "m.b[1].p""#,
             r#"unknown field "z""#,
         ];
-        let ordered = in_document_order(body, complaints.map(str::to_owned).to_vec());
+        let ordered = in_document_order(body, problems.map(str::to_owned).to_vec());
         assert_eq!(
             ordered,
             [r#"unknown field "z""#, r#"unknown field "m.b[1].p""#, r#"duplicate field "m.b""#, r#"unknown field "a""#,]
@@ -168,8 +168,8 @@ mod tests {
     #[test]
     fn paths_with_a_common_prefix_are_distinguished() {
         let body = br#"{"ab": {"c": 1}, "a": {"bc": 1, "b": [[{"c": 1}], {"c": 1}], "b.c": 1}, "a.b": {"d": 1}}"#;
-        let complaints = ["a.b.d", "a.b[0][0].c", "a.b[1].c", "a.bc", "ab", "ab.c"];
-        let ordered = in_document_order(body, complaints.map(|path| format!("{UNKNOWN}{path}\"")).to_vec());
+        let problems = ["a.b.d", "a.b[0][0].c", "a.b[1].c", "a.bc", "ab", "ab.c"];
+        let ordered = in_document_order(body, problems.map(|path| format!("{UNKNOWN}{path}\"")).to_vec());
         let expected = ["ab", "ab.c", "a.bc", "a.b[0][0].c", "a.b[1].c", "a.b.d"];
         assert_eq!(ordered, expected.map(|path| format!("{UNKNOWN}{path}\"")));
     }

@@ -121,10 +121,10 @@ fn at_most_a_hundred_distinct_duplicates_are_reported() {
     assert_eq!(decoded.duplicates, found, "in the order of the document");
     let many: String = (0..500).map(|number| format!("\"{number}\":1,\"{number}\":2,")).collect();
     let decoded = decode(Format::Json, format!("{{{many}\"a\":1}}").as_bytes()).unwrap();
-    assert_eq!(decoded.duplicates.len(), COMPLAINTS_MAX);
+    assert_eq!(decoded.duplicates.len(), PROBLEMS_MAX);
     let many = "a: 1\n".repeat(500);
     let decoded = decode(Format::Yaml, many.as_bytes()).unwrap();
-    assert_eq!(decoded.duplicates[0].lines().count(), 1 + COMPLAINTS_MAX);
+    assert_eq!(decoded.duplicates[0].lines().count(), 1 + PROBLEMS_MAX);
 }
 
 #[test]

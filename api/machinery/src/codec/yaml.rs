@@ -9,7 +9,7 @@ use serde_saphyr::{Options, alias_limits, budget, options};
 
 use super::budget::Budget;
 use super::build::{Findings, Stop};
-use super::{COMPLAINTS_MAX, DecodeError, Decoded};
+use super::{DecodeError, Decoded, PROBLEMS_MAX};
 use std::cell::RefCell;
 use std::collections::HashSet;
 
@@ -106,13 +106,13 @@ fn duplicates(text: &str, paths: Vec<String>) -> Vec<String> {
         serde_saphyr::with_deserializer_from_str_with_options(text, limits(DuplicateKeyPolicy::LastWins), |de| {
             Lines(&repeated).deserialize(de)
         });
-    let complaints: Vec<String> = match walked {
+    let problems: Vec<String> = match walked {
         Ok(()) => {
             repeated.into_inner().into_iter().map(|(line, key)| format!("line {line}: {}", set_twice(&key))).collect()
         }
         Err(_) => paths.iter().map(|path| set_twice(path.rsplit('.').next().unwrap_or(path))).collect(),
     };
-    vec![format!("yaml: unmarshal errors:\n  {}", complaints.join("\n  "))]
+    vec![format!("yaml: unmarshal errors:\n  {}", problems.join("\n  "))]
 }
 
 fn set_twice(key: &str) -> String {
@@ -143,7 +143,7 @@ impl<'de> Visitor<'de> for Lines<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
         let mut seen = HashSet::new();
         while let Some(key) = fields.next_key::<serde_saphyr::Spanned<String>>()? {
-            if seen.contains(&key.value) && self.0.borrow().len() < COMPLAINTS_MAX {
+            if seen.contains(&key.value) && self.0.borrow().len() < PROBLEMS_MAX {
                 self.0.borrow_mut().push((key.referenced.line(), key.value.clone()));
             }
             seen.insert(key.value);

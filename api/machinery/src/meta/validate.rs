@@ -33,22 +33,22 @@ pub fn validate_custom(object: &Value, namespaced: bool, check_name: NameCheck, 
     let (name, generate_name, namespace) =
         (access::name(object), access::generate_name(object), access::namespace(object));
     if !generate_name.is_empty() {
-        for complaint in check_name(generate_name, true) {
-            errors.push(Error::invalid(&path.child("generateName"), generate_name, complaint));
+        for problem in check_name(generate_name, true) {
+            errors.push(Error::invalid(&path.child("generateName"), generate_name, problem));
         }
     }
     if name.is_empty() {
         errors.push(Error::required(&path.child("name"), "name or generateName is required"));
     } else {
-        for complaint in check_name(name, false) {
-            errors.push(Error::invalid(&path.child("name"), name, complaint));
+        for problem in check_name(name, false) {
+            errors.push(Error::invalid(&path.child("name"), name, problem));
         }
     }
     match (namespaced, namespace) {
         (true, "") => errors.push(Error::required(&path.child("namespace"), "")),
         (true, namespace) => {
-            for complaint in name_is_dns_label(namespace, false) {
-                errors.push(Error::invalid(&path.child("namespace"), namespace, complaint));
+            for problem in name_is_dns_label(namespace, false) {
+                errors.push(Error::invalid(&path.child("namespace"), namespace, problem));
             }
         }
         (false, "") => {}
@@ -123,12 +123,12 @@ pub fn validate_labels(labels: Option<&serde_json::Map<String, Value>>, path: &P
         if errors.is_full() {
             break;
         }
-        for complaint in is_qualified_name(key) {
-            errors.push(Error::invalid(path, key.as_str(), complaint));
+        for problem in is_qualified_name(key) {
+            errors.push(Error::invalid(path, key.as_str(), problem));
         }
         let text = value.as_str().unwrap_or_default();
-        for complaint in is_label_value(text) {
-            errors.push(Error::invalid(path, text, complaint));
+        for problem in is_label_value(text) {
+            errors.push(Error::invalid(path, text, problem));
         }
     }
     errors
@@ -141,8 +141,8 @@ pub fn validate_annotations(annotations: Option<&serde_json::Map<String, Value>>
     for (key, value) in annotations.into_iter().flatten() {
         bytes += key.len() + value.as_str().unwrap_or_default().len();
         // Unlike label keys, annotation keys may contain upper case letters in the prefix.
-        for complaint in is_qualified_name(&key.to_lowercase()) {
-            errors.push(Error::invalid(path, key.as_str(), complaint));
+        for problem in is_qualified_name(&key.to_lowercase()) {
+            errors.push(Error::invalid(path, key.as_str(), problem));
         }
     }
     if bytes > ANNOTATIONS_BYTES_MAX {
@@ -214,8 +214,8 @@ fn shown_owner(owner: &Value) -> String {
 fn finalizers(object: &Value, path: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     for finalizer in access::finalizers(object) {
-        for complaint in is_qualified_name(finalizer) {
-            errors.push(Error::invalid(path, finalizer, complaint));
+        for problem in is_qualified_name(finalizer) {
+            errors.push(Error::invalid(path, finalizer, problem));
         }
     }
     if access::has_finalizer(object, FINALIZER_ORPHAN) && access::has_finalizer(object, FINALIZER_FOREGROUND) {

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn check(complaints: Complaints, want: &[&str]) {
-    assert_eq!(complaints, want);
+fn check(problems: Problems, want: &[&str]) {
+    assert_eq!(problems, want);
 }
 
 const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";

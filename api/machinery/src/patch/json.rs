@@ -7,7 +7,7 @@
 use serde_json::{Map, Value};
 
 use crate::codec::budget::Budget;
-use crate::codec::{COMPLAINTS_MAX, NESTING_DEPTH_MAX};
+use crate::codec::{NESTING_DEPTH_MAX, PROBLEMS_MAX};
 use crate::gvk::GroupResource;
 use crate::status::{Details, Status};
 use crate::value::depth;
@@ -35,29 +35,29 @@ impl Operations {
     /// Parses the operations. Unknown and incomplete ones are rejected only when they are applied, as in
     /// kube-apiserver.
     pub(super) fn parse(value: Value) -> Result<Operations, Status> {
-        let refuse = |found: &str, wanted: &str| {
+        let reject = |found: &str, wanted: &str| {
             Err(Status::bad_request(format!("error decoding patch: json: cannot unmarshal {found} into Go {wanted}")))
         };
         let items = match value {
             Value::Array(items) => items,
             Value::Null => Vec::new(),
-            other => return refuse(type_of(&other), "value of type []handlers.jsonPatchOp"),
+            other => return reject(type_of(&other), "value of type []handlers.jsonPatchOp"),
         };
         let (mut operations, mut unknown) = (Vec::with_capacity(items.len()), Vec::new());
         for (index, item) in items.into_iter().enumerate() {
             let operation = match item {
                 Value::Object(operation) => operation,
                 Value::Null => Map::new(),
-                other => return refuse(type_of(&other), "value of type handlers.jsonPatchOp"),
+                other => return reject(type_of(&other), "value of type handlers.jsonPatchOp"),
             };
             for (name, field) in &operation {
                 match name.as_str() {
                     "op" | "path" | "from" if !field.is_string() && !field.is_null() => {
                         let field_type = format!("struct field jsonPatchOp.{name} of type string");
-                        return refuse(type_of(field), &field_type);
+                        return reject(type_of(field), &field_type);
                     }
                     "op" | "path" | "from" | "value" => {}
-                    _ if unknown.len() == COMPLAINTS_MAX => {}
+                    _ if unknown.len() == PROBLEMS_MAX => {}
                     _ => unknown.push(format!("json patch unknown field \"[{index}].{name}\"")),
                 }
             }

@@ -364,25 +364,25 @@ fn the_result_of_a_patch_is_checked_like_a_body() {
     let body = run(PatchType::Merge, r#"{"spec":{"replicas":2,"foo":1,"replicas":3}}"#, FieldValidation::Warn).unwrap();
     assert_eq!(body.object["spec"], json!({"replicas": 3}));
     assert_eq!(body.warnings, ["duplicate field \"spec.replicas\"", "unknown field \"spec.foo\""]);
-    let refused = run(PatchType::StrategicMerge, r#"{"spec":{"foo":1}}"#, FieldValidation::Strict).unwrap_err();
-    assert_eq!(refused.code, 422);
+    let rejected = run(PatchType::StrategicMerge, r#"{"spec":{"foo":1}}"#, FieldValidation::Strict).unwrap_err();
+    assert_eq!(rejected.code, 422);
     assert_eq!(
-        refused.message,
+        rejected.message,
         r#" "" is invalid: patch: Invalid value: "map[spec:map[foo:1]]": strict decoding error: unknown field "spec.foo""#
     );
-    for (patch, complaint) in [
+    for (patch, problem) in [
         (r#"{"spec":{"template":{"spec":{"containers":"q"}}}}"#, "cannot restore slice from string"),
         (r#"{"spec":{"template":5}}"#, "cannot restore struct from: int64"),
         (r#"{"metadata":{"labels":[]}}"#, "cannot restore map from slice"),
         (r#"{"spec":{"replicas":"x"}}"#, "unrecognized type: int32"),
         (r#"{"spec":{"template":{"spec":{"nodeName":5}}}}"#, "cannot convert int64 to string"),
     ] {
-        let refused = run(PatchType::StrategicMerge, patch, FieldValidation::Ignore).unwrap_err();
-        assert!(refused.message.ends_with(&format!("]\": {complaint}")), "{}", refused.message);
+        let rejected = run(PatchType::StrategicMerge, patch, FieldValidation::Ignore).unwrap_err();
+        assert!(rejected.message.ends_with(&format!("]\": {problem}")), "{}", rejected.message);
     }
-    let refused = run(PatchType::Merge, r#"{"spec":{"replicas":"x"}}"#, FieldValidation::Ignore).unwrap_err();
+    let rejected = run(PatchType::Merge, r#"{"spec":{"replicas":"x"}}"#, FieldValidation::Ignore).unwrap_err();
     assert!(
-        refused
+        rejected
             .message
             .contains("json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32")
     );
@@ -430,9 +430,9 @@ fn a_strategic_patch_that_repeats_an_item_too_often_is_rejected() {
     let original = pod(json!({"containers": [{"name": "a", "env": env}]}));
     for change in ["env", "$setElementOrder/env"] {
         let again: Value = (0..10_000).map(|_| json!({"name": "a", change: [{"name": "0"}]})).collect();
-        let refused = strategic(original.clone(), pod(json!({"containers": again}))).unwrap_err();
+        let rejected = strategic(original.clone(), pod(json!({"containers": again}))).unwrap_err();
         let text = "Request entity too large: the patch passes over more than 2000000 items of lists";
-        assert_eq!(refused, (413, text.to_owned()));
+        assert_eq!(rejected, (413, text.to_owned()));
     }
 }
 
@@ -442,7 +442,7 @@ fn long_items_of_a_list_count_more_than_short_ones_in_the_work_of_a_strategic_pa
     let original = pod(json!({"containers": [{"name": "a", "args": [long], "env": [{"name": long}]}]}));
     for (field, change) in [("$deleteFromPrimitiveList/args", json!(["0"])), ("env", json!([{"name": "0"}]))] {
         let again = vec![json!({"name": "a", field: change}); 200];
-        let refused = strategic(original.clone(), pod(json!({"containers": again}))).map(drop);
-        assert_eq!(refused.map_err(|(code, _)| code), Err(413), "{field}");
+        let rejected = strategic(original.clone(), pod(json!({"containers": again}))).map(drop);
+        assert_eq!(rejected.map_err(|(code, _)| code), Err(413), "{field}");
     }
 }

@@ -95,20 +95,20 @@ impl Policy {
             let mut standard = none;
             let (level_label, version_label) =
                 (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
-            let mut refuse = |label: &str, value: &str, text: &'static str| {
+            let mut reject = |label: &str, value: &str, text: &'static str| {
                 errors.push(Error::invalid(&Path::of(&["metadata", "labels"]).key(label), value, text));
             };
             let level = label(&level_label);
             if let Some(text) = level {
                 standard.level = Level::parse(text).unwrap_or_else(|| {
-                    refuse(&level_label, text, "must be one of privileged, baseline, restricted");
+                    reject(&level_label, text, "must be one of privileged, baseline, restricted");
                     invalid
                 });
             }
             let version = label(&version_label);
             if let Some(text) = version {
                 standard.version = Version::parse(text).unwrap_or_else(|| {
-                    refuse(&version_label, text, "must be \"latest\" or \"v1.x\"");
+                    reject(&version_label, text, "must be \"latest\" or \"v1.x\"");
                     Version::Latest
                 });
             }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::facts::Embedded;
 use super::{Definition, Field, SCHEMA_OF_FIELDS, Scalar, Schema, Shape};
-use crate::codec::{COMPLAINTS_MAX, append_name};
+use crate::codec::{PROBLEMS_MAX, append_name};
 use crate::quantity::Quantity;
 use crate::time::{self, Layout};
 use crate::value::type_of;
@@ -114,7 +114,7 @@ impl Walk<'_> {
             let within = field.map_or(&[][..], |field| &field.within);
             let at = At { parent, step: Step::Field(name, definition.short_name(), within) };
             let Some(field) = field else {
-                if self.unknown.len() < COMPLAINTS_MAX {
+                if self.unknown.len() < PROBLEMS_MAX {
                     self.unknown.push(format!("unknown field \"{}\"", at.path()));
                 }
                 removed.push(name.clone());

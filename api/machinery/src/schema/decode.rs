@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::{Definition, Reader, Schema, protobuf};
 use crate::codec::budget::Budget;
-use crate::codec::{self, COMPLAINTS_MAX, DecodeError, Format};
+use crate::codec::{self, DecodeError, Format, PROBLEMS_MAX};
 use crate::field::{Error, ErrorList, Path};
 use crate::gotext::quote;
 use crate::gvk::{GroupKind, GroupVersion, GroupVersionKind};
@@ -64,9 +64,9 @@ pub fn decode_body(
         return Err(Status::bad_request(not_an_object(&decoded.value, expected, body)));
     }
     check_type_meta(&decoded.value).map_err(|error| undecodable(&error, expected, body))?;
-    let order = |complaints: Vec<String>| match format {
-        Format::Json => codec::in_document_order(body, complaints),
-        Format::Yaml => complaints,
+    let order = |problems: Vec<String>| match format {
+        Format::Json => codec::in_document_order(body, problems),
+        Format::Yaml => problems,
     };
     let body = decode_ordered(schema, decoded.value, decoded.duplicates, expected, validation, order)?;
     Ok(Body { memory_bytes: decoded.memory_bytes, ..body })
@@ -82,7 +82,7 @@ pub fn decode_protobuf(
     let budget = Budget::of_request();
     let value = protobuf::decode_within(schema, &budget, body, expected);
     let value = value.map_err(|error| undecodable(&error.into(), expected, body))?;
-    let body = decode_ordered(schema, value, Vec::new(), expected, validation, |complaints| complaints)?;
+    let body = decode_ordered(schema, value, Vec::new(), expected, validation, |problems| problems)?;
     Ok(Body { memory_bytes: budget.used(), ..body })
 }
 
@@ -115,19 +115,19 @@ fn decode_ordered(
         return Err(Status::invalid(GroupKind { group: &expected.group, kind }, meta::name(&object), &errors));
     }
     let definition = check_kind(schema, &mut object, expected).map_err(|mismatch| mismatch.status(expected))?;
-    let refuse = |why: String| {
+    let reject = |why: String| {
         let GroupVersionKind { version, kind, .. } = expected;
         Status::bad_request(format!("{kind} in version {} cannot be handled as a {kind}: {why}", quote(version)))
     };
     let unknown = match definition {
-        Some(definition) => definition.conform(schema, &mut object).map_err(refuse)?,
+        Some(definition) => definition.conform(schema, &mut object).map_err(reject)?,
         None => Vec::new(),
     };
-    let complaints = limited(order([duplicates, unknown].concat()));
+    let problems = limited(order([duplicates, unknown].concat()));
     match validation {
-        FieldValidation::Strict if !complaints.is_empty() => Err(refuse(strict_decoding_error(&complaints))),
+        FieldValidation::Strict if !problems.is_empty() => Err(reject(strict_decoding_error(&problems))),
         FieldValidation::Warn => {
-            let warnings = complaints.iter().flat_map(|one| lines(one)).collect();
+            let warnings = problems.iter().flat_map(|one| lines(one)).collect();
             Ok(Body { object, warnings, memory_bytes: 0 })
         }
         _ => Ok(Body { object, warnings: Vec::new(), memory_bytes: 0 }),
@@ -145,30 +145,30 @@ pub fn check_patched(
     reader: Reader,
     shown: impl FnOnce() -> String,
 ) -> Result<Vec<String>, Status> {
-    let refuse = |why: String| {
+    let reject = |why: String| {
         let errors = ErrorList::from(Error::invalid(&Path::root("patch"), shown(), why));
         Status::invalid(GroupKind { group: "", kind: "" }, "", &errors)
     };
     let definition = match check_kind(schema, object, expected) {
         Ok(Some(definition)) => definition,
         Ok(None) => return Ok(duplicates),
-        Err(mismatch) => return Err(refuse(mismatch.why)),
+        Err(mismatch) => return Err(reject(mismatch.why)),
     };
     let unknown = match definition.conform_as(schema, object, reader) {
         Ok(unknown) => unknown,
-        Err(why) => return Err(refuse(why)),
+        Err(why) => return Err(reject(why)),
     };
-    let complaints = limited([duplicates, unknown].concat());
+    let problems = limited([duplicates, unknown].concat());
     match validation {
-        FieldValidation::Strict if !complaints.is_empty() => Err(refuse(strict_decoding_error(&complaints))),
-        FieldValidation::Warn => Ok(complaints),
+        FieldValidation::Strict if !problems.is_empty() => Err(reject(strict_decoding_error(&problems))),
+        FieldValidation::Warn => Ok(problems),
         _ => Ok(Vec::new()),
     }
 }
 
 /// `strict decoding error: unknown field "a", duplicate field "b"`.
-pub fn strict_decoding_error(complaints: &[String]) -> String {
-    format!("strict decoding error: {}", complaints.join(", "))
+pub fn strict_decoding_error(problems: &[String]) -> String {
+    format!("strict decoding error: {}", problems.join(", "))
 }
 
 /// A body whose kind is not that of the path.
@@ -241,16 +241,16 @@ fn check_kind<'s>(
 }
 
 /// Splits an error of the YAML parser, which lists all duplicate keys, into one warning for each key.
-fn lines(complaint: &str) -> Vec<String> {
-    match complaint.strip_prefix("yaml: unmarshal errors:\n  ") {
+fn lines(problem: &str) -> Vec<String> {
+    match problem.strip_prefix("yaml: unmarshal errors:\n  ") {
         Some(lines) => lines.split("\n  ").map(str::to_owned).collect(),
-        None => vec![complaint.to_owned()],
+        None => vec![problem.to_owned()],
     }
 }
 
-fn limited(mut complaints: Vec<String>) -> Vec<String> {
-    complaints.truncate(COMPLAINTS_MAX);
-    complaints
+fn limited(mut problems: Vec<String>) -> Vec<String> {
+    problems.truncate(PROBLEMS_MAX);
+    problems
 }
 
 /// Checks that `kind` and `apiVersion` are strings, and that `apiVersion` is a valid group and version.

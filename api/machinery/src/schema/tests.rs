@@ -139,7 +139,7 @@ fn unknown_fields_are_removed_and_reported_with_their_paths() {
     );
     let many: serde_json::Map<String, Value> = (0..500).map(|index| (format!("x{index}"), json!(1))).collect();
     let (value, unknown) = conform("", "ConfigMap", Value::Object(many)).unwrap();
-    assert_eq!((value, unknown.len()), (json!({}), crate::codec::COMPLAINTS_MAX));
+    assert_eq!((value, unknown.len()), (json!({}), crate::codec::PROBLEMS_MAX));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn paths_of_unknown_fields_truncate_long_names() {
         (0..500).map(|index| (format!("x{index}"), json!(1))).collect();
     let devices = json!([{"name": "a", "attributes": {"k".repeat(100_000): unknown_fields}}]);
     let (_, unknown) = conform("resource.k8s.io", "ResourceSlice", json!({"spec": {"devices": devices}})).unwrap();
-    assert_eq!(unknown.len(), crate::codec::COMPLAINTS_MAX);
+    assert_eq!(unknown.len(), crate::codec::PROBLEMS_MAX);
     assert!(unknown.iter().all(|message| message.len() < 1_000));
 }
 
@@ -199,17 +199,17 @@ fn field_validation_ignores_warns_or_rejects() {
 #[test]
 fn a_body_of_another_kind_is_rejected() {
     let config_map = gvk("", "ConfigMap");
-    let refused = |body: &str| decode(&config_map, body, FieldValidation::Warn).unwrap_err();
+    let rejected = |body: &str| decode(&config_map, body, FieldValidation::Warn).unwrap_err();
     assert_eq!(
-        refused(r#"{"kind":"Deployment","apiVersion":"apps/v1"}"#),
+        rejected(r#"{"kind":"Deployment","apiVersion":"apps/v1"}"#),
         "the API version in the data (apps/v1) does not match the expected API version (v1)"
     );
     assert_eq!(
-        refused(r#"{"kind":"Pod","apiVersion":"v1"}"#),
+        rejected(r#"{"kind":"Pod","apiVersion":"v1"}"#),
         r#"Pod in version "v1" cannot be handled as a ConfigMap: converting (v1.Pod) to (core.ConfigMap): unknown conversion"#
     );
     assert_eq!(
-        refused(r#"{"kind":"Foo"}"#),
+        rejected(r#"{"kind":"Foo"}"#),
         r#"Foo in version "v1" cannot be handled as a ConfigMap: no kind "Foo" is registered for version "v1" in scheme "pkg/api/legacyscheme/scheme.go:30""#
     );
     assert_eq!(
@@ -249,7 +249,7 @@ fn an_invalid_result_of_a_strategic_patch_gets_the_message_of_the_converter() {
         definition.conform_as(Schema::built_in(), &mut object, Reader::Converter).map(|_| object["spec"].clone())
     };
     let in_pod = |spec: Value| json!({"template": {"spec": spec}});
-    for (spec, complaint) in [
+    for (spec, problem) in [
         (json!({"replicas": "x"}), "unrecognized type: int32"),
         (json!({"replicas": {}}), "unrecognized type: int32"),
         (json!({"replicas": 1.5}), "cannot convert float64 to int32"),
@@ -265,7 +265,7 @@ fn an_invalid_result_of_a_strategic_patch_gets_the_message_of_the_converter() {
         (in_pod(json!({"hostNetwork": 1})), "unrecognized type: bool"),
         (in_pod(json!({"terminationGracePeriodSeconds": "1"})), "unrecognized type: int64"),
     ] {
-        assert_eq!(read(spec.clone()), Err(complaint.to_owned()), "{spec}");
+        assert_eq!(read(spec.clone()), Err(problem.to_owned()), "{spec}");
     }
     assert_eq!(read(json!({"replicas": 2.0})), Ok(json!({"replicas": 2})));
     assert_eq!(read(json!({"replicas": 3_000_000_000_i64})), Ok(json!({"replicas": -1_294_967_296})));
@@ -281,7 +281,7 @@ fn a_node_keeps_running_in_user_namespace_if_it_is_false() {
 
 #[test]
 fn an_error_within_an_embedded_struct_names_it() {
-    let refused = |spec: Value| {
+    let rejected = |spec: Value| {
         let mut pod = json!({ "spec": spec });
         Schema::built_in().kind("", "v1", "Pod").unwrap().conform(Schema::built_in(), &mut pod).unwrap_err()
     };
@@ -300,7 +300,7 @@ fn an_error_within_an_embedded_struct_names_it() {
         ),
         (json!({"volumes": [{"name": true}]}), "Volume.spec.volumes.name"),
     ] {
-        let text = refused(spec);
+        let text = rejected(spec);
         assert!(text.contains(&format!("into Go struct field {place} of type")), "{text}");
     }
 }

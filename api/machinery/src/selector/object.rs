@@ -61,12 +61,12 @@ pub fn validate_label_selector(selector: Option<&Value>, path: &Path) -> ErrorLi
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             _ => errors.push(Error::invalid(&path.child("operator"), operator, "not a valid selector operator")),
         }
-        for complaint in is_qualified_name(key) {
-            errors.push(Error::invalid(&path.child("key"), key, complaint));
+        for problem in is_qualified_name(key) {
+            errors.push(Error::invalid(&path.child("key"), key, problem));
         }
         for (index, value) in values.iter().enumerate() {
-            for complaint in is_label_value(value) {
-                errors.push(Error::invalid(&path.child("values").index(index), value.as_str(), complaint));
+            for problem in is_label_value(value) {
+                errors.push(Error::invalid(&path.child("values").index(index), value.as_str(), problem));
             }
         }
     }

@@ -88,21 +88,21 @@ impl Requirement {
         let mut errors = ErrorList::new();
         errors.extend(check_key(key, Some(&Path::root("key"))));
         let at = Path::root("values");
-        let mut refuse = |detail: &str| errors.push(Error::invalid(&at, Value::from(values.clone()), detail));
+        let mut reject = |detail: &str| errors.push(Error::invalid(&at, Value::from(values.clone()), detail));
         let mut bound = 0;
         match operator {
             Operator::In | Operator::NotIn if values.is_empty() => {
-                refuse("for 'in', 'notin' operators, values set can't be empty");
+                reject("for 'in', 'notin' operators, values set can't be empty");
             }
             Operator::Equals | Operator::DoubleEquals | Operator::NotEquals if values.len() != 1 => {
-                refuse("exact-match compatibility requires one single value");
+                reject("exact-match compatibility requires one single value");
             }
             Operator::Exists | Operator::DoesNotExist if !values.is_empty() => {
-                refuse("values set must be empty for exists and does not exist");
+                reject("values set must be empty for exists and does not exist");
             }
             Operator::GreaterThan | Operator::LessThan => {
                 if values.len() != 1 {
-                    refuse("for 'Gt', 'Lt' operators, exactly one value is required");
+                    reject("for 'Gt', 'Lt' operators, exactly one value is required");
                 }
                 for (index, value) in values.iter().enumerate() {
                     match value.parse() {
@@ -118,9 +118,9 @@ impl Requirement {
             _ => {}
         }
         for (index, value) in values.iter().enumerate() {
-            let complaints = is_label_value(value);
-            if !complaints.is_empty() {
-                errors.push(Error::invalid(&at.index(index).key(key), value.as_str(), complaints.join("; ")));
+            let problems = is_label_value(value);
+            if !problems.is_empty() {
+                errors.push(Error::invalid(&at.index(index).key(key), value.as_str(), problems.join("; ")));
             }
         }
         match errors.aggregate() {
@@ -163,12 +163,12 @@ impl Requirement {
 
 /// Validates a label key. Without a path, the message has `<nil>` in its place, like that of apimachinery's parser.
 pub(super) fn check_key(key: &str, path: Option<&Path>) -> Option<Error> {
-    let complaints = is_qualified_name(key);
-    if complaints.is_empty() {
+    let problems = is_qualified_name(key);
+    if problems.is_empty() {
         return None;
     }
     let nil = Path::root("<nil>");
-    Some(Error::invalid(path.unwrap_or(&nil), key, complaints.join("; ")))
+    Some(Error::invalid(path.unwrap_or(&nil), key, problems.join("; ")))
 }
 
 impl fmt::Display for Requirement {

@@ -1,7 +1,7 @@
 //! Removes unknown fields from a custom object and sets the defaults of its schema.
 
 use super::{At, Node, OBJECT_META, RESOURCE_FIELDS};
-use crate::codec::{COMPLAINTS_MAX, DECODED_BYTES_MAX};
+use crate::codec::{DECODED_BYTES_MAX, PROBLEMS_MAX};
 use crate::field::Error;
 use crate::schema::Schema;
 use crate::value::encoded_bytes;
@@ -49,7 +49,7 @@ impl Node {
                         Some(node) => node.prune_at(&here, value, false, unknown)?,
                         None if keeps => {}
                         None => {
-                            if unknown.len() < COMPLAINTS_MAX {
+                            if unknown.len() < PROBLEMS_MAX {
                                 unknown.push(format!("unknown field \"{}\"", here.dotted()));
                             }
                             removed.push(name.clone());
@@ -132,7 +132,7 @@ impl Used {
 fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) -> Result<(), String> {
     let schema = Schema::built_in();
     let found = schema.named(OBJECT_META).expect("ObjectMeta is built in").conform(schema, metadata)?;
-    let found = found.iter().take(COMPLAINTS_MAX.saturating_sub(unknown.len()));
+    let found = found.iter().take(PROBLEMS_MAX.saturating_sub(unknown.len()));
     unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
     Ok(())
 }

@@ -45,7 +45,7 @@ pub(super) fn check_pod(pod: &Value, account: &Value) -> Result<(), String> {
 pub(super) fn check_containers(kind: &str, pod: &Value, list: &str, account: &Value) -> Result<(), String> {
     let (mountable, owner) = (names(account, "secrets"), meta::name(account));
     for container in value::items_at(pod, &["spec", list]) {
-        let refuse = |name: &str, user: String| {
+        let reject = |name: &str, user: String| {
             Err(format!(
                 "{kind} {} with {user} referencing secret.secretName=\"{name}\" is not allowed because service account \
                  {owner} does not reference that secret",
@@ -56,14 +56,14 @@ pub(super) fn check_containers(kind: &str, pod: &Value, list: &str, account: &Va
             let Some(source) = value::get(variable, &["valueFrom", "secretKeyRef"]) else { continue };
             let name = value::str_or_empty(source, &["name"]);
             if !mountable.contains(name) {
-                return refuse(name, format!("envVar {}", value::str_or_empty(variable, &["name"])));
+                return reject(name, format!("envVar {}", value::str_or_empty(variable, &["name"])));
             }
         }
         for source in value::items_at(container, &["envFrom"]) {
             let Some(source) = value::get(source, &["secretRef"]) else { continue };
             let name = value::str_or_empty(source, &["name"]);
             if !mountable.contains(name) {
-                return refuse(name, "envFrom".to_owned());
+                return reject(name, "envFrom".to_owned());
             }
         }
     }

@@ -147,7 +147,7 @@ fn users_cannot_write_roles_with_permissions_that_they_do_not_have() {
         |user: &UserInfo, rules| check_role(&authorizer, user, "a", "roles", &wanted(rules)).now_or_never().unwrap();
     let held = json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["x"]}]);
     assert_eq!(check(&jane, held), Ok(()));
-    let refused = check(
+    let rejected = check(
         &jane,
         json!([
             {"verbs": ["get", "delete"], "apiGroups": [""], "resources": ["pods", "nodes"]},
@@ -155,9 +155,9 @@ fn users_cannot_write_roles_with_permissions_that_they_do_not_have() {
         ]),
     )
     .expect_err("jane does not have these permissions");
-    assert_eq!(refused.http_code(), 403);
+    assert_eq!(rejected.http_code(), 403);
     assert_eq!(
-        refused.message,
+        rejected.message,
         "roles.rbac.authorization.k8s.io \"r\" is forbidden: user \"jane\" (groups=[\"dev\" \
          \"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n\
          {APIGroups:[\"\"], Resources:[\"nodes\"], Verbs:[\"get\" \"delete\"]}\n\
@@ -182,14 +182,14 @@ fn an_aggregation_rule_requires_every_permission_also_to_remove_it() {
     let jane = UserInfo::new("jane", ["dev"]);
     let rule = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
     let role = json!({"metadata": {"name": "r"}, "rules": [], "aggregationRule": rule});
-    let refused = check_aggregation(&authorizer, &jane, "", "clusterroles", &role)
+    let rejected = check_aggregation(&authorizer, &jane, "", "clusterroles", &role)
         .now_or_never()
         .unwrap()
         .expect_err("jane is no administrator");
     let text = "clusterroles.rbac.authorization.k8s.io \"r\" is forbidden: must have cluster-admin privileges to use the \
                 aggregationRule";
-    assert_eq!((refused.http_code(), &*refused.message), (403, text));
-    assert_eq!(check_role(&authorizer, &jane, "", "clusterroles", &role).now_or_never().unwrap(), Err(refused));
+    assert_eq!((rejected.http_code(), &*rejected.message), (403, text));
+    assert_eq!(check_role(&authorizer, &jane, "", "clusterroles", &role).now_or_never().unwrap(), Err(rejected));
     let root = UserInfo::new("root", [MASTERS]);
     assert_eq!(check_aggregation(&authorizer, &root, "", "clusterroles", &role).now_or_never().unwrap(), Ok(()));
     let ordinary = json!({"metadata": {"name": "r"}, "rules": []});
@@ -204,11 +204,11 @@ fn a_small_role_with_billions_of_permissions_is_rejected() {
     let role = json!({"metadata": {"name": "r"}, "rules": [
         {"verbs": names, "apiGroups": names, "resources": names, "resourceNames": names},
     ]});
-    let refused = check_role(&authorizer, &jane, "a", "roles", &role)
+    let rejected = check_role(&authorizer, &jane, "a", "roles", &role)
         .now_or_never()
         .unwrap()
         .expect_err("jane does not have these permissions");
-    assert!(refused.message.contains("permissions not currently held"), "{}", &refused.message[..200]);
+    assert!(rejected.message.contains("permissions not currently held"), "{}", &rejected.message[..200]);
 }
 
 // proves: SE-10

@@ -20,7 +20,7 @@ async fn pods_and_ephemeral_containers_may_only_use_the_secrets_of_their_account
     };
     let reason = "is not allowed because service account a does not reference that secret";
     assert_eq!(
-        server.post(PODS, &with("p", "other")).await.refusal(),
+        server.post(PODS, &with("p", "other")).await.rejection(),
         (403, "Forbidden".into(), format!("pods \"p\" is forbidden: volume with secret.secretName=\"other\" {reason}"))
     );
     server.post(PODS, &with("p", "own")).await.expect(201);
@@ -31,7 +31,7 @@ async fn pods_and_ephemeral_containers_may_only_use_the_secrets_of_their_account
     };
     let path = format!("{PODS}/p/ephemeralcontainers");
     for account in ["a", "default"] {
-        let (code, _, message) = server.patch(&path, "merge-patch", &debug("other", account)).await.refusal();
+        let (code, _, message) = server.patch(&path, "merge-patch", &debug("other", account)).await.rejection();
         let text = format!("ephemeral container debug with envFrom referencing secret.secretName=\"other\" {reason}");
         assert_eq!((code, message), (500, text), "the pod's own account counts, also if the patch names {account}");
     }

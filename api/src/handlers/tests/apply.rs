@@ -1,13 +1,13 @@
 //! Server-side apply, and the owners of fields after other writes.
 
-use super::{Answer, MAPS, Server, deployment, map};
+use super::{MAPS, Reply, Server, deployment, map};
 use ::http::Method;
 use serde_json::{Value, json};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 impl Server {
-    pub(super) async fn apply(&self, path: &str, query: &str, config: &Value) -> Answer {
+    pub(super) async fn apply(&self, path: &str, query: &str, config: &Value) -> Reply {
         let headers = [("content-type", "application/apply-patch+yaml")];
         self.send(Method::PATCH, &format!("{path}?{query}"), &headers, config.to_string()).await
     }
@@ -117,8 +117,8 @@ async fn invalid_requests_get_the_errors_of_kube_apiserver() {
         ),
     ];
     for (query, body, code, message) in cases {
-        let refused = server.apply(&path, query, &body).await.refusal();
-        assert_eq!((refused.0, refused.2.as_str()), (code, message));
+        let rejected = server.apply(&path, query, &body).await.rejection();
+        assert_eq!((rejected.0, rejected.2.as_str()), (code, message));
     }
     server.apply(&path, one, &config(&json!({"x": "1"}))).await.expect(201);
     let mut stale = config(&json!({"x": "2"}));
@@ -127,10 +127,10 @@ async fn invalid_requests_get_the_errors_of_kube_apiserver() {
     let text = "{apiVersion: v1, kind: ConfigMap, kind: ConfigMap}";
     let headers = [("content-type", "application/apply-patch+yaml")];
     let strict = format!("{path}?{one}&fieldValidation=Strict");
-    let refused = server.send(Method::PATCH, &strict, &headers, text).await.refusal();
+    let rejected = server.send(Method::PATCH, &strict, &headers, text).await.rejection();
     let expected = "error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:\n  line 1: key \
                     \"kind\" already set in map";
-    assert_eq!((refused.0, refused.2.as_str()), (400, expected));
+    assert_eq!((rejected.0, rejected.2.as_str()), (400, expected));
 }
 
 // proves: AM-06
@@ -192,9 +192,9 @@ async fn status_and_scale_have_owners_of_their_own() {
     server.post(&format!("{DEPLOYMENTS}?fieldManager=one"), &deployment("d")).await.expect(201);
     let scale =
         json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": {"name": "d"}, "spec": {"replicas": 5}});
-    let refused = server.apply(&format!("{path}/scale"), "fieldManager=two", &scale).await.refusal();
+    let rejected = server.apply(&format!("{path}/scale"), "fieldManager=two", &scale).await.rejection();
     let message = "Apply failed with 1 conflict: conflict with \"one\" using autoscaling/v1: .spec.replicas";
-    assert_eq!((refused.0, refused.2.as_str()), (409, message));
+    assert_eq!((rejected.0, rejected.2.as_str()), (409, message));
     let scaled = server.apply(&format!("{path}/scale"), "fieldManager=two&force=1", &scale).await.expect(200);
     assert_eq!(scaled["spec"]["replicas"], 5);
     let status = json!({"kind": "Deployment", "apiVersion": "apps/v1", "metadata": {"name": "d", "labels": {"x": "y"}},

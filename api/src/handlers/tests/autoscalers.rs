@@ -101,14 +101,14 @@ async fn both_versions_can_be_applied() {
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "q"}, "target": {"type": "AverageValue", "averageValue": "5"}}});
     let metrics = json!([stored["spec"]["metrics"][0], pods]);
     server.patch(&new, "merge-patch", &json!({"spec": {"metrics": metrics}})).await.expect(200);
-    let conflict = server.apply(&old, "fieldManager=one", &with_cpu(70)).await.refusal();
+    let conflict = server.apply(&old, "fieldManager=one", &with_cpu(70)).await.rejection();
     assert_eq!((conflict.0, &*conflict.1), (409, "Conflict"));
     server.apply(&old, "fieldManager=one&force=true", &with_cpu(70)).await.expect(200);
     let changed = server.get(&new).await.expect(200)["spec"]["metrics"].clone();
     assert_eq!((&changed[0]["resource"]["target"]["averageUtilization"], &changed[1]), (&json!(70), &pods));
 
     let wrong = autoscaler("v1", json!({"targetCPUUtilizationPercentage": "x"}));
-    let (code, _, message) = server.apply(&old, "fieldManager=one", &wrong).await.refusal();
+    let (code, _, message) = server.apply(&old, "fieldManager=one", &wrong).await.rejection();
     let text = "failed to create typed patch object (/web; autoscaling/v1, Kind=HorizontalPodAutoscaler): \
                 .spec.targetCPUUtilizationPercentage: expected numeric (int or float), got string";
     assert_eq!((code, &*message), (500, text));

@@ -53,7 +53,8 @@ async fn kinds_that_exist_only_as_betas_are_validated() {
     ] {
         let path = format!("/apis/{group}.k8s.io/v1beta1/namespaces/default/{resource}");
         server.post(&path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
-        let (.., message) = server.patch(&format!("{path}/a"), "merge-patch", &json!({"spec": change})).await.refusal();
+        let (.., message) =
+            server.patch(&format!("{path}/a"), "merge-patch", &json!({"spec": change})).await.rejection();
         assert!(message.contains(error), "{message}");
     }
 }

@@ -50,13 +50,13 @@ async fn a_budget_limits_evictions() {
     assert_eq!(status["disruptionsAllowed"], 0);
     assert!(status["disruptedPods"]["p"].is_string(), "{status}");
 
-    let refused = evict("q", json!({})).await;
+    let rejected = evict("q", json!({})).await;
     assert_eq!(
-        refused.refusal(),
+        rejected.rejection(),
         (429, "TooManyRequests".into(), "Cannot evict pod as it would violate the pod's disruption budget.".into())
     );
     assert_eq!(
-        refused.json()["details"]["causes"],
+        rejected.json()["details"]["causes"],
         json!([{"reason": "DisruptionBudget", "message": "The disruption budget one does not allow evicting pods currently"}])
     );
     let pod = server.get(&format!("{PODS}/q")).await.expect(200);
@@ -73,8 +73,8 @@ async fn a_budget_limits_evictions() {
 async fn a_pod_with_two_budgets_is_not_evicted() {
     let server = start(&["p"], 1).await;
     server.post(BUDGETS, &budget("two")).await.expect(201);
-    let answer = server.post(&format!("{PODS}/p/eviction"), &eviction("p", json!({}))).await.expect(201);
-    assert_eq!((&answer["status"], &answer["code"]), (&json!("Failure"), &json!(500)));
+    let reply = server.post(&format!("{PODS}/p/eviction"), &eviction("p", json!({}))).await.expect(201);
+    assert_eq!((&reply["status"], &reply["code"]), (&json!("Failure"), &json!(500)));
     server.get(&format!("{PODS}/p")).await.expect(200);
 }
 

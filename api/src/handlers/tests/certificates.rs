@@ -23,7 +23,7 @@ async fn approval_and_signing_need_permissions_for_the_signer() {
     let masters = server.post(REQUESTS, &request("system:masters", "kubernetes.io/kube-apiserver-client")).await;
     let text = "certificatesigningrequests.certificates.k8s.io \"a\" is forbidden: use of kubernetes.io/kube-apiserver-client \
                 signer with system:masters group is not allowed";
-    assert_eq!(masters.refusal(), (403, "Forbidden".into(), text.into()));
+    assert_eq!(masters.rejection(), (403, "Forbidden".into(), text.into()));
 
     let created = server.post(REQUESTS, &request("dev", "example.com/a")).await.expect(201);
     assert_eq!(created["spec"]["username"], "tester");
@@ -31,19 +31,19 @@ async fn approval_and_signing_need_permissions_for_the_signer() {
     approved["status"]["conditions"] = json!([{"type": "Approved", "status": "True", "reason": "x", "message": "y"}]);
     let (approval, status) = (format!("{REQUESTS}/a/approval"), format!("{REQUESTS}/a/status"));
     let admin = std::mem::replace(&mut server.user, Arc::new(UserInfo::new("jane", ["dev"])));
-    let refused = server.put(&approval, &approved).await.refusal();
-    assert_eq!(refused.0, 403);
+    let rejected = server.put(&approval, &approved).await.rejection();
+    assert_eq!(rejected.0, 403);
     assert!(
-        refused.2.ends_with("user not permitted to approve requests with signerName \"example.com/a\""),
+        rejected.2.ends_with("user not permitted to approve requests with signerName \"example.com/a\""),
         "{}",
-        refused.2
+        rejected.2
     );
     approved["status"]["conditions"][0]["type"] = json!("Failed");
-    let refused = server.put(&status, &approved).await.refusal();
+    let rejected = server.put(&status, &approved).await.rejection();
     assert!(
-        refused.2.ends_with("user not permitted to sign requests with signerName \"example.com/a\""),
+        rejected.2.ends_with("user not permitted to sign requests with signerName \"example.com/a\""),
         "{}",
-        refused.2
+        rejected.2
     );
 
     server.user = admin;

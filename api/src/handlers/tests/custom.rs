@@ -2,7 +2,7 @@
 
 use super::watches::Events;
 use super::webhooks::rules;
-use super::{Answer, Server};
+use super::{Reply, Server};
 use crate::custom::controller;
 use crate::outbound::testing;
 use ::http::Method;
@@ -61,7 +61,7 @@ impl Server {
         }
     }
 
-    async fn redefine(&self, path: &str, value: Value) -> Answer {
+    async fn redefine(&self, path: &str, value: Value) -> Reply {
         self.patch(DEFINITION, "json-patch", &json!([{"op": "add", "path": path, "value": value}])).await
     }
 }
@@ -97,7 +97,7 @@ async fn unknown_fields_that_are_kept_have_owners() {
         server.send(Method::PATCH, &format!("{HAT}?fieldManager={manager}"), &headers, config.to_string()).await
     };
     apply("one", json!({"a": {"b": 1}, "m": 0, "z": 1})).await.expect(201);
-    assert!(apply("two", json!({"a": {"b": 2}})).await.refusal().2.ends_with(".spec.open.a.b"));
+    assert!(apply("two", json!({"a": {"b": 2}})).await.rejection().2.ends_with(".spec.open.a.b"));
     apply("two", json!({"a": {"c": 2}})).await.expect(200);
     assert_eq!(apply("one", json!({"z": 1})).await.expect(200)["spec"]["open"], json!({"a": {"c": 2}, "z": 1}));
 }
@@ -162,11 +162,11 @@ async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_versio
 
     server.redefine("/spec/conversion", conversion("/fail")).await.expect(200);
     assert!(
-        server.get(HATS_V2).await.refusal().2.starts_with("conversion webhook for example.com/v1, Kind=Hat failed")
+        server.get(HATS_V2).await.rejection().2.starts_with("conversion webhook for example.com/v1, Kind=Hat failed")
     );
     let mut only = version("v2", "colour");
     only["storage"] = true.into();
-    assert!(server.redefine("/spec/versions", json!([only])).await.refusal().2.contains("status.storedVersions[0]"));
+    assert!(server.redefine("/spec/versions", json!([only])).await.rejection().2.contains("status.storedVersions[0]"));
 }
 
 // proves: EX-08
@@ -224,7 +224,7 @@ async fn another_server_serves_an_established_definition_at_once() {
 async fn an_object_whose_owners_would_be_too_deep_to_read_is_rejected() {
     let server = Server::with_hats().await;
     let deep = |levels| hat("a", (0..levels).fold(json!(1), |inner, _| json!({"open": inner})));
-    assert!(server.post(HATS, &deep(118)).await.refusal().2.contains("levels"));
+    assert!(server.post(HATS, &deep(118)).await.rejection().2.contains("levels"));
     server.post(HATS, &deep(110)).await.expect(201);
     server.delete(HAT).await.expect(200);
 }
@@ -259,7 +259,7 @@ async fn a_dry_run_returns_the_defaults_of_a_read() {
 #[tokio::test]
 async fn an_object_of_another_kind_is_invalid() {
     let response = Server::with_hats().await.post(HATS, &json!({"kind": "Cap", "metadata": {"name": "a"}})).await;
-    assert_eq!(response.refusal().2, r#"Cap.example.com "a" is invalid: kind: Invalid value: "Cap": must be Hat"#);
+    assert_eq!(response.rejection().2, r#"Cap.example.com "a" is invalid: kind: Invalid value: "Cap": must be Hat"#);
 }
 
 #[tokio::test]
@@ -267,7 +267,7 @@ async fn the_regular_expressions_in_rules_are_limited() {
     let rules = Value::from(vec![json!({"rule": "self.kind.matches('a')"}); 1_001]);
     let path = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
     let response = Server::with_hats().await.redefine(path, rules).await;
-    assert!(response.refusal().2.contains("regular expression"));
+    assert!(response.rejection().2.contains("regular expression"));
 }
 
 #[tokio::test]

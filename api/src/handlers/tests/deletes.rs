@@ -17,13 +17,13 @@ async fn a_deletion_with_a_precondition_that_does_not_hold_is_a_conflict() {
          record ({}). The object might have been deleted and then recreated",
         created["metadata"]["uid"].as_str().expect("a uid")
     );
-    assert_eq!(server.delete_with(&path, &wrong).await.refusal(), (409, "Conflict".into(), message));
+    assert_eq!(server.delete_with(&path, &wrong).await.rejection(), (409, "Conflict".into(), message));
     let wrong = json!({"preconditions": {"resourceVersion": "1"}});
     assert_eq!(server.delete_with(&path, &wrong).await.code, 409);
     let right = json!({"preconditions": {"uid": created["metadata"]["uid"],
         "resourceVersion": created["metadata"]["resourceVersion"]}});
     server.delete_with(&path, &right).await.expect(200);
-    assert_eq!(server.delete(&path).await.refusal(), (404, "NotFound".into(), "configmaps \"a\" not found".into()));
+    assert_eq!(server.delete(&path).await.rejection(), (404, "NotFound".into(), "configmaps \"a\" not found".into()));
 }
 
 // proves: AM-05
@@ -41,10 +41,10 @@ async fn a_finalizer_holds_an_object_until_it_is_removed() {
     assert_eq!(server.delete(&path).await.expect(200), pending);
 
     let more = json!({"metadata": {"finalizers": ["test/hold", "test/more"]}});
-    let (code, _, message) = server.patch(&path, "merge-patch", &more).await.refusal();
+    let (code, _, message) = server.patch(&path, "merge-patch", &more).await.rejection();
     assert_eq!(code, 422);
     assert!(message.contains("no new finalizers can be added if the object is being deleted"), "{message}");
-    let again = server.post(MAPS, &map("a")).await.refusal();
+    let again = server.post(MAPS, &map("a")).await.rejection();
     assert_eq!(again.2, "object is being deleted: configmaps \"a\" already exists");
 
     let last = server.patch(&path, "merge-patch", &json!({"metadata": {"finalizers": null}})).await.expect(200);
@@ -127,19 +127,19 @@ async fn a_terminating_namespace_waits_for_its_finalizer_and_rejects_new_objects
     server.post("/api/v1/namespaces", &namespace).await.expect(201);
     let pending = server.delete("/api/v1/namespaces/n").await.expect(200);
     assert_eq!(pending["status"]["phase"], "Terminating");
-    let refused = server.post("/api/v1/namespaces/n/configmaps", &map("a")).await;
+    let rejected = server.post("/api/v1/namespaces/n/configmaps", &map("a")).await;
     assert_eq!(pending["metadata"].get("deletionGracePeriodSeconds"), None);
     assert_eq!(pending["metadata"]["generation"], 9, "nobody counts but the client");
     let message =
         "configmaps \"a\" is forbidden: unable to create new content in namespace n because it is being terminated";
-    assert_eq!(refused.refusal(), (403, "Forbidden".into(), message.into()));
-    assert_eq!(refused.json()["details"]["causes"][0]["reason"], "NamespaceTerminating");
+    assert_eq!(rejected.rejection(), (403, "Forbidden".into(), message.into()));
+    assert_eq!(rejected.json()["details"]["causes"][0]["reason"], "NamespaceTerminating");
     let mut finalized = pending.clone();
     finalized["spec"]["finalizers"] = json!([]);
     server.put("/api/v1/namespaces/n/finalize", &finalized).await.expect(200);
     assert_eq!(server.get("/api/v1/namespaces/n").await.code, 404);
     assert_eq!(
-        server.delete("/api/v1/namespaces/default").await.refusal(),
+        server.delete("/api/v1/namespaces/default").await.rejection(),
         (403, "Forbidden".into(), "namespaces \"default\" is forbidden: this namespace may not be deleted".into())
     );
 }

@@ -31,7 +31,7 @@ async fn an_event_is_one_object_in_both_groups() {
     assert_eq!((&list["kind"], &list["apiVersion"]), (&json!("EventList"), &json!("events.k8s.io/v1")));
     assert_eq!(list["items"][0]["regarding"]["name"], "a");
     assert_eq!(server.get(&format!("{NEW}?fieldSelector=regarding.name%3Db")).await.expect(200)["items"], json!([]));
-    let unknown = server.get(&format!("{NEW}?fieldSelector=involvedObject.name%3Da")).await.refusal();
+    let unknown = server.get(&format!("{NEW}?fieldSelector=involvedObject.name%3Da")).await.rejection();
     assert_eq!(unknown.2, "field label not supported: involvedObject.name");
 
     let accept = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -45,7 +45,7 @@ async fn an_event_is_one_object_in_both_groups() {
         serde_json::Deserializer::from_slice(&watched).into_iter().next().expect("an event").expect("JSON");
     assert_eq!((&first["type"], &first["object"]), (&json!("ADDED"), &created));
     server.send(Method::DELETE, &format!("{NEW}/a?propagationPolicy=Orphan"), &[], "").await.expect(200);
-    let gone = server.get(&format!("{OLD}/a")).await.refusal();
+    let gone = server.get(&format!("{OLD}/a")).await.rejection();
     assert_eq!(gone, (404, "NotFound".into(), "events \"a\" not found".into()));
 }
 
@@ -54,14 +54,14 @@ async fn the_newer_group_is_strict_where_the_older_is_not() {
     let server = Server::start().await;
     server.post(NEW, &event("a")).await.expect(201);
     let path = format!("{NEW}/a");
-    let note = server.patch(&path, "merge-patch", &json!({"note": "other"})).await.refusal();
+    let note = server.patch(&path, "merge-patch", &json!({"note": "other"})).await.rejection();
     assert_eq!(note.2, "Event \"a\" is invalid: message: Invalid value: \"other\": field is immutable");
     let series = json!({"series": {"count": 2, "lastObservedTime": "2026-11-21T12:01:00.000000Z"}});
     let patched = server.patch(&path, "strategic-merge-patch", &series).await.expect(200);
     assert_eq!(patched["series"]["count"], 2);
     let mut wanted = event("a");
     wanted["series"] = json!({"count": 1});
-    let (code, _, message) = server.put(&path, &wanted).await.refusal();
+    let (code, _, message) = server.put(&path, &wanted).await.rejection();
     assert_eq!(
         (code, message.contains("series.count: Invalid value: \"\": should be at least 2")),
         (422, true),
@@ -71,7 +71,7 @@ async fn the_newer_group_is_strict_where_the_older_is_not() {
     let mut bad = event("b");
     bad["deprecatedCount"] = json!(3);
     bad["eventTime"] = json!(null);
-    let (code, _, message) = server.post(NEW, &bad).await.refusal();
+    let (code, _, message) = server.post(NEW, &bad).await.rejection();
     assert_eq!(code, 422);
     assert_eq!(
         message,

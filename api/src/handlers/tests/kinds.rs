@@ -93,15 +93,15 @@ async fn containers_of_a_pod_change_by_its_subresources() {
 async fn component_statuses_are_computed() {
     let server = Server::start().await;
     let path = "/api/v1/componentstatuses";
-    let answer = server.get(path).await;
-    assert_eq!(answer.warnings, ["v1 ComponentStatus is deprecated in v1.19+"]);
-    let list = answer.expect(200);
+    let reply = server.get(path).await;
+    assert_eq!(reply.warnings, ["v1 ComponentStatus is deprecated in v1.19+"]);
+    let list = reply.expect(200);
     let names: Vec<&Value> = list["items"].as_array().unwrap().iter().map(|item| &item["metadata"]["name"]).collect();
     assert_eq!(list["kind"], "ComponentStatusList");
     assert_eq!(names, ["controller-manager", "etcd-0", "scheduler"]);
     let store = server.get(&format!("{path}/etcd-0")).await.expect(200);
     assert_eq!(store["conditions"], json!([{"type": "Healthy", "status": "True", "message": "ok"}]));
-    let missing = server.get(&format!("{path}/etcd-1")).await.refusal();
+    let missing = server.get(&format!("{path}/etcd-1")).await.rejection();
     assert_eq!(missing.2, "componentstatus \"etcd-1\" not found");
     assert_eq!(server.post(path, &json!({})).await.code, 405);
     let table = server.get_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);

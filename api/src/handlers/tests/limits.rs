@@ -36,20 +36,20 @@ async fn pods_and_claims_outside_of_the_limits_are_rejected() {
     let mut large = pod("a");
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
     let message = "pods \"a\" is forbidden: maximum cpu usage per Pod is 1, but limit is 2";
-    assert_eq!(server.post(PODS, &large).await.refusal(), (403, "Forbidden".into(), message.into()));
+    assert_eq!(server.post(PODS, &large).await.rejection(), (403, "Forbidden".into(), message.into()));
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1"}});
     server.post(PODS, &large).await.expect(201);
     let resize = json!({"spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "3"}, "requests": {"cpu": "3"}}}]}});
-    let refusal = server.patch(&format!("{PODS}/a/resize"), "strategic-merge-patch", &resize).await.refusal();
-    assert_eq!(refusal.2, "pods \"a\" is forbidden: maximum cpu usage per Pod is 1, but limit is 3");
+    let rejection = server.patch(&format!("{PODS}/a/resize"), "strategic-merge-patch", &resize).await.rejection();
+    assert_eq!(rejection.2, "pods \"a\" is forbidden: maximum cpu usage per Pod is 1, but limit is 3");
 
     let claim = |size: &str| {
         json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1", "metadata": {"name": "c"},
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
     };
-    let refusal = server.post(CLAIMS, &claim("3Gi")).await.refusal();
+    let rejection = server.post(CLAIMS, &claim("3Gi")).await.rejection();
     assert_eq!(
-        refusal.2,
+        rejection.2,
         "persistentvolumeclaims \"c\" is forbidden: maximum storage usage per PersistentVolumeClaim is 2Gi, but request \
          is 3Gi"
     );

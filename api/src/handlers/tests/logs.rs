@@ -54,9 +54,9 @@ impl Ca {
     }
 }
 
-/// A kubelet that sends the responses from `answers` to one request. Returns its port and the received request.
+/// A kubelet that sends the responses from `replies` to one request. Returns its port and the received request.
 #[allow(clippy::disallowed_methods, reason = "the runtime of a test ends its tasks")]
-async fn agent(ca: &Ca, mut answers: mpsc::Receiver<&'static str>) -> (u16, tokio::task::JoinHandle<String>) {
+async fn agent(ca: &Ca, mut replies: mpsc::Receiver<&'static str>) -> (u16, tokio::task::JoinHandle<String>) {
     let own = ca.issue("127.0.0.1");
     let chain = rustls_pemfile::certs(&mut own.cert_pem.as_bytes()).collect::<Result<_, _>>().expect("a chain");
     let key = rustls_pemfile::private_key(&mut own.key_pem.as_bytes()).expect("a key").expect("a key");
@@ -77,8 +77,8 @@ async fn agent(ca: &Ca, mut answers: mpsc::Receiver<&'static str>) -> (u16, toki
         while !request.ends_with(b"\r\n\r\n") {
             request.push(stream.read_u8().await.expect("a request"));
         }
-        while let Some(answer) = answers.recv().await {
-            stream.write_all(answer.as_bytes()).await.expect("written");
+        while let Some(reply) = replies.recv().await {
+            stream.write_all(reply.as_bytes()).await.expect("written");
             stream.flush().await.expect("flushed");
         }
         String::from_utf8(request).expect("text")
@@ -103,19 +103,19 @@ async fn with_pod(kubelets: Kubelets, port: u16) -> Server {
 #[tokio::test]
 async fn a_log_is_passed_on_while_it_is_written() {
     let ca = Ca::new();
-    let (answers, received) = mpsc::channel(4);
+    let (replies, received) = mpsc::channel(4);
     let (port, served) = agent(&ca, received).await;
     let server = with_pod(ca.client(), port).await;
-    answers.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n6\r\nfirst\n\r\n").await.expect("open");
+    replies.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n6\r\nfirst\n\r\n").await.expect("open");
     let path = format!("{PODS}/p/log?follow=true&tailLines=5&timestamps=true");
     let (response, _) = server.open(Method::GET, &path, &[], Bytes::new()).await;
     assert_eq!((response.status().as_u16(), response.headers()["content-type"].as_bytes()), (200, &b"text/plain"[..]));
     let mut body = response.into_body();
     let mut frame = async || body.frame().await.expect("a frame").expect("a frame").into_data().expect("data");
     assert_eq!(frame().await, "first\n");
-    answers.send("7\r\nsecond\n\r\n0\r\n\r\n").await.expect("open");
+    replies.send("7\r\nsecond\n\r\n0\r\n\r\n").await.expect("open");
     assert_eq!(frame().await, "second\n");
-    drop(answers);
+    drop(replies);
     let request = served.await.expect("served");
     let want = "GET /containerLogs/default/p/c?follow=true&timestamps=true&tailLines=5 HTTP/1.1\r\n";
     assert!(request.starts_with(want), "{request}");
@@ -123,18 +123,18 @@ async fn a_log_is_passed_on_while_it_is_written() {
 
 #[tokio::test]
 async fn an_error_of_an_agent_becomes_a_status_and_a_redirect_is_not_followed() {
-    for (answer, code, reason) in [
+    for (reply, code, reason) in [
         ("HTTP/1.1 400 Bad Request\r\ncontent-length: 4\r\n\r\nnope", 400, "BadRequest"),
         ("HTTP/1.1 500 Internal Server Error\r\ncontent-length: 4\r\n\r\nnope", 500, "InternalError"),
         ("HTTP/1.1 302 Found\r\nlocation: https://127.0.0.1:1/\r\ncontent-length: 4\r\n\r\nnope", 302, ""),
     ] {
         let ca = Ca::new();
-        let (answers, received) = mpsc::channel(4);
+        let (replies, received) = mpsc::channel(4);
         let (port, _served) = agent(&ca, received).await;
         let server = with_pod(ca.client(), port).await;
-        answers.send(answer).await.expect("open");
-        let refusal = server.get(&format!("{PODS}/p/log")).await.refusal();
-        assert_eq!((refusal.0, &*refusal.1), (code, reason), "{}", refusal.2);
+        replies.send(reply).await.expect("open");
+        let rejection = server.get(&format!("{PODS}/p/log")).await.rejection();
+        assert_eq!((rejection.0, &*rejection.1), (code, reason), "{}", rejection.2);
     }
 }
 
@@ -142,20 +142,20 @@ async fn an_error_of_an_agent_becomes_a_status_and_a_redirect_is_not_followed() 
 async fn a_node_that_does_not_respond_ends_a_request_unless_it_follows_the_log() {
     for (query, ends) in [("", true), ("?follow=true", false)] {
         let ca = Ca::new();
-        let (answers, received) = mpsc::channel(1);
+        let (replies, received) = mpsc::channel(1);
         let (port, _served) = agent(&ca, received).await;
         let server = with_pod(ca.client(), port).await;
         let path = format!("{PODS}/p/log{query}");
         let connected = async {
-            answers.send("HTTP/1.1 200 OK\r\n").await.expect("open");
+            replies.send("HTTP/1.1 200 OK\r\n").await.expect("open");
             // The agent takes the first part when it has the request.
-            answers.send("x-part: 1\r\n").await.expect("open");
+            replies.send("x-part: 1\r\n").await.expect("open");
             tokio::time::pause();
             tokio::time::sleep(Duration::from_secs(3600)).await;
         };
         tokio::select! {
-            answer = server.get(&path) => {
-                let (code, _, message) = answer.refusal();
+            reply = server.get(&path) => {
+                let (code, _, message) = reply.rejection();
                 assert!(ends && code == 500 && message.ends_with("timeout awaiting response headers"), "{message}");
             }
             () = connected => assert!(!ends),
@@ -170,7 +170,7 @@ async fn an_agent_with_a_certificate_of_another_ca_is_not_trusted() {
     let (_answers, received) = mpsc::channel(1);
     let (port, _served) = agent(&stranger, received).await;
     let server = with_pod(ca.client(), port).await;
-    let (code, _, message) = server.get(&format!("{PODS}/p/log")).await.refusal();
+    let (code, _, message) = server.get(&format!("{PODS}/p/log")).await.rejection();
     assert_eq!(code, 500);
     assert!(message.contains("invalid peer certificate"), "{message}");
 }
@@ -179,11 +179,11 @@ async fn an_agent_with_a_certificate_of_another_ca_is_not_trusted() {
 #[tokio::test]
 async fn a_log_counts_among_the_forwarded_requests_until_it_ends() {
     let ca = Ca::new();
-    let (answers, received) = mpsc::channel(1);
+    let (replies, received) = mpsc::channel(1);
     let (port, _served) = agent(&ca, received).await;
     let mut server = with_pod(ca.client(), port).await;
     server.user = Arc::new(UserInfo::new("jane", ["dev"]));
-    answers.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await.expect("open");
+    replies.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await.expect("open");
     let path = format!("{PODS}/p/log?follow=true");
     let (response, _) = server.open(Method::GET, &path, &[], Bytes::new()).await;
     assert_eq!(response.status(), 200);

@@ -40,20 +40,20 @@ async fn changes_of_immutable_fields_get_the_codes_and_messages_of_kube_apiserve
         ),
     ];
     for (patch, code, reason, message) in cases {
-        let refusal = server.patch(&path, "merge-patch", &patch).await.refusal();
-        assert_eq!(refusal, (code, reason.to_owned(), message), "{patch}");
+        let rejection = server.patch(&path, "merge-patch", &patch).await.rejection();
+        assert_eq!(rejection, (code, reason.to_owned(), message), "{patch}");
     }
     let kind = server.patch(&path, "strategic-merge-patch", &json!({"kind": "Secret", "apiVersion": "v2"})).await;
     assert_eq!(kind.expect(200)["kind"], "ConfigMap");
     let mut nameless = map("");
     nameless["metadata"] = json!({});
     assert_eq!(
-        server.put(&path, &nameless).await.refusal().2,
+        server.put(&path, &nameless).await.rejection().2,
         "the name of the object (a based on URL) was undeterminable: name must be provided"
     );
     let mut stale = map("a");
     stale["metadata"]["resourceVersion"] = "x".into();
-    assert_eq!(server.put(&path, &stale).await.refusal(), (500, String::new(), number));
+    assert_eq!(server.put(&path, &stale).await.rejection(), (500, String::new(), number));
 }
 
 #[tokio::test]
@@ -89,18 +89,18 @@ async fn invalid_options_get_the_messages_of_kube_apiserver() {
         let headers = [("content-type", "application/merge-patch+json")];
         let body = if method == Method::PATCH { "{}" } else { "" };
         let headers = if method == Method::PATCH { &headers[..] } else { &[] };
-        let refusal = server.send(method, &format!("{path}?{query}"), headers, body).await.refusal();
-        assert_eq!((refusal.0, refusal.2.as_str()), (422, want), "{query}");
+        let rejection = server.send(method, &format!("{path}?{query}"), headers, body).await.rejection();
+        assert_eq!((rejection.0, rejection.2.as_str()), (422, want), "{query}");
     }
-    let refusal = server.get(&format!("{MAPS}?timeoutSeconds=x")).await.refusal();
-    assert_eq!((refusal.0, refusal.2.as_str()), (400, "strconv.ParseInt: parsing \"x\": invalid syntax"));
+    let rejection = server.get(&format!("{MAPS}?timeoutSeconds=x")).await.rejection();
+    assert_eq!((rejection.0, rejection.2.as_str()), (400, "strconv.ParseInt: parsing \"x\": invalid syntax"));
 }
 
 #[tokio::test]
 async fn endpoints_cause_a_deprecation_warning() {
     let server = Server::start().await;
-    let answer = server.get("/api/v1/endpoints").await;
-    assert_eq!(answer.warnings, ["v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"]);
+    let reply = server.get("/api/v1/endpoints").await;
+    assert_eq!(reply.warnings, ["v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"]);
     assert!(server.get(MAPS).await.warnings.is_empty());
 }
 
@@ -109,9 +109,9 @@ async fn endpoints_cause_a_deprecation_warning() {
 async fn reviews_and_bindings_get_the_responses_of_kube_apiserver() {
     let server = Server::start().await;
     let access = "/apis/authorization.k8s.io/v1";
-    let refusal = server.post(&format!("{access}/selfsubjectaccessreviews"), &json!({"spec": {}})).await.refusal();
+    let rejection = server.post(&format!("{access}/selfsubjectaccessreviews"), &json!({"spec": {}})).await.rejection();
     assert_eq!(
-        (refusal.0, refusal.2.as_str()),
+        (rejection.0, rejection.2.as_str()),
         (
             422,
             ".authorization.k8s.io \"\" is invalid: spec: Invalid value: null: exactly one of \
@@ -124,18 +124,18 @@ async fn reviews_and_bindings_get_the_responses_of_kube_apiserver() {
     assert!(me["metadata"]["creationTimestamp"].is_string(), "{me}");
     let binding = json!({"target": {"name": "n"}});
     assert_eq!(
-        server.post("/api/v1/namespaces/default/pods/p/binding", &binding).await.refusal().2,
+        server.post("/api/v1/namespaces/default/pods/p/binding", &binding).await.rejection().2,
         "name in URL does not match name in Binding object"
     );
     let system = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
     assert_eq!(
-        server.delete(system).await.refusal().2,
+        server.delete(system).await.rejection().2,
         "priorityclasses.scheduling.k8s.io \"system-node-critical\" is forbidden: this is a system priority class and \
          cannot be deleted"
     );
     let finalize = json!({"metadata": {"name": "default"}, "spec": {"finalizers": ["mine"]}});
     assert_eq!(
-        server.put("/api/v1/namespaces/default/finalize", &finalize).await.refusal().2,
+        server.put("/api/v1/namespaces/default/finalize", &finalize).await.rejection().2,
         "Namespace \"default\" is invalid: spec.finalizers[0]: Invalid value: \"mine\": name is neither a standard \
          finalizer name nor is it fully qualified"
     );
@@ -149,12 +149,12 @@ async fn causes_are_not_repeated_and_an_unmanaged_generation_is_kept() {
     object["metadata"]["generation"] = json!(9);
     assert_eq!(server.post(MAPS, &object).await.expect(201)["metadata"]["generation"], 9);
     let patch = json!({"metadata": {"deletionGracePeriodSeconds": 3}});
-    let refused = server.patch(&format!("{MAPS}/a"), "merge-patch", &patch).await.expect(422);
+    let rejected = server.patch(&format!("{MAPS}/a"), "merge-patch", &patch).await.expect(422);
     let fields: Vec<_> =
-        refused["details"]["causes"].as_array().expect("causes").iter().map(|one| &one["field"]).collect();
+        rejected["details"]["causes"].as_array().expect("causes").iter().map(|one| &one["field"]).collect();
     assert_eq!(fields, ["metadata.deletionGracePeriodSeconds"]);
     assert_eq!(
-        refused["message"],
+        rejected["message"],
         "ConfigMap \"a\" is invalid: metadata.deletionGracePeriodSeconds: Invalid value: 3: field is immutable"
     );
 }
@@ -169,7 +169,7 @@ async fn a_request_with_an_unsupported_media_type_has_no_effect() {
     assert_eq!(server.send(Method::DELETE, &path, &odd, "").await.code, 406);
     assert_eq!(server.get_as(&format!("{MAPS}/none"), odd[0].1).await.code, 406);
     server.get(&path).await.expect(200);
-    let unknown = server.send(Method::PATCH, &path, &[("content-type", "text/plain")], "{}").await.refusal();
+    let unknown = server.send(Method::PATCH, &path, &[("content-type", "text/plain")], "{}").await.rejection();
     assert_eq!(unknown, (415, "UnsupportedMediaType".into(), "415: Unsupported Media Type".into()));
 }
 
@@ -197,9 +197,9 @@ async fn a_binding_also_works_at_its_legacy_path() {
     server.post(pods, &super::pod("a")).await.expect(201);
     let place = "/api/v1/namespaces/default/bindings";
     let target = json!({"kind": "Node", "name": "n"});
-    let nameless = server.post(place, &json!({"metadata": {}, "target": target})).await.refusal();
+    let nameless = server.post(place, &json!({"metadata": {}, "target": target})).await.rejection();
     assert_eq!((nameless.0, nameless.2.as_str()), (400, "Name parameter required."));
-    let nowhere = server.post(place, &json!({"metadata": {"name": "a"}})).await.refusal();
+    let nowhere = server.post(place, &json!({"metadata": {"name": "a"}})).await.rejection();
     assert_eq!((nowhere.0, nowhere.2.as_str()), (500, "target.name: Required value"));
     server.post(place, &json!({"metadata": {"name": "a"}, "target": target})).await.expect(201);
     assert_eq!(server.get(&format!("{pods}/a")).await.expect(200)["spec"]["nodeName"], "n");
@@ -210,9 +210,9 @@ async fn a_binding_also_works_at_its_legacy_path() {
 async fn options_of_a_deletion_have_types_and_a_finalize_replaces_metadata() {
     let server = Server::start().await;
     server.post(MAPS, &map("a")).await.expect(201);
-    let refused = server.delete_with(&format!("{MAPS}/a"), &json!({"gracePeriodSeconds": "x"})).await.refusal();
+    let rejected = server.delete_with(&format!("{MAPS}/a"), &json!({"gracePeriodSeconds": "x"})).await.rejection();
     let text = "json: cannot unmarshal string into Go struct field DeleteOptions.gracePeriodSeconds of type int64";
-    assert_eq!(refused, (400, "BadRequest".into(), text.into()));
+    assert_eq!(rejected, (400, "BadRequest".into(), text.into()));
     let namespaces = "/api/v1/namespaces";
     server.post(namespaces, &json!({"metadata": {"name": "n", "labels": {"a": "b"}}})).await.expect(201);
     let wanted = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes", "test.io/one"]}});
@@ -228,10 +228,10 @@ async fn an_owner_that_is_named_twice_is_kept_once_and_warned_of() {
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"});
     let other = json!({"apiVersion": "v1", "kind": "Pod", "name": "q", "uid": "u"});
     object["metadata"]["ownerReferences"] = json!([owner, other, owner]);
-    let answer = server.post(MAPS, &object).await;
-    assert!(answer.warnings[0].starts_with(".metadata.ownerReferences contains duplicate entries; API server dedups"));
-    assert!(answer.warnings[0].ends_with("; duplicate UID(s) observed: u"), "{:?}", answer.warnings);
-    assert_eq!(answer.expect(201)["metadata"]["ownerReferences"], json!([owner, other]));
+    let reply = server.post(MAPS, &object).await;
+    assert!(reply.warnings[0].starts_with(".metadata.ownerReferences contains duplicate entries; API server dedups"));
+    assert!(reply.warnings[0].ends_with("; duplicate UID(s) observed: u"), "{:?}", reply.warnings);
+    assert_eq!(reply.expect(201)["metadata"]["ownerReferences"], json!([owner, other]));
 }
 
 // proves: AM-02
@@ -241,9 +241,9 @@ async fn a_name_conflict_has_another_message_if_generate_name_is_set() {
     server.post(MAPS, &map("a")).await.expect(201);
     let mut second = map("a");
     second["metadata"]["generateName"] = json!("base-");
-    let refused = server.post(MAPS, &second).await.expect(409);
+    let rejected = server.post(MAPS, &second).await.expect(409);
     let text = "configmaps \"a\" already exists, the server was not able to generate a unique name for the object";
-    assert_eq!((&refused["message"], &refused["details"]["retryAfterSeconds"]), (&json!(text), &json!(1)));
+    assert_eq!((&rejected["message"], &rejected["details"]["retryAfterSeconds"]), (&json!(text), &json!(1)));
     let dry = server.post(&format!("{MAPS}?dryRun=All"), &second).await.expect(409);
     assert_eq!(dry["message"], text);
 }
@@ -252,9 +252,9 @@ async fn a_name_conflict_has_another_message_if_generate_name_is_set() {
 #[tokio::test]
 async fn a_get_with_an_invalid_resource_version_gets_500_as_in_kube_apiserver() {
     let server = Server::start().await;
-    let refused = server.get(&format!("{MAPS}/a?resourceVersion=x")).await.expect(500);
+    let rejected = server.get(&format!("{MAPS}/a?resourceVersion=x")).await.expect(500);
     let text = "resourceVersion: Invalid value: \"x\": strconv.ParseUint: parsing \"x\": invalid syntax";
-    assert_eq!((&refused["message"], &refused["reason"]), (&json!(text), &json!(null)));
+    assert_eq!((&rejected["message"], &rejected["reason"]), (&json!(text), &json!(null)));
 }
 
 // proves: AM-01
@@ -283,16 +283,16 @@ async fn an_owner_that_a_patch_names_twice_is_kept_once() {
     server.post(MAPS, &map("a")).await.expect(201);
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "x", "uid": "u"});
     let patch = json!({"metadata": {"ownerReferences": [owner, owner]}});
-    let answer = server.patch(&format!("{MAPS}/a"), "merge-patch", &patch).await;
+    let reply = server.patch(&format!("{MAPS}/a"), "merge-patch", &patch).await;
     assert_eq!(
-        answer.warnings,
+        reply.warnings,
         [
             ".metadata.ownerReferences contains duplicate entries after mutating admission happens; API server dedups owner \
           references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) \
           observed: u"
         ]
     );
-    assert_eq!(answer.expect(200)["metadata"]["ownerReferences"], json!([owner]));
+    assert_eq!(reply.expect(200)["metadata"]["ownerReferences"], json!([owner]));
 }
 
 // proves: AM-01

@@ -35,7 +35,7 @@ async fn invalid_patches_get_the_messages_of_kube_apiserver() {
     let stale = json!({"metadata": {"resourceVersion": "1"}});
     assert_eq!(server.patch(&path, "merge-patch", &stale).await.code, 409);
     let renamed = json!({"metadata": {"name": "b"}});
-    let (code, _, message) = server.patch(&path, "merge-patch", &renamed).await.refusal();
+    let (code, _, message) = server.patch(&path, "merge-patch", &renamed).await.rejection();
     assert_eq!(code, 400);
     assert_eq!(message, "the name of the object (b) does not match the name on the URL (a)");
     let failing = json!([{"op": "test", "path": "/data/k", "value": "other"}]);

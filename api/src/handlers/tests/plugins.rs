@@ -79,7 +79,7 @@ async fn a_pod_cannot_grow_beyond_its_node() {
         server.patch(&format!("{PODS}/p/resize"), "strategic-merge-patch", &json!({"spec": spec(cpu)})).await
     };
     resize("2").await.expect(200);
-    assert!(resize("3").await.refusal().2.ends_with("cpu, requested: 3000, allocatable: 2000"));
+    assert!(resize("3").await.rejection().2.ends_with("cpu, requested: 3000, allocatable: 2000"));
 }
 
 // proves: EX-25
@@ -126,7 +126,7 @@ async fn a_file_sets_the_default_standard_and_its_exemptions() {
     };
     let server = server_with("NodeRestriction", "ServiceAccount", settings("baseline")).await;
     let privileged = pod_with("hostPID", json!(true));
-    assert!(server.post(PODS, &privileged).await.refusal().2.contains("baseline:latest"));
+    assert!(server.post(PODS, &privileged).await.rejection().2.contains("baseline:latest"));
     let created = server.post("/api/v1/namespaces/kube-system/pods", &privileged).await.expect(201);
     assert!(created["spec"]["serviceAccountName"].is_null());
     for (enable, disable, level) in [

@@ -14,7 +14,7 @@ impl Server {
         self.configure(&format!("{phase}admissionpolicybindings"), json!({"spec": binding})).await;
     }
 
-    async fn try_deployment(&self) -> Answer {
+    async fn try_deployment(&self) -> Reply {
         self.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("d")).await
     }
 }
@@ -37,14 +37,14 @@ async fn a_policy_denies_or_warns_by_its_parameters() {
     };
     let origin = "ValidatingAdmissionPolicy 'test' with binding 'test'";
     let denied = format!("deployments.apps \"d\" is forbidden: {origin} denied request: at most 1 in default");
-    assert_eq!(bound("Deny", "low").await.refusal(), (403, "Forbidden".into(), denied));
+    assert_eq!(bound("Deny", "low").await.rejection(), (403, "Forbidden".into(), denied));
     bound("Deny", "high").await.expect(201);
     let warned = bound("Warn", "low").await;
     assert_eq!(
         (warned.code, warned.warnings),
         (201, vec![format!("Validation failed for {origin}: at most 1 in default")])
     );
-    assert!(bound("Warn", "missing").await.refusal().2.contains("failed to configure binding: no params found"));
+    assert!(bound("Warn", "missing").await.rejection().2.contains("failed to configure binding: no params found"));
 }
 
 #[tokio::test]
@@ -59,8 +59,8 @@ async fn errors_and_exceeded_limits_follow_the_failure_policy() {
             let spec = json!({"failurePolicy": policy, "variables": [{"name": "v", "expression": expression}],
                 "validations": [{"expression": "variables.v"}]});
             server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
-            let answer = server.try_deployment().await.expect(code);
-            assert!(code == 201 || answer["message"].as_str().unwrap().ends_with(error), "{answer}");
+            let reply = server.try_deployment().await.expect(code);
+            assert!(code == 201 || reply["message"].as_str().unwrap().ends_with(error), "{reply}");
         }
     }
 }
@@ -82,7 +82,7 @@ async fn mutations_build_on_each_other() {
     ];
     assert_eq!(mutated(&mutations).await.expect(201)["spec"]["replicas"], 30);
     let atomic = mutated(&[apply("Object{spec: Object.spec{selector: Object.spec.selector{}}}")]).await;
-    assert!(atomic.refusal().2.ends_with("may not mutate atomic arrays, maps or structs: .spec.selector"));
+    assert!(atomic.rejection().2.ends_with("may not mutate atomic arrays, maps or structs: .spec.selector"));
 }
 
 // proves: AD-09
@@ -139,7 +139,7 @@ async fn large_classes_in_a_computed_pattern_have_their_cost() {
         let expression = format!("'a'.matches(lists.range(1000).map(i, r'{class}{{0}}').join())");
         let spec = json!({"validations": [{"expression": expression}]});
         server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
-        assert!(server.try_deployment().await.refusal().2.ends_with("cost limit exceeded"));
+        assert!(server.try_deployment().await.rejection().2.ends_with("cost limit exceeded"));
     }
 }
 
@@ -152,5 +152,5 @@ async fn parameters_can_have_a_kind_that_is_stored_as_another() {
         "validations": [{"expression": "params.note != 'm'"}]});
     let binding = json!({"validationActions": ["Deny"], "paramRef": {"name": "e", "parameterNotFoundAction": "Deny"}});
     server.policy("validating", spec, binding).await;
-    assert!(server.try_deployment().await.refusal().2.ends_with("failed expression: params.note != 'm'"));
+    assert!(server.try_deployment().await.rejection().2.ends_with("failed expression: params.note != 'm'"));
 }

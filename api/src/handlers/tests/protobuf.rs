@@ -1,6 +1,6 @@
 //! Objects, lists, events and errors in protobuf contain the same as those in JSON.
 
-use super::{Answer, MAPS, Server, deployment, map};
+use super::{MAPS, Reply, Server, deployment, map};
 use ::http::Method;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::schema::{Schema, protobuf};
@@ -17,9 +17,9 @@ fn decode(bytes: &[u8]) -> Value {
     protobuf::decode(Schema::built_in(), bytes, &none).unwrap_or_else(|error| panic!("{error}: {bytes:?}"))
 }
 
-fn expect(answer: Answer, code: u16) -> Value {
-    assert_eq!((answer.code, &answer.headers["content-type"]), (code, &PROTOBUF.parse().expect("a header")));
-    decode(&answer.bytes)
+fn expect(reply: Reply, code: u16) -> Value {
+    assert_eq!((reply.code, &reply.headers["content-type"]), (code, &PROTOBUF.parse().expect("a header")));
+    decode(&reply.bytes)
 }
 
 /// Type and object of a watch event, and the bytes after it.

@@ -38,8 +38,8 @@ async fn a_request_is_charged_only_if_it_is_stored() {
     server.post(MAPS, &map("b")).await.expect(201);
     let message = "configmaps \"c\" is forbidden: exceeded quota: q, requested: configmaps=1, used: configmaps=2, limited: \
                    configmaps=2";
-    assert_eq!(server.post(MAPS, &map("c")).await.refusal(), (403, "Forbidden".into(), message.into()));
-    assert_eq!(server.post(&format!("{MAPS}?dryRun=All"), &map("c")).await.refusal().2, message);
+    assert_eq!(server.post(MAPS, &map("c")).await.rejection(), (403, "Forbidden".into(), message.into()));
+    assert_eq!(server.post(&format!("{MAPS}?dryRun=All"), &map("c")).await.rejection().2, message);
     server.delete(&format!("{QUOTAS}/q")).await.expect(200);
     server.post(MAPS, &map("c")).await.expect(201);
 }
@@ -49,8 +49,8 @@ async fn a_request_is_charged_only_if_it_is_stored() {
 async fn a_resized_pod_is_charged_for_the_difference() {
     let server = Server::start().await;
     create_quota(&server, "q", json!({"requests.cpu": "1", "pods": "5"})).await;
-    let refusal = server.post(PODS, &pod("a")).await.refusal();
-    assert_eq!(refusal.2, "pods \"a\" is forbidden: failed quota: q: must specify requests.cpu for: c");
+    let rejection = server.post(PODS, &pod("a")).await.rejection();
+    assert_eq!(rejection.2, "pods \"a\" is forbidden: failed quota: q: must specify requests.cpu for: c");
     let mut sized = pod("a");
     sized["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "400m"}});
     server.post(PODS, &sized).await.expect(201);
@@ -58,9 +58,9 @@ async fn a_resized_pod_is_charged_for_the_difference() {
     let path = format!("{PODS}/a/resize");
     server.patch(&path, "strategic-merge-patch", &resize("1")).await.expect(200);
     assert_eq!(used(&server, "q").await, json!({"pods": "1", "requests.cpu": "1"}));
-    let refusal = server.patch(&path, "strategic-merge-patch", &resize("1100m")).await.refusal();
+    let rejection = server.patch(&path, "strategic-merge-patch", &resize("1100m")).await.rejection();
     assert_eq!(
-        refusal.2,
+        rejection.2,
         "pods \"a\" is forbidden: exceeded quota: q, requested: requests.cpu=100m, used: requests.cpu=1, limited: \
          requests.cpu=1"
     );

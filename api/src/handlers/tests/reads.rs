@@ -39,7 +39,7 @@ async fn label_selectors_select_with_every_operator() {
         let list = server.get(&format!("{MAPS}?labelSelector={selector}")).await.expect(200);
         assert_eq!(names(&list), want, "{selector}");
     }
-    let (code, reason, message) = server.get(&format!("{MAPS}?labelSelector=a%3D%3D%3Db")).await.refusal();
+    let (code, reason, message) = server.get(&format!("{MAPS}?labelSelector=a%3D%3D%3Db")).await.rejection();
     assert_eq!((code, &*reason), (400, "BadRequest"));
     assert!(message.starts_with("unable to parse requirement: "), "{message}");
 }
@@ -71,7 +71,7 @@ async fn field_selectors_select_what_the_kind_supports_and_nothing_else() {
         ),
         (format!("{pods}?fieldSelector=x"), "invalid selector: 'x'; can't understand 'x'"),
     ] {
-        assert_eq!(server.get(&path).await.refusal(), (400, "BadRequest".into(), message.into()));
+        assert_eq!(server.get(&path).await.rejection(), (400, "BadRequest".into(), message.into()));
     }
 }
 
@@ -117,7 +117,7 @@ async fn pages_show_one_revision_and_count_what_remains() {
     assert_eq!(selected["metadata"].get("remainingItemCount"), None);
     assert_eq!(server.get(&format!("{MAPS}?continue=forged")).await.code, 400);
     let both = server.get(&format!("{MAPS}?limit=2&continue={token}&resourceVersion=5")).await;
-    assert_eq!(both.refusal().2, "specifying resource version is not allowed when using continue");
+    assert_eq!(both.rejection().2, "specifying resource version is not allowed when using continue");
 }
 
 // proves: AM-15
@@ -137,7 +137,7 @@ async fn every_form_of_resource_version_is_supported() {
     assert!(names(&newer).contains(&"a"));
     assert_eq!(of("resourceVersion=0".into()).await.code, 200);
     let ahead = of("resourceVersion=abc".into()).await;
-    assert_eq!((ahead.code, ahead.refusal().1), (400, "BadRequest".into()));
+    assert_eq!((ahead.code, ahead.rejection().1), (400, "BadRequest".into()));
 }
 
 // proves: AM-15
@@ -145,11 +145,11 @@ async fn every_form_of_resource_version_is_supported() {
 async fn a_revision_from_the_future_is_waited_for_and_then_rejected() {
     let server = with_maps(&["a"]).await;
     server.get(MAPS).await.expect(200);
-    let answer = server.get(&format!("{MAPS}?resourceVersion=999999&resourceVersionMatch=NotOlderThan")).await;
-    let (code, reason, message) = answer.refusal();
+    let reply = server.get(&format!("{MAPS}?resourceVersion=999999&resourceVersionMatch=NotOlderThan")).await;
+    let (code, reason, message) = reply.rejection();
     assert_eq!((code, &*reason), (504, "Timeout"));
     assert!(message.starts_with("Timeout: Too large resource version: 999999, current: "), "{message}");
-    assert_eq!(answer.json()["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
+    assert_eq!(reply.json()["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
 }
 
 #[tokio::test]
@@ -182,12 +182,12 @@ async fn unknown_paths_get_404_and_unsupported_verbs_405() {
         (Method::GET, "/apis/authorization.k8s.io/v1/subjectaccessreviews/a", 404),
         (Method::DELETE, "/api/v1/namespaces/default/pods/a/status", 405),
     ] {
-        let refusal = server.send(method.clone(), path, &[], "").await.refusal();
+        let rejection = server.send(method.clone(), path, &[], "").await.rejection();
         let (reason, message) = match code {
             404 => ("NotFound", "the server could not find the requested resource"),
             _ => ("MethodNotAllowed", "the server does not allow this method on the requested resource"),
         };
-        assert_eq!(refusal, (code, reason.to_owned(), message.to_owned()), "{method} {path}");
+        assert_eq!(rejection, (code, reason.to_owned(), message.to_owned()), "{method} {path}");
     }
     let foreign = server.send(Method::GET, "/apis/nobody/v1/things", &[], "").await;
     assert_eq!((foreign.code, &foreign.bytes[..]), (404, &b"404 page not found\n"[..]));
@@ -197,8 +197,8 @@ async fn unknown_paths_get_404_and_unsupported_verbs_405() {
 async fn curl_gets_indented_json() {
     let server = with_maps(&["a"]).await;
     let path = format!("{MAPS}/a");
-    let answer = server.send(Method::GET, &path, &[("user-agent", "curl/7.88.1")], "").await;
-    assert!(answer.bytes.starts_with(b"{\n  \"kind\": \"ConfigMap\""), "{answer:?}");
+    let reply = server.send(Method::GET, &path, &[("user-agent", "curl/7.88.1")], "").await;
+    assert!(reply.bytes.starts_with(b"{\n  \"kind\": \"ConfigMap\""), "{reply:?}");
     let plain = server.get(&format!("{path}?pretty=false")).await;
     assert!(plain.bytes.starts_with(b"{\"kind\":\"ConfigMap\"") && plain.bytes.ends_with(b"}\n"), "{plain:?}");
 }

@@ -8,9 +8,9 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 
 async fn label(server: &Server, labels: Value) -> Vec<String> {
     let patch = json!({"metadata": {"labels": labels}});
-    let answer = server.patch(NAMESPACE, "merge-patch", &patch).await;
-    assert_eq!(answer.code, 200, "{answer:?}");
-    answer.warnings
+    let reply = server.patch(NAMESPACE, "merge-patch", &patch).await;
+    assert_eq!(reply.code, 200, "{reply:?}");
+    reply.warnings
 }
 
 fn privileged(name: &str) -> Value {
@@ -27,7 +27,7 @@ async fn a_namespace_rejects_pods_that_violate_its_standard() {
     label(&server, json!({"pod-security.kubernetes.io/enforce": "baseline"})).await;
     let message = "pods \"a\" is forbidden: violates PodSecurity \"baseline:latest\": privileged (container \"c\" must not set \
                    securityContext.privileged=true)";
-    assert_eq!(server.post(PODS, &privileged("a")).await.refusal(), (403, "Forbidden".into(), message.into()));
+    assert_eq!(server.post(PODS, &privileged("a")).await.rejection(), (403, "Forbidden".into(), message.into()));
     server.post(PODS, &pod("a")).await.expect(201);
     // Changes that leave the images alone are accepted.
     let labels = json!({"metadata": {"labels": {"x": "y"}}});
@@ -66,9 +66,9 @@ async fn invalid_labels_are_rejected_when_they_change() {
     let server = Server::start().await;
     let labels = json!({"pod-security.kubernetes.io/warn": "strict"});
     let namespace = json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "n", "labels": labels}});
-    let refusal = server.post("/api/v1/namespaces", &namespace).await.refusal();
+    let rejection = server.post("/api/v1/namespaces", &namespace).await.rejection();
     assert_eq!(
-        refusal,
+        rejection,
         (
             422,
             "Invalid".into(),

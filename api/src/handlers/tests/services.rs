@@ -26,13 +26,13 @@ async fn every_service_gets_a_unique_address_that_its_deletion_releases() {
     assert_ne!(first["spec"]["clusterIP"], second["spec"]["clusterIP"]);
 
     let taken = server.post(SERVICES, &service("c", json!({"clusterIP": address}))).await;
-    let (code, _, message) = taken.refusal();
+    let (code, _, message) = taken.rejection();
     assert_eq!(code, 422);
     assert!(
         message.contains(&format!("failed to allocate IP {address}: provided IP is already allocated")),
         "{message}"
     );
-    let outside = server.post(SERVICES, &service("c", json!({"clusterIP": "10.97.0.1"}))).await.refusal();
+    let outside = server.post(SERVICES, &service("c", json!({"clusterIP": "10.97.0.1"}))).await.rejection();
     let text = "failed to allocate IP 10.97.0.1: the provided network does not match the current range";
     assert!(outside.2.ends_with(text), "{}", outside.2);
 
@@ -51,7 +51,7 @@ async fn node_ports_are_allocated_kept_and_released() {
     let port = first["spec"]["ports"][0]["nodePort"].as_i64().expect("a port");
     assert!((30_000..=30_099).contains(&port), "{port}");
     let same = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
-    let (code, _, message) = server.post(SERVICES, &service("b", same.clone())).await.refusal();
+    let (code, _, message) = server.post(SERVICES, &service("b", same.clone())).await.rejection();
     assert_eq!(code, 422);
     assert!(message.contains("provided port is already allocated"), "{message}");
 

@@ -44,7 +44,7 @@ async fn a_claim_grows_only_if_its_class_allows_it() {
     }
     assert_eq!(grow("flexible").await.expect(200)["spec"]["resources"]["requests"]["storage"], "2Gi");
     assert_eq!(
-        grow("fixed").await.refusal().2,
+        grow("fixed").await.rejection().2,
         "persistentvolumeclaims \"fixed\" is forbidden: only dynamically provisioned pvc can be resized and the storageclass \
          that provisions the pvc must support resize"
     );

@@ -44,7 +44,7 @@ async fn scale_reads_and_changes_the_replicas() {
     assert_eq!((&object["spec"]["replicas"], &object["metadata"]["generation"]), (&json!(6), &json!(3)));
     let negative = server.patch(&path, "merge-patch", &json!({"spec": {"replicas": -1}})).await;
     assert_eq!(
-        negative.refusal().2,
+        negative.rejection().2,
         "Scale.autoscaling \"d\" is invalid: spec.replicas: Invalid value: -1: must be greater than or equal to 0"
     );
 }
@@ -55,8 +55,8 @@ async fn the_table_of_a_scale_has_columns_of_its_own() {
     let server = Server::start().await;
     server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
     let accept = "application/json;as=Table;v=v1;g=meta.k8s.io";
-    let answer = server.get_as(&format!("{DEPLOYMENTS}/d/scale"), accept).await;
-    let table = answer.expect(200);
+    let reply = server.get_as(&format!("{DEPLOYMENTS}/d/scale"), accept).await;
+    let table = reply.expect(200);
     let columns: Vec<_> = table["columnDefinitions"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
     assert_eq!(columns, ["Name", "Desired", "Available", "Age"]);
     assert_eq!(table["rows"][0]["cells"].as_array().unwrap()[..3], [json!("d"), json!(2), json!(0)]);
@@ -73,14 +73,14 @@ async fn an_eviction_deletes_a_pod_and_records_it_in_the_status() {
     let path = format!("{PODS}/p/eviction");
     let eviction = |name: &str, options: serde_json::Value| json!({"kind": "Eviction", "apiVersion": "policy/v1", "metadata": {"name": name}, "deleteOptions": options});
     let other = server.post(&path, &eviction("q", json!({}))).await;
-    assert_eq!(other.refusal().2, "name in URL does not match name in Eviction object");
+    assert_eq!(other.rejection().2, "name in URL does not match name in Eviction object");
     let foreign = server.post(&path, &eviction("p", json!({"preconditions": {"uid": "x"}}))).await;
     let message = format!(
         "Operation cannot be fulfilled on Pod \"p\": the UID in the precondition (x) does not match the UID in record \
          ({}). The object might have been deleted and then recreated",
         uid.as_str().unwrap()
     );
-    assert_eq!(foreign.refusal(), (409, "Conflict".into(), message));
+    assert_eq!(foreign.rejection(), (409, "Conflict".into(), message));
     server.post(&path, &eviction("p", json!({"dryRun": ["All"]}))).await.expect(201);
     let untouched = server.get(&format!("{PODS}/p")).await.expect(200);
     assert_eq!(
@@ -99,7 +99,7 @@ async fn an_eviction_deletes_a_pod_and_records_it_in_the_status() {
     );
     assert_eq!(condition.get("observedGeneration"), None, "told by nobody who runs the pod");
     let missing = server.post(&format!("{PODS}/q/eviction"), &eviction("q", json!({}))).await;
-    assert_eq!(missing.refusal(), (404, "NotFound".into(), "pods \"q\" not found".into()));
+    assert_eq!(missing.rejection(), (404, "NotFound".into(), "pods \"q\" not found".into()));
 }
 
 // proves: SC-15
@@ -115,7 +115,7 @@ async fn a_pod_is_bound_once() {
     assert_eq!(bound["spec"]["nodeName"], "n");
     assert_eq!(bound["status"]["conditions"][0]["type"], "PodScheduled");
     let message = "Operation cannot be fulfilled on pods/binding \"p\": pod p is already assigned to node \"n\"";
-    assert_eq!(server.post(&path, &binding).await.refusal(), (409, "Conflict".into(), message.into()));
+    assert_eq!(server.post(&path, &binding).await.rejection(), (409, "Conflict".into(), message.into()));
 
     let mut gated = pod("g");
     gated["spec"]["schedulingGates"] = json!([{"name": "example.com/gate"}]);
@@ -124,9 +124,12 @@ async fn a_pod_is_bound_once() {
     other["metadata"]["name"] = "g".into();
     let message = "Operation cannot be fulfilled on pods/binding \"g\": pod g has non-empty .spec.schedulingGates";
     let path = format!("{PODS}/g/binding");
-    assert_eq!(server.post(&path, &other).await.refusal(), (409, "Conflict".into(), message.into()));
+    assert_eq!(server.post(&path, &other).await.rejection(), (409, "Conflict".into(), message.into()));
     other["target"] = json!({"kind": "Node"});
-    assert_eq!(server.post(&path, &other).await.refusal(), (500, String::new(), "target.name: Required value".into()));
+    assert_eq!(
+        server.post(&path, &other).await.rejection(),
+        (500, String::new(), "target.name: Required value".into())
+    );
     assert_eq!(server.get(&format!("{PODS}/g")).await.expect(200)["spec"].get("nodeName"), None);
 }
 
@@ -143,19 +146,19 @@ async fn a_token_is_issued_and_recognized_until_its_pod_is_gone() {
     let review = json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1",
         "spec": {"token": issued["status"]["token"]}});
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
-    let answer = server.post(reviews, &review).await.expect(201);
-    assert_eq!(answer["status"]["authenticated"], true, "{answer}");
-    assert_eq!(answer["status"]["user"]["username"], "system:serviceaccount:default:default");
-    assert_eq!(answer["status"]["user"]["extra"]["authentication.kubernetes.io/pod-name"], json!(["p"]));
+    let reply = server.post(reviews, &review).await.expect(201);
+    assert_eq!(reply["status"]["authenticated"], true, "{reply}");
+    assert_eq!(reply["status"]["user"]["username"], "system:serviceaccount:default:default");
+    assert_eq!(reply["status"]["user"]["extra"]["authentication.kubernetes.io/pod-name"], json!(["p"]));
     server.delete(&format!("{PODS}/p")).await.expect(200);
-    let answer = server.post(reviews, &review).await.expect(201);
-    assert_ne!(answer["status"]["authenticated"], true, "{answer}");
+    let reply = server.post(reviews, &review).await.expect(201);
+    assert_ne!(reply["status"]["authenticated"], true, "{reply}");
 
     let short = json!({"spec": {"expirationSeconds": 60}});
-    assert!(server.post(path, &short).await.refusal().2.contains("may not specify a duration less than 10 minutes"));
+    assert!(server.post(path, &short).await.rejection().2.contains("may not specify a duration less than 10 minutes"));
     let config_map = json!({"spec": {"boundObjectRef": {"kind": "ConfigMap", "apiVersion": "v1", "name": "x"}}});
     let message = "cannot bind token to object of type /v1, Kind=ConfigMap";
-    assert_eq!(server.post(path, &config_map).await.refusal().2, message);
+    assert_eq!(server.post(path, &config_map).await.rejection().2, message);
 }
 
 #[tokio::test]
@@ -164,9 +167,9 @@ async fn invalid_requests_for_logs_get_the_messages_of_kube_apiserver() {
     server.post(PODS, &pod("p")).await.expect(201);
     assert_eq!(server.get(&format!("{PODS}/p/log")).await.code, 204);
     let message = "container x is not valid for pod p";
-    assert_eq!(server.get(&format!("{PODS}/p/log?container=x")).await.refusal().2, message);
+    assert_eq!(server.get(&format!("{PODS}/p/log?container=x")).await.rejection().2, message);
     let message = "PodLogOptions \"p\" is invalid: tailLines: Invalid value: -1: must be greater than or equal to 0";
-    assert_eq!(server.get(&format!("{PODS}/p/log?tailLines=-1")).await.refusal().2, message);
+    assert_eq!(server.get(&format!("{PODS}/p/log?tailLines=-1")).await.rejection().2, message);
     assert_eq!(server.get(&format!("{PODS}/none/log")).await.code, 404);
 }
 
@@ -178,18 +181,18 @@ async fn reviews_are_evaluated_and_not_stored() {
     let of = |kind: &str, spec: serde_json::Value| json!({"kind": kind, "apiVersion": "authorization.k8s.io/v1", "spec": spec});
     let attributes = json!({"resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "default"}});
     let own = of("SelfSubjectAccessReview", attributes.clone());
-    let answer = server.post(&format!("{authorization}/selfsubjectaccessreviews"), &own).await.expect(201);
-    assert_eq!(answer["status"]["allowed"], true);
+    let reply = server.post(&format!("{authorization}/selfsubjectaccessreviews"), &own).await.expect(201);
+    assert_eq!(reply["status"]["allowed"], true);
     let mut other = of("SubjectAccessReview", attributes.clone());
     other["spec"]["user"] = "nobody".into();
-    let answer = server.post(&format!("{authorization}/subjectaccessreviews"), &other).await.expect(201);
-    assert_eq!(answer["status"]["allowed"], false);
+    let reply = server.post(&format!("{authorization}/subjectaccessreviews"), &other).await.expect(201);
+    assert_eq!(reply["status"]["allowed"], false);
     let mut local = of("LocalSubjectAccessReview", attributes);
     local["spec"]["user"] = "nobody".into();
     local["metadata"]["namespace"] = "kube-system".into();
     let path = format!("{authorization}/namespaces/kube-system/localsubjectaccessreviews");
     assert_eq!(server.post(&path, &local).await.code / 100, 4);
     let whoami = json!({"kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1"});
-    let answer = server.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &whoami).await.expect(201);
-    assert_eq!(answer["status"]["userInfo"]["username"], "tester");
+    let reply = server.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &whoami).await.expect(201);
+    assert_eq!(reply["status"]["userInfo"]["username"], "tester");
 }

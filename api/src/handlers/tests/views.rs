@@ -104,8 +104,8 @@ async fn a_table_of_a_long_list_lets_others_run_while_it_is_built() {
         let mut request = std::pin::pin!(server.get_as(MAPS, accept));
         let mut turns = 0;
         loop {
-            if let std::task::Poll::Ready(answer) = futures::poll!(&mut request) {
-                answer.expect(200);
+            if let std::task::Poll::Ready(reply) = futures::poll!(&mut request) {
+                reply.expect(200);
                 return turns;
             }
             turns += 1;

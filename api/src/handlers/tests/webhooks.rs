@@ -73,7 +73,7 @@ async fn a_validating_webhook_sees_each_write_once_and_can_deny_it() {
     for (name, is_denied) in [("deny", true), ("allow", false)] {
         server.hooks("validating", &[hook(&backend, name, "*/*")]).await;
         let named = |name: &str| json!({"metadata": {"name": name}});
-        let answers = [
+        let replies = [
             server.post(&format!("{MAPS}?dryRun=All"), &map("new")).await,
             server.patch(&format!("{DEPLOYMENTS}/d/scale"), "merge-patch", &json!({"spec": {"replicas": 3}})).await,
             server.put("/api/v1/namespaces/default/finalize", &named("default")).await,
@@ -82,11 +82,11 @@ async fn a_validating_webhook_sees_each_write_once_and_can_deny_it() {
             server.post("/api/v1/namespaces/default/serviceaccounts/default/token", &json!({})).await,
             server.delete(MAPS).await,
         ];
-        for answer in answers {
-            assert_eq!(answer.code >= 400, is_denied, "{answer:?}");
+        for reply in replies {
+            assert_eq!(reply.code >= 400, is_denied, "{reply:?}");
             if is_denied {
-                assert_eq!(answer.refusal().2, r#"admission webhook "deny.example.com" denied the request: no"#);
-                assert_eq!((answer.code, answer.warnings), (403, vec!["careful".to_owned()]));
+                assert_eq!(reply.rejection().2, r#"admission webhook "deny.example.com" denied the request: no"#);
+                assert_eq!((reply.code, reply.warnings), (403, vec!["careful".to_owned()]));
             }
         }
         let summary = |seen: &testing::Seen| {
@@ -179,8 +179,8 @@ async fn selectors_conditions_and_the_failure_policy_decide_the_outcome() {
         ("hang", json!({"timeoutSeconds": 1}), 500, "/hang?timeout=1s\": context deadline exceeded"),
     ] {
         server.hooks("validating", &[with(hook(&backend, name, "configmaps"), settings)]).await;
-        let answer = server.post(&format!("{MAPS}?dryRun=All"), &map("m")).await.expect(code);
-        assert!(answer["message"].as_str().unwrap_or_default().contains(message), "{answer}");
+        let reply = server.post(&format!("{MAPS}?dryRun=All"), &map("m")).await.expect(code);
+        assert!(reply["message"].as_str().unwrap_or_default().contains(message), "{reply}");
     }
 }
 
@@ -193,7 +193,7 @@ async fn a_service_is_called_at_its_endpoint() {
     server.hooks("validating", &[with(hook(&backend, "deny", "configmaps"), json!({"clientConfig": config}))]).await;
     let store = |group, resource| server.handlers.registry().kinds().stored(group, resource).unwrap().store().unwrap();
     store("", "services").catch_up().await.unwrap();
-    assert!(server.post(MAPS, &map("m")).await.refusal().2.ends_with(r#"no endpoints available for service "hook""#));
+    assert!(server.post(MAPS, &map("m")).await.rejection().2.ends_with(r#"no endpoints available for service "hook""#));
     // Validation rejects loopback addresses.
     let slice = json!({"kind": "EndpointSlice", "apiVersion": "discovery.k8s.io/v1",
         "metadata": {"name": "a", "namespace": "default", "labels": {"kubernetes.io/service-name": "hook"}},

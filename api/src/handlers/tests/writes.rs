@@ -86,8 +86,8 @@ async fn invalid_creates_get_the_messages_of_kube_apiserver() {
         ),
     ];
     for (path, object, code, reason, message) in cases {
-        let answer = server.post(path, &object).await;
-        assert_eq!(answer.refusal(), (code, reason.to_owned(), message.to_owned()));
+        let reply = server.post(path, &object).await;
+        assert_eq!(reply.rejection(), (code, reason.to_owned(), message.to_owned()));
     }
 }
 
@@ -103,8 +103,8 @@ async fn bodies_that_are_no_objects_are_rejected() {
         ("{}", "text/plain", 415),
         ("[]", "Application/JSON", 400),
     ] {
-        let answer = server.send(Method::POST, MAPS, &[("content-type", media_type)], body).await;
-        assert_eq!(answer.code, code, "{body:?} {answer:?}");
+        let reply = server.send(Method::POST, MAPS, &[("content-type", media_type)], body).await;
+        assert_eq!(reply.code, code, "{body:?} {reply:?}");
     }
 }
 
@@ -114,9 +114,9 @@ async fn requests_and_responses_can_be_yaml() {
     let server = Server::start().await;
     let body = "kind: ConfigMap\napiVersion: v1\nmetadata:\n  name: yam\ndata:\n  k: \"1\"\n";
     let headers = [("content-type", "application/yaml"), ("accept", "application/yaml")];
-    let answer = server.send(Method::POST, MAPS, &headers, body).await;
-    assert_eq!((answer.code, answer.headers["content-type"].as_bytes()), (201, &b"application/yaml"[..]));
-    assert!(answer.bytes.windows(6).any(|line| line == b"\nkind:"), "{answer:?}");
+    let reply = server.send(Method::POST, MAPS, &headers, body).await;
+    assert_eq!((reply.code, reply.headers["content-type"].as_bytes()), (201, &b"application/yaml"[..]));
+    assert!(reply.bytes.windows(6).any(|line| line == b"\nkind:"), "{reply:?}");
     assert_eq!(server.get(&format!("{MAPS}/yam")).await.expect(200)["data"], json!({"k": "1"}));
 }
 
@@ -137,11 +137,11 @@ async fn a_unique_name_is_generated_in_at_most_eight_attempts() {
 
     let server = Server::with(|registry| registry.with_name_generator(|base| format!("{base}same"))).await;
     server.post(MAPS, &generated).await.expect(201);
-    let answer = server.post(MAPS, &generated).await;
+    let reply = server.post(MAPS, &generated).await;
     let message =
         "configmaps \"g-same\" already exists, the server was not able to generate a unique name for the object";
-    assert_eq!(answer.refusal(), (409, "AlreadyExists".into(), message.into()));
-    assert_eq!(answer.json()["details"]["retryAfterSeconds"], 1);
+    assert_eq!(reply.rejection(), (409, "AlreadyExists".into(), message.into()));
+    assert_eq!(reply.json()["details"]["retryAfterSeconds"], 1);
 }
 
 #[tokio::test]
@@ -150,18 +150,18 @@ async fn errors_of_admission_show_generate_name_if_the_object_has_no_name() {
     let mut pod = super::pod("p");
     pod["metadata"] = json!({"generateName": "web-"});
     pod["spec"]["priorityClassName"] = "nosuch".into();
-    let answer = server.post("/api/v1/namespaces/default/pods", &pod).await;
+    let reply = server.post("/api/v1/namespaces/default/pods", &pod).await;
     let message = "pods \"web-\" is forbidden: no PriorityClass with name nosuch was found";
-    assert_eq!(answer.refusal(), (403, "Forbidden".into(), message.into()));
+    assert_eq!(reply.rejection(), (403, "Forbidden".into(), message.into()));
     pod["spec"]["priorityClassName"] = "".into();
     pod["spec"]["overhead"] = json!({"cpu": "1"});
-    let answer = server.post("/api/v1/namespaces/default/pods", &pod).await;
+    let reply = server.post("/api/v1/namespaces/default/pods", &pod).await;
     let message = "pods \"web-\" is forbidden: pod rejected: Pod Overhead set without corresponding RuntimeClass defined \
                    Overhead";
-    assert_eq!(answer.refusal().2, message);
+    assert_eq!(reply.rejection().2, message);
     pod["spec"]["runtimeClassName"] = "x".into();
-    let answer = server.post("/api/v1/namespaces/default/pods", &pod).await;
-    assert_eq!(answer.refusal().2, "pods \"web-\" is forbidden: pod rejected: RuntimeClass \"x\" not found");
+    let reply = server.post("/api/v1/namespaces/default/pods", &pod).await;
+    assert_eq!(reply.rejection().2, "pods \"web-\" is forbidden: pod rejected: RuntimeClass \"x\" not found");
 }
 
 // proves: AM-03
@@ -175,11 +175,11 @@ async fn an_update_with_an_old_resource_version_is_a_conflict_and_without_one_wi
     server.put(&path, &newer).await.expect(200);
     let message = "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your \
                    changes to the latest version and try again";
-    assert_eq!(server.put(&path, &newer).await.refusal(), (409, "Conflict".into(), message.into()));
+    assert_eq!(server.put(&path, &newer).await.rejection(), (409, "Conflict".into(), message.into()));
     assert_eq!(server.put(&path, &map("a")).await.expect(200)["data"]["k"], "v");
     let mut stranger = map("a");
     stranger["metadata"]["uid"] = "other".into();
-    let (code, _, message) = server.put(&path, &stranger).await.refusal();
+    let (code, _, message) = server.put(&path, &stranger).await.rejection();
     assert_eq!(code, 409);
     assert!(message.contains("Precondition failed: UID in precondition: other, UID in object meta: "), "{message}");
 }
@@ -197,12 +197,12 @@ async fn invalid_updates_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     let path = format!("{MAPS}/a");
     assert_eq!(
-        server.put(&path, &map("a")).await.refusal(),
+        server.put(&path, &map("a")).await.rejection(),
         (404, "NotFound".into(), "configmaps \"a\" not found".into())
     );
     server.post(MAPS, &map("a")).await.expect(201);
     assert_eq!(
-        server.put(&path, &map("b")).await.refusal(),
+        server.put(&path, &map("b")).await.rejection(),
         (400, "BadRequest".into(), "the name of the object (b) does not match the name on the URL (a)".into())
     );
 }
@@ -244,8 +244,8 @@ async fn a_dry_run_does_everything_but_store() {
     server.delete(&dry(&path)).await.expect(200);
     server.delete(&dry(MAPS)).await.expect(200);
     assert_eq!(server.get(&path).await.expect(200), created);
-    let refused = server.post(&format!("{MAPS}?dryRun=yes"), &map("b")).await;
-    assert_eq!(refused.code, 422);
+    let rejected = server.post(&format!("{MAPS}?dryRun=yes"), &map("b")).await;
+    assert_eq!(rejected.code, 422);
 }
 
 // proves: AM-11
@@ -263,8 +263,8 @@ async fn unknown_fields_are_dropped_warned_about_or_rejected() {
     object["metadata"]["name"] = "c".into();
     let message = "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: unknown field \
                    \"dota\"";
-    let refused = server.post(&format!("{MAPS}?fieldValidation=Strict"), &object).await;
-    assert_eq!(refused.refusal(), (400, "BadRequest".into(), message.into()));
+    let rejected = server.post(&format!("{MAPS}?fieldValidation=Strict"), &object).await;
+    assert_eq!(rejected.rejection(), (400, "BadRequest".into(), message.into()));
 }
 
 #[tokio::test]
@@ -328,12 +328,12 @@ async fn admission_adds_fields_to_a_new_pod() {
     assert_eq!(created["status"]["phase"], "Pending");
     object["metadata"]["name"] = "q".into();
     object["spec"]["priorityClassName"] = "none".into();
-    let refused = server.post("/api/v1/namespaces/default/pods", &object).await.refusal();
-    assert_eq!(refused.2, "pods \"q\" is forbidden: no PriorityClass with name none was found");
+    let rejected = server.post("/api/v1/namespaces/default/pods", &object).await.rejection();
+    assert_eq!(rejected.2, "pods \"q\" is forbidden: no PriorityClass with name none was found");
     let mut object = pod("r");
     object["spec"]["serviceAccountName"] = "ghost".into();
-    let refused = server.post("/api/v1/namespaces/default/pods", &object).await.refusal();
+    let rejected = server.post("/api/v1/namespaces/default/pods", &object).await.rejection();
     let want =
         "pods \"r\" is forbidden: error looking up service account default/ghost: serviceaccount \"ghost\" not found";
-    assert_eq!((refused.0, &*refused.2), (403, want));
+    assert_eq!((rejected.0, &*rejected.2), (403, want));
 }

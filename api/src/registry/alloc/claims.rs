@@ -76,7 +76,7 @@ impl Claims {
             if is_old && (found.is_empty() || found == owner) { Ok(()) } else { Err(()) }
         });
         match released.await {
-            Ok(_) | Err(UpdateError::Refused(()) | UpdateError::Storage(StorageError::NotFound { .. })) => Ok(()),
+            Ok(_) | Err(UpdateError::Rejected(()) | UpdateError::Storage(StorageError::NotFound { .. })) => Ok(()),
             Err(UpdateError::Storage(error)) => Err(error),
         }
     }
@@ -108,7 +108,7 @@ impl Claims {
                 Ok(())
             }
             Err(UpdateError::Storage(error)) => Err(error),
-            Err(UpdateError::Refused(never)) => match never {},
+            Err(UpdateError::Rejected(never)) => match never {},
         }
     }
 

@@ -179,8 +179,8 @@ mod tests {
         let status = &one["status"];
         assert_eq!((&status["disruptionsAllowed"], &status["disruptedPods"]), (&json!(0), &json!({"p": "now"})));
         assert_eq!(status["conditions"][0]["reason"], "InsufficientPods");
-        let refused = reduce(&mut one, "q", "now").expect_err("none is left");
-        assert_eq!((refused.code, refused.message.as_str()), (429, VIOLATION));
+        let rejected = reduce(&mut one, "q", "now").expect_err("none is left");
+        assert_eq!((rejected.code, rejected.message.as_str()), (429, VIOLATION));
     }
 
     // proves: AM-36, AG-10
@@ -212,9 +212,9 @@ mod tests {
                 "The disruption budget b does not allow evicting pods currently: pdb disruptions allowed is negative",
             ),
         ] {
-            let refused = reduce(&mut budget(status), "p", "now").expect_err("not allowed");
-            assert_eq!(refused.code, code);
-            assert_eq!(refused.details.unwrap().causes[0].message, want);
+            let rejected = reduce(&mut budget(status), "p", "now").expect_err("not allowed");
+            assert_eq!(rejected.code, code);
+            assert_eq!(rejected.details.unwrap().causes[0].message, want);
         }
     }
 

@@ -25,22 +25,22 @@ pub(super) fn validate_kind(kind: &Value, path: &Path, errors: &mut ErrorList) {
     } else if version.contains('/') {
         invalid(api_version, format!("unexpected GroupVersion string: {api_version}"));
     } else {
-        let complaints = names::is_dns1123_subdomain(group);
-        if !group.is_empty() && !complaints.is_empty() {
-            invalid(group, complaints.join(","));
+        let problems = names::is_dns1123_subdomain(group);
+        if !group.is_empty() && !problems.is_empty() {
+            invalid(group, problems.join(","));
         }
-        let complaints = names::is_dns1035_label(version);
+        let problems = names::is_dns1035_label(version);
         if version.is_empty() {
             invalid(api_version, "version must be specified".to_owned());
-        } else if !complaints.is_empty() {
-            invalid(version, complaints.join(","));
+        } else if !problems.is_empty() {
+            invalid(version, problems.join(","));
         }
     }
-    let complaints = names::is_dns1035_label(&text(kind, "kind").to_lowercase());
+    let problems = names::is_dns1035_label(&text(kind, "kind").to_lowercase());
     if text(kind, "kind").is_empty() {
         errors.push(Error::required(&path.child("kind"), ""));
-    } else if !complaints.is_empty() {
-        let text_ = format!("may have mixed case, but should otherwise match: {}", complaints.join(","));
+    } else if !problems.is_empty() {
+        let text_ = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
         errors.push(Error::invalid(&path.child("kind"), text(kind, "kind"), text_));
     }
 }

@@ -229,11 +229,11 @@ impl WebhookConfiguration {
 
 /// A domain with at least three segments.
 fn validate_domain(name: &str, path: &Path, errors: &mut ErrorList) {
-    let complaints = names::is_dns1123_subdomain(name);
+    let problems = names::is_dns1123_subdomain(name);
     if name.is_empty() {
         errors.push(Error::required(path, ""));
-    } else if !complaints.is_empty() {
-        errors.push(Error::invalid(path, name, complaints.join(",")));
+    } else if !problems.is_empty() {
+        errors.push(Error::invalid(path, name, problems.join(",")));
     } else if name.split('.').count() < 3 {
         let text = "should be a domain with at least three segments separated by dots";
         errors.push(Error::invalid(path, name, text));

@@ -6,7 +6,7 @@ use crate::resources::admissionregistration::webhooks::client;
 use crate::resources::check;
 use crate::resources::value::{annotation, flag, has, list, name, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::names::{self, Complaints};
+use api_machinery::names::{self, Problems};
 use api_machinery::{apply, meta, structural, value};
 use serde_json::Value;
 use std::collections::HashSet;
@@ -83,9 +83,9 @@ pub(super) fn status(object: &Value) -> ErrorList {
     errors
 }
 
-fn report(value: &str, complaints: Complaints, path: &Path, errors: &mut ErrorList) {
-    if !complaints.is_empty() {
-        errors.push(Error::invalid(path, value, complaints.join(",")));
+fn report(value: &str, problems: Problems, path: &Path, errors: &mut ErrorList) {
+    if !problems.is_empty() {
+        errors.push(Error::invalid(path, value, problems.join(",")));
     }
 }
 
@@ -299,9 +299,9 @@ fn conversion(conversion: &Value, path: &Path, errors: &mut ErrorList) {
     }
     let mut seen = HashSet::new();
     for (index, version) in texts(webhook, VERSIONS).enumerate() {
-        let complaints =
+        let problems =
             if seen.insert(version) { names::is_dns1035_label(version) } else { vec!["duplicate version".into()] };
-        report(version, complaints, &versions_path.index(index), errors);
+        report(version, problems, &versions_path.index(index), errors);
     }
     if seen.is_empty() {
         errors.push(Error::required(&versions_path, ""));

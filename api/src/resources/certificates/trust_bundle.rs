@@ -66,7 +66,7 @@ fn validate(object: &Value, old: Option<&Value>) -> ErrorList {
     let (spec, path) = (&object["spec"], Path::root("spec"));
     let signer = text(spec, "signerName");
     check::add_invalid(
-        name_complaints(name(object), signer),
+        name_problems(name(object), signer),
         name(object),
         &Path::of(&["metadata", "name"]),
         &mut errors,
@@ -82,7 +82,7 @@ fn validate(object: &Value, old: Option<&Value>) -> ErrorList {
 }
 
 /// The name of a signer's bundle begins with that of the signer, as `example.com:signer:a`.
-fn name_complaints(name: &str, signer: &str) -> names::Complaints {
+fn name_problems(name: &str, signer: &str) -> names::Problems {
     if signer.is_empty() {
         return match name.contains(':') {
             true => vec!["ClusterTrustBundle without signer name must not have \":\" in its name".to_owned()],

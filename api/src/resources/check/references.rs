@@ -95,14 +95,14 @@ pub(crate) fn signer_name(value: &str, path: &Path, errors: &mut ErrorList) {
 }
 
 /// Reports the first part between dots that is invalid.
-fn first_invalid_label(value: &str, check: fn(&str) -> names::Complaints, path: &Path, errors: &mut ErrorList) {
-    let invalid = value.split('.').map(|label| (label, check(label))).find(|(_, complaints)| !complaints.is_empty());
-    if let Some((label, complaints)) = invalid {
+fn first_invalid_label(value: &str, check: fn(&str) -> names::Problems, path: &Path, errors: &mut ErrorList) {
+    let invalid = value.split('.').map(|label| (label, check(label))).find(|(_, problems)| !problems.is_empty());
+    if let Some((label, problems)) = invalid {
         let quoted = api_machinery::gotext::quote(label);
         errors.extend(
-            complaints
+            problems
                 .into_iter()
-                .map(|complaint| Error::invalid(path, value, format!("validating label {quoted}: {complaint}"))),
+                .map(|problem| Error::invalid(path, value, format!("validating label {quoted}: {problem}"))),
         );
     }
 }
@@ -167,7 +167,7 @@ pub(crate) fn conditions(status: &Value, path: &Path, errors: &mut ErrorList) {
         required(text(condition, "lastTransitionTime"), &path.child("lastTransitionTime"), errors);
         let reason = text(condition, "reason");
         required(reason, &path.child("reason"), errors);
-        super::add_invalid(reason_complaints(reason), reason, &path.child("reason"), errors);
+        super::add_invalid(reason_problems(reason), reason, &path.child("reason"), errors);
         for (key, bytes_max) in [("reason", REASON_BYTES_MAX), ("message", MESSAGE_BYTES_MAX)] {
             if text(condition, key).len() > bytes_max {
                 errors.push(Error::too_long(&path.child(key), bytes_max));
@@ -177,13 +177,13 @@ pub(crate) fn conditions(status: &Value, path: &Path, errors: &mut ErrorList) {
 }
 
 /// Checks the reason of a condition, as `PodReady`. An empty one is not reported.
-fn reason_complaints(reason: &str) -> names::Complaints {
+fn reason_problems(reason: &str) -> names::Problems {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b',' | b':');
     let is_valid = reason.bytes().next().is_none_or(|first| first.is_ascii_alphabetic())
         && reason.bytes().all(is_part)
         && !reason.ends_with([',', ':']);
     if is_valid {
-        return names::Complaints::new();
+        return names::Problems::new();
     }
     vec![names::regex_error(
         "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters \
@@ -204,7 +204,7 @@ mod tests {
 
     type Check = fn(&str, &Path, &mut ErrorList);
 
-    fn complaints(check: Check, value: &str) -> String {
+    fn problems(check: Check, value: &str) -> String {
         let mut errors = ErrorList::new();
         check(value, &Path::root("a"), &mut errors);
         errors.iter().map(Error::body).collect::<Vec<_>>().join("; ")
@@ -244,7 +244,7 @@ mod tests {
             (canonical_cidr, "10.0.0.0/8", ""),
         ];
         for (check, value, wanted) in cases {
-            assert_eq!(complaints(check, value), wanted, "{value}");
+            assert_eq!(problems(check, value), wanted, "{value}");
         }
     }
 

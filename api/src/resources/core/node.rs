@@ -220,9 +220,9 @@ fn validate_taints(object: &Value, errors: &mut ErrorList) {
         let path = Path::of(&["metadata", "taints"]).index(index);
         let (key, value, effect) = (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
         check::label_name(key, &path.child("key"), errors);
-        let complaints = names::is_label_value(value);
-        if !complaints.is_empty() {
-            errors.push(Error::invalid(&path.child("value"), value, complaints.join(";")));
+        let problems = names::is_label_value(value);
+        if !problems.is_empty() {
+            errors.push(Error::invalid(&path.child("value"), value, problems.join(";")));
         }
         check::required_one_of(effect, TAINT_EFFECTS, &path.child("effect"), errors);
         if !seen.insert((key, effect)) {

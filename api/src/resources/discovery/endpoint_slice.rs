@@ -199,11 +199,11 @@ fn validate_address(address: &str, kind: &str, all: &Path, index: usize, errors:
         }
         "FQDN" => {
             let domain = address.strip_suffix('.').unwrap_or(address);
-            let complaints = names::is_dns1123_subdomain(domain);
+            let problems = names::is_dns1123_subdomain(domain);
             if address.is_empty() {
                 errors.push(Error::required(path, ""));
-            } else if !complaints.is_empty() {
-                errors.push(Error::invalid(path, address, complaints.join(",")));
+            } else if !problems.is_empty() {
+                errors.push(Error::invalid(path, address, problems.join(",")));
             } else if domain.split('.').count() < 2 {
                 let text = "should be a domain with at least two segments separated by dots";
                 errors.push(Error::invalid(path, address, text));
@@ -228,11 +228,11 @@ fn validate_hints(hints: &Value, path: &Path, errors: &mut ErrorList) {
             if !seen.insert(name) {
                 errors.push(Error::duplicate(&path, name));
             }
-            let complaints = match key {
+            let problems = match key {
                 "forNodes" => names::is_dns1123_subdomain(name),
                 _ => names::is_label_value(name),
             };
-            check::add_invalid(complaints, name, &path, errors);
+            check::add_invalid(problems, name, &path, errors);
         }
     }
 }

@@ -217,8 +217,8 @@ fn validate_resources(rule: &Value, path: &Path, errors: &mut ErrorList) {
         check::wildcard_alone(rule, "namespaces", "namespaces", path, errors);
     } else {
         for (index, namespace) in texts(rule, "namespaces").enumerate() {
-            for complaint in names::is_dns1123_label(namespace) {
-                let text = format!("each member of this list must be '*' or a DNS-1123 label; {complaint}");
+            for problem in names::is_dns1123_label(namespace) {
+                let text = format!("each member of this list must be '*' or a DNS-1123 label; {problem}");
                 errors.push(Error::invalid(&namespaces.index(index), namespace, text));
             }
         }

@@ -182,7 +182,7 @@ mod tests {
         json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "c"}]}})
     }
 
-    fn refusals(annotations: Value) -> Vec<String> {
+    fn rejections(annotations: Value) -> Vec<String> {
         let (pod, mut errors) = (pod(annotations), ErrorList::new());
         validate(&pod["metadata"], &pod["spec"], &Path::root("a"), &mut errors);
         messages(errors)
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn annotations_with_a_special_meaning_are_validated() {
         assert_eq!(
-            refusals(
+            rejections(
                 json!({MIRROR: "x", DELETION_COST: "01", SECCOMP: "x", format!("{SECCOMP_CONTAINER}z"): "localhost//a",
                 format!("{APP_ARMOR}z"): "x"})
             ),
@@ -207,7 +207,7 @@ mod tests {
             ]
         );
         let good = json!({DELETION_COST: "-5", SECCOMP: "docker/default", format!("{APP_ARMOR}c"): "localhost/p"});
-        assert_eq!(refusals(good), [""; 0]);
+        assert_eq!(rejections(good), [""; 0]);
     }
 
     // proves: AM-33

@@ -35,21 +35,21 @@ const OF_CONTAINER: [&str; 10] = [
 
 /// Rejects fields that only exist on Linux.
 pub(super) fn validate(spec: &Value, path: &Path, errors: &mut ErrorList) {
-    let mut refuse = |value: &Value, key: &'static str, path: &Path| {
+    let mut reject = |value: &Value, key: &'static str, path: &Path| {
         if has(value, key) {
             errors.push(Error::forbidden(&path.child(key), FORBIDDEN));
         }
     };
-    OF_POD.iter().for_each(|key| refuse(&spec["securityContext"], key, &path.child("securityContext")));
-    refuse(spec, "hostUsers", path);
+    OF_POD.iter().for_each(|key| reject(&spec["securityContext"], key, &path.child("securityContext")));
+    reject(spec, "hostUsers", path);
     for key in ["hostPID", "hostIPC"] {
         if flag(spec, key) {
-            refuse(spec, key, path);
+            reject(spec, key, path);
         }
     }
-    refuse(spec, "shareProcessNamespace", path);
+    reject(spec, "shareProcessNamespace", path);
     for (container, path) in containers(spec, path) {
-        OF_CONTAINER.iter().for_each(|key| refuse(&container["securityContext"], key, &path.child("securityContext")));
+        OF_CONTAINER.iter().for_each(|key| reject(&container["securityContext"], key, &path.child("securityContext")));
     }
 }
 

@@ -56,9 +56,9 @@ impl Strategy for StorageVersionMigration {
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         let (resource, path) = (&object["spec"]["resource"], Path::of(&["spec", "resource"]));
-        let mut report = |key: &'static str, complaints: names::Complaints| {
-            if !complaints.is_empty() {
-                errors.push(Error::invalid(&path.child(key), text(resource, key), complaints.join(",")));
+        let mut report = |key: &'static str, problems: names::Problems| {
+            if !problems.is_empty() {
+                errors.push(Error::invalid(&path.child(key), text(resource, key), problems.join(",")));
             }
         };
         match text(resource, "resource") {
@@ -66,9 +66,9 @@ impl Strategy for StorageVersionMigration {
             name => report("resource", names::is_dns1035_label(name)),
         }
         if !text(resource, "group").is_empty() {
-            let complaints = names::is_dns1123_subdomain(text(resource, "group"));
-            if !complaints.is_empty() {
-                errors.push(Error::invalid(&path.child("group"), text(resource, "group"), complaints.join(",")));
+            let problems = names::is_dns1123_subdomain(text(resource, "group"));
+            if !problems.is_empty() {
+                errors.push(Error::invalid(&path.child("group"), text(resource, "group"), problems.join(",")));
             }
         }
         errors

@@ -68,7 +68,7 @@ impl ResourceStore {
             let current = edit.current();
             let checked = self.check(current, namespace, name, preconditions).map_err(UpdateError::Storage);
             let changed = match checked {
-                Ok(()) => change(current, current.decode()?).map_err(UpdateError::Refused),
+                Ok(()) => change(current, current.decode()?).map_err(UpdateError::Rejected),
                 Err(error) => Err(error),
             };
             match changed {
@@ -94,7 +94,7 @@ impl ResourceStore {
         self.delete_validated(namespace, name, preconditions, |_| Ok::<_, std::convert::Infallible>(())).await.map_err(
             |error| match error {
                 UpdateError::Storage(error) => error,
-                UpdateError::Refused(never) => match never {},
+                UpdateError::Rejected(never) => match never {},
             },
         )
     }
@@ -111,7 +111,7 @@ impl ResourceStore {
         loop {
             let current = edit.current();
             let checked = self.check(current, namespace, name, preconditions).map_err(UpdateError::Storage);
-            match checked.and_then(|()| validate(current).map_err(UpdateError::Refused)) {
+            match checked.and_then(|()| validate(current).map_err(UpdateError::Rejected)) {
                 Ok(()) => {
                     if let Some(deleted) = edit.write(Change::Delete, None).await? {
                         return Ok(deleted.object);

@@ -11,7 +11,7 @@ pub(crate) struct Flaky {
     inner: MemoryStore,
     /// Watches that were opened in an earlier generation end.
     generation: watch::Sender<u64>,
-    refuse_watches: AtomicBool,
+    reject_watches: AtomicBool,
     ranges: AtomicU64,
     slow_ranges: AtomicBool,
 }
@@ -21,7 +21,7 @@ impl Default for Flaky {
         Self {
             inner: MemoryStore::new(),
             generation: watch::Sender::new(0),
-            refuse_watches: AtomicBool::new(false),
+            reject_watches: AtomicBool::new(false),
             ranges: AtomicU64::new(0),
             slow_ranges: AtomicBool::new(false),
         }
@@ -34,8 +34,8 @@ impl Flaky {
     }
 
     /// Makes new watches fail, or work again.
-    pub(crate) fn refuse_watches(&self, refuse: bool) {
-        self.refuse_watches.store(refuse, Ordering::SeqCst);
+    pub(crate) fn reject_watches(&self, reject: bool) {
+        self.reject_watches.store(reject, Ordering::SeqCst);
     }
 
     /// Yields to other tasks during each range read.
@@ -71,7 +71,7 @@ impl Store for Flaky {
         self.inner.compact(request).await
     }
     async fn watch(&self, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
-        if self.refuse_watches.load(Ordering::SeqCst) {
+        if self.reject_watches.load(Ordering::SeqCst) {
             return Err(Error::NO_LEADER);
         }
         let mut generation = self.generation.subscribe();

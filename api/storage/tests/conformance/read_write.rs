@@ -115,11 +115,11 @@ async fn preconditions_are_checked_against_the_current_state() {
         let created = fixture.create("a").await;
         let touch = |value: &mut serde_json::Value| value["spec"]["touched"] = json!(true);
         let uid = Preconditions { uid: Some("other".into()), ..Default::default() };
-        let refused = UpdateError::Storage(StorageError::InvalidObject {
+        let rejected = UpdateError::Storage(StorageError::InvalidObject {
             key: "/registry/pods/default/a".into(),
             message: "Precondition failed: UID in precondition: other, UID in object meta: uid-a".into(),
         });
-        assert_eq!(fixture.try_update("a", &uid, touch).await.unwrap_err(), refused);
+        assert_eq!(fixture.try_update("a", &uid, touch).await.unwrap_err(), rejected);
         let current = Preconditions { resource_version: Some(created.resource_version()), ..Default::default() };
         assert!(written(&fixture.try_update("a", &current, touch).await.unwrap()));
         let message = format!(
@@ -128,9 +128,9 @@ async fn preconditions_are_checked_against_the_current_state() {
             created.resource_version() + 1
         );
         let key = "/registry/pods/default/a".to_owned();
-        let refused = StorageError::InvalidObject { key, message };
-        assert_eq!(fixture.try_update("a", &current, touch).await.unwrap_err(), UpdateError::Storage(refused.clone()));
-        assert_eq!(fixture.pods.delete(Some(NAMESPACE), "a", &current).await.unwrap_err(), refused);
+        let rejected = StorageError::InvalidObject { key, message };
+        assert_eq!(fixture.try_update("a", &current, touch).await.unwrap_err(), UpdateError::Storage(rejected.clone()));
+        assert_eq!(fixture.pods.delete(Some(NAMESPACE), "a", &current).await.unwrap_err(), rejected);
     }
 }
 
@@ -139,12 +139,12 @@ async fn an_update_function_can_fail_or_delete_the_object() {
     for fixture in Fixture::both() {
         fixture.create("a").await;
         let none = Preconditions::default();
-        let refused = fixture
+        let rejected = fixture
             .pods
             .guaranteed_update(Some(NAMESPACE), "a", &none, None, |_, _| Err::<Change, _>("no"))
             .await
             .unwrap_err();
-        assert_eq!(refused, UpdateError::Refused("no"));
+        assert_eq!(rejected, UpdateError::Rejected("no"));
         let deleted = fixture
             .pods
             .guaranteed_update(Some(NAMESPACE), "a", &none, None, |_, _| Ok::<_, &str>(Change::Delete))
@@ -165,7 +165,7 @@ async fn an_update_rejected_on_an_old_state_is_tried_on_the_current_one() {
     let created = fixture.create("a").await;
     fixture.pods.list(ListOptions::default()).await.unwrap();
     // The cache no longer receives changes and keeps the old state.
-    fixture.flaky.refuse_watches(true);
+    fixture.flaky.reject_watches(true);
     fixture.flaky.cut_watches();
     let other = fixture.restarted();
     let newer = other.update("a", |value| value["spec"]["open"] = json!(true)).await;
@@ -200,9 +200,9 @@ async fn a_deletion_can_be_rejected_because_of_the_objects_state() {
     for fixture in Fixture::both() {
         fixture.create("a").await;
         let none = Preconditions::default();
-        let refused =
+        let rejected =
             fixture.pods.delete_validated(Some(NAMESPACE), "a", &none, |stored| Err(stored.uid().to_owned())).await;
-        assert_eq!(refused.unwrap_err(), UpdateError::Refused("uid-a".to_owned()));
+        assert_eq!(rejected.unwrap_err(), UpdateError::Rejected("uid-a".to_owned()));
         assert!(get(&fixture, "a").await.is_ok());
     }
 }

@@ -12,10 +12,10 @@ async fn watchers_get_each_event_once_when_the_feed_is_interrupted() {
         for round in 0..10 {
             let name = format!("p{round}");
             let before = fixture.create(&name).await.resource_version();
-            fixture.flaky.refuse_watches(true);
+            fixture.flaky.reject_watches(true);
             fixture.flaky.cut_watches();
             let during = fixture.update(&name, |value| value["spec"]["x"] = json!(1)).await.resource_version();
-            fixture.flaky.refuse_watches(false);
+            fixture.flaky.reject_watches(false);
             assert_eq!(next_text(&mut watch).await, format!("ADDED {name}@{before}"));
             assert_eq!(next_text(&mut watch).await, format!("MODIFIED {name}@{during}"));
         }
@@ -27,7 +27,7 @@ async fn watchers_get_each_event_once_when_the_feed_is_interrupted() {
 async fn reads_stay_consistent_while_the_feed_is_interrupted() {
     let fixture = Fixture::cached();
     fixture.list(ListOptions::default()).await.unwrap();
-    fixture.flaky.refuse_watches(true);
+    fixture.flaky.reject_watches(true);
     fixture.flaky.cut_watches();
     let created = fixture.create("a").await.resource_version();
     let listed = fixture.list(ListOptions::default()).await.unwrap();
@@ -45,12 +45,12 @@ async fn a_compaction_refills_an_interrupted_cache_and_ends_its_watches_with_an_
     let gone = fixture.create("gone").await.resource_version();
     let mut watch = fixture.watch(WatchStart::From(gone)).await;
     assert_silent(&mut watch).await;
-    fixture.flaky.refuse_watches(true);
+    fixture.flaky.reject_watches(true);
     fixture.flaky.cut_watches();
     fixture.delete("gone").await;
     let last = fixture.create("new").await.resource_version();
     fixture.compact(last).await;
-    fixture.flaky.refuse_watches(false);
+    fixture.flaky.reject_watches(false);
     let error = next(&mut watch).await;
     assert_eq!((error.kind(), error.status().unwrap().code), (EventKind::Error, 410));
     assert!(watch.next().await.is_none());
@@ -106,7 +106,7 @@ async fn a_consistent_get_does_not_read_the_value_of_a_cached_object() {
     let second = fixture.pods.get(Some(NAMESPACE), "a", ReadRevision::Consistent).await.unwrap();
     assert!(std::sync::Arc::ptr_eq(&first, &second), "the cached version, with its encodings, is shared");
     // The cached version is old because the feed is interrupted, so the value is read from the store.
-    fixture.flaky.refuse_watches(true);
+    fixture.flaky.reject_watches(true);
     fixture.flaky.cut_watches();
     let newer = fixture.update("a", |value| value["spec"]["x"] = json!(1)).await.resource_version();
     let read = fixture.pods.get(Some(NAMESPACE), "a", ReadRevision::Consistent).await.unwrap();

@@ -88,12 +88,12 @@ async fn the_selectors_of_watches_are_limited() {
     let values = (0..9_000).map(|value| value.to_string()).collect::<Vec<_>>().join(",");
     let path = format!("{WATCH}&labelSelector=l+in+({values})");
     let mut open: Vec<http::Response<hyper::body::Incoming>> = Vec::new();
-    let refused = loop {
+    let rejected = loop {
         let response = sender.send_request(request(Method::GET, &path, whole(""))).await.expect("a response");
         match response.status().as_u16() {
             200 if open.len() < 99 => open.push(response),
             code => break code,
         }
     };
-    assert_eq!(refused, 429, "after {} watches", open.len());
+    assert_eq!(rejected, 429, "after {} watches", open.len());
 }

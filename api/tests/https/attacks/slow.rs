@@ -88,8 +88,8 @@ async fn incomplete_request_bodies_take_no_slots() {
     }
     assert!(join_all(waiting.iter_mut()).now_or_never().is_none(), "none of them has got a response");
     let jane = server.ca.client("jane", "dev");
-    let answer = server.dial(Some(&jane)).connect(server.address).await.post(REVIEWS, json!({})).await;
-    assert_eq!(answer.code, 201, "{}", answer.text);
+    let reply = server.dial(Some(&jane)).connect(server.address).await.post(REVIEWS, json!({})).await;
+    assert_eq!(reply.code, 201, "{}", reply.text);
 }
 
 // proves: OP-02

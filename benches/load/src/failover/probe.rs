@@ -23,13 +23,13 @@ pub(super) struct Writes {
 /// The successful put that was sent last.
 struct Success {
     sent: Instant,
-    answered: Instant,
+    replied: Instant,
 }
 
 impl Writes {
     pub(super) fn start(authorities: impl Iterator<Item = String>) -> Self {
         let now = Instant::now();
-        let (sender, latest) = watch::channel(Success { sent: now, answered: now });
+        let (sender, latest) = watch::channel(Success { sent: now, replied: now });
         let sender = Arc::new(sender);
         let mut tasks = JoinSet::new();
         for authority in authorities {
@@ -41,7 +41,7 @@ impl Writes {
     /// Waits for the first success of a put that was sent after `time`, and returns the time of its response.
     pub(super) async fn first_sent_after(&mut self, time: Instant) -> Result<Instant> {
         let success = self.latest.wait_for(|success| success.sent > time).await.context("all writers have ended")?;
-        Ok(success.answered)
+        Ok(success.replied)
     }
 }
 
@@ -62,11 +62,11 @@ async fn write(authority: String, latest: Arc<watch::Sender<Success>>) {
         puts.spawn(async move {
             let sent = Instant::now();
             if let Ok(Ok(())) = tokio::time::timeout(PUT_TIMEOUT, connection.put(body)).await {
-                let answered = Instant::now();
+                let replied = Instant::now();
                 latest.send_if_modified(|success| {
                     let is_newer = sent > success.sent;
                     if is_newer {
-                        *success = Success { sent, answered };
+                        *success = Success { sent, replied };
                     }
                     is_newer
                 });

@@ -19,7 +19,7 @@ pub(crate) enum Cut {
     Mute(usize),
     /// The member sends requests and receives those of others, but its responses are lost. A leader goes on to commit what it
     /// is sent, and the senders do not know it.
-    Unanswered(usize),
+    NoReplies(usize),
     /// Requests of the member arrive, but it gets no responses. Others have the entries of such a leader, and it cannot commit.
     Unconfirmed(usize),
     /// Two members do not reach each other; the third reaches both.
@@ -78,7 +78,7 @@ impl Network {
                     drop(format!("tcp sport {}", ports[index]));
                     drop(format!("meta skgid {} tcp dport {{ {all} }}", group(index)));
                 }
-                Cut::Unanswered(index) => drop(format!("tcp sport {}", ports[index])),
+                Cut::NoReplies(index) => drop(format!("tcp sport {}", ports[index])),
                 Cut::Unconfirmed(index) => {
                     let others = ports.iter().enumerate().filter(|(other, _)| *other != index);
                     others.for_each(|(_, port)| drop(format!("tcp sport {port}")));

@@ -191,8 +191,8 @@ mod tests {
             assert_eq!(request, b"\x0a\x03web");
         }
         drop(listener);
-        let refused = "timeout: failed to connect service \"127.0.0.1:PORT\" within 1s: context deadline exceeded";
+        let rejected = "timeout: failed to connect service \"127.0.0.1:PORT\" within 1s: context deadline exceeded";
         let outcome = health("127.0.0.1", port, "", Duration::from_secs(1)).await;
-        assert_eq!(outcome, Outcome::Failure(refused.replace("PORT", &port.to_string())));
+        assert_eq!(outcome, Outcome::Failure(rejected.replace("PORT", &port.to_string())));
     }
 }

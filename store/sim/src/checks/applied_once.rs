@@ -19,9 +19,9 @@ pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
         }
     }
     for operation in results.operations {
-        let Some(answer) = &operation.answer else { continue };
+        let Some(reply) = &operation.reply else { continue };
         let (Some(key), Some(value @ 1..)) = (operation.request.key(), operation.request.written()) else { continue };
-        let has_no_effect = matches!(answer.response, Response::Rejected(_) | Response::Conflict(_));
+        let has_no_effect = matches!(reply.response, Response::Rejected(_) | Response::Conflict(_));
         if has_no_effect && let Some(revision) = written.get(&(key, value)) {
             return Err(format!("written at revision {revision} all the same: {operation:?}"));
         }

@@ -9,17 +9,17 @@ pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
     let compacted = results.applied.entries.values().map(|entry| entry.compacted).max().unwrap_or(0);
     let mut acknowledged: Vec<(u64, i64)> = Vec::new();
     for operation in results.operations {
-        if let (Request::Compact { revision }, Some(answer)) = (operation.request, &operation.answer)
-            && matches!(answer.response, Response::Compacted)
+        if let (Request::Compact { revision }, Some(reply)) = (operation.request, &operation.reply)
+            && matches!(reply.response, Response::Compacted)
         {
-            acknowledged.push((answer.at, revision));
+            acknowledged.push((reply.at, revision));
         }
     }
     for operation in results.operations {
-        let (Request::List { revision: revision @ 1.. }, Some(answer)) = (operation.request, &operation.answer) else {
+        let (Request::List { revision: revision @ 1.. }, Some(reply)) = (operation.request, &operation.reply) else {
             continue;
         };
-        match &answer.response {
+        match &reply.response {
             Response::Rejected(error) if *error == Error::COMPACTED && revision >= compacted => {
                 return Err(format!("only revisions below {compacted} are compacted: {operation:?}"));
             }

@@ -22,8 +22,8 @@ pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
 
 /// `None` for requests without an effect and without a linearizable result.
 fn step(operation: &Operation) -> Option<Step> {
-    let (called, answered) = (operation.called, operation.answer.as_ref().map(|answer| answer.at));
-    let response = operation.answer.as_ref().map(|answer| &answer.response);
+    let (called, replied) = (operation.called, operation.reply.as_ref().map(|reply| reply.at));
+    let response = operation.reply.as_ref().map(|reply| &reply.response);
     let action = match (operation.request, response) {
         (_, Some(Response::Rejected(_))) | (Request::Get { serializable: true, .. }, _) => return None,
         (Request::Get { .. }, Some(Response::Found(found))) => {
@@ -43,5 +43,5 @@ fn step(operation: &Operation) -> Option<Step> {
         },
         _ => return None,
     };
-    Some(Step { action, called, answered })
+    Some(Step { action, called, replied })
 }

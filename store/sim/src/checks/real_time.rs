@@ -8,8 +8,8 @@ use crate::clients::{key_name, value_number};
 use crate::history::Response;
 
 pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
-    let answered = results.operations.iter().filter_map(|operation| Some((operation, operation.answer.as_ref()?)));
-    let mut responses: Vec<(u64, i64)> = answered.clone().map(|(_, answer)| (answer.at, answer.revision)).collect();
+    let replied = results.operations.iter().filter_map(|operation| Some((operation, operation.reply.as_ref()?)));
+    let mut responses: Vec<(u64, i64)> = replied.clone().map(|(_, reply)| (reply.at, reply.revision)).collect();
     responses.sort_unstable();
     // The highest revision of all responses up to each one.
     let mut highest = 0;
@@ -21,12 +21,12 @@ pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
         let before = responses.partition_point(|(at, _)| *at < called);
         before.checked_sub(1).map_or(0, |last| responses[last].1)
     };
-    for (operation, answer) in answered {
+    for (operation, reply) in replied {
         let known = known_before(operation.called);
-        let too_old = match answer.response {
-            Response::Wrote(true) => answer.revision <= known,
+        let too_old = match reply.response {
+            Response::Wrote(true) => reply.revision <= known,
             Response::Found(_) | Response::Conflict(_) | Response::Wrote(false) => {
-                operation.request.is_linearizable() && answer.revision < known
+                operation.request.is_linearizable() && reply.revision < known
             }
             Response::Compacted | Response::Rejected(_) => false,
         };
@@ -35,7 +35,7 @@ pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
         }
     }
     let written = revisions_by_value(results);
-    for operation in results.operations.iter().filter(|operation| operation.answer.is_none()) {
+    for operation in results.operations.iter().filter(|operation| operation.reply.is_none()) {
         let (Some(key), Some(value @ 1..)) = (operation.request.key(), operation.request.written()) else { continue };
         let known = known_before(operation.called);
         if written.get(&(key, value)).is_some_and(|revision| *revision <= known) {

@@ -5,28 +5,28 @@ use store_types::KeyValue;
 
 use super::Results;
 use crate::clients::{key_name, value_number};
-use crate::history::{Answer, Operation, Request, Response};
+use crate::history::{Operation, Reply, Request, Response};
 
 pub(super) fn check(results: &Results<'_>) -> Result<(), String> {
     for operation in results.operations {
-        if let Some(answer) = &operation.answer {
-            check_one(results, operation, answer).map_err(|error| format!("{error}: {operation:?}"))?;
+        if let Some(reply) = &operation.reply {
+            check_one(results, operation, reply).map_err(|error| format!("{error}: {operation:?}"))?;
         }
     }
     Ok(())
 }
 
-fn check_one(results: &Results<'_>, operation: &Operation, answer: &Answer) -> Result<(), String> {
+fn check_one(results: &Results<'_>, operation: &Operation, reply: &Reply) -> Result<(), String> {
     let applied = results.applied;
-    let before = |key| applied.key_at(&key_name(key), answer.revision);
-    match (&answer.response, operation.request) {
+    let before = |key| applied.key_at(&key_name(key), reply.revision);
+    match (&reply.response, operation.request) {
         (Response::Found(found), Request::Get { key, .. }) => expect(before(key).into_iter(), found),
         (Response::Found(found), Request::List { revision }) => {
-            expect(applied.all_at(if revision > 0 { revision } else { answer.revision }), found)
+            expect(applied.all_at(if revision > 0 { revision } else { reply.revision }), found)
         }
         (Response::Wrote(true), request) => {
             let (Some(key), Some(value)) = (request.key(), request.written()) else { return Ok(()) };
-            let written = applied.keys.get(&key_name(key)).and_then(|versions| versions.get(&answer.revision));
+            let written = applied.keys.get(&key_name(key)).and_then(|versions| versions.get(&reply.revision));
             let written = written.ok_or("the write is lost")?;
             let found = if written.version == 0 { 0 } else { value_number(&written.value) };
             if found == value { Ok(()) } else { Err(format!("the revision has value {found}")) }

@@ -14,7 +14,7 @@ use store_types::etcdserverpb::response_op::Response as ResponseOp;
 use tokio_util::sync::CancellationToken;
 
 use super::{Clients, call, key_name, value_bytes, value_number};
-use crate::history::{Answer, KEYS, Operation, Request, Response};
+use crate::history::{KEYS, Operation, Reply, Request, Response};
 
 /// Compactions delete at least all but this many revisions.
 const KEPT_REVISIONS_MAX: i64 = 200;
@@ -32,18 +32,18 @@ pub(super) async fn run(clients: Arc<Clients>, client: usize, mut random: StdRng
         let called = clients.history.tick();
         let response = call(&running, send(&*running.store, request)).await;
         let at = clients.history.tick();
-        let answer = match response {
+        let reply = match response {
             Ok((revision, response)) => {
                 clients.saw_revision(revision);
                 remember(&mut seen, request, revision, &response);
-                Some(Answer { at, revision, response })
+                Some(Reply { at, revision, response })
             }
             Err(error) if error.outcome_unknown() => None,
-            Err(error) => Some(Answer { at, revision: 0, response: Response::Rejected(error) }),
+            Err(error) => Some(Reply { at, revision: 0, response: Response::Rejected(error) }),
         };
-        let known = u64::from(answer.is_some());
+        let known = u64::from(reply.is_some());
         clients.cluster.trace.add("operation", [client as u64, member as u64, called, at, known]);
-        clients.history.operations.lock().push(Operation { client, member, request, called, answer });
+        clients.history.operations.lock().push(Operation { client, member, request, called, reply });
     }
 }
 

@@ -51,8 +51,8 @@ impl Replica {
                     return (id, Finding::Hash(own));
                 }
                 let target = Target { id, urls: node.peer_urls };
-                let answer = self.transport.call(&target, Method::Compare, question, HASH_TIMEOUT).await;
-                (id, answer.ok().and_then(|answer| codec::decode(&answer).ok()).unwrap_or(Finding::Unknown))
+                let reply = self.transport.call(&target, Method::Compare, question, HASH_TIMEOUT).await;
+                (id, reply.ok().and_then(|reply| codec::decode(&reply).ok()).unwrap_or(Finding::Unknown))
             }
         }))
         .await

@@ -20,12 +20,12 @@ impl Replica {
         }
         if self.state.is_suspended() {
             let outcomes = message.operations.iter().map(|_| Err(Error::NOT_LEADER.into())).collect();
-            let answer: ForwardResponse = (0, outcomes);
-            return Ok(codec::encode_in(self.state().cluster_version(), &answer));
+            let reply: ForwardResponse = (0, outcomes);
+            return Ok(codec::encode_in(self.state().cluster_version(), &reply));
         }
-        let answers = join_all(message.operations.into_iter().map(|operation| self.submit(operation, true))).await;
+        let replies = join_all(message.operations.into_iter().map(|operation| self.submit(operation, true))).await;
         let mut last = 0;
-        let outcomes = answers.into_iter().map(|answer| match answer {
+        let outcomes = replies.into_iter().map(|reply| match reply {
             ProposalResponse::Outcome(outcome, index) => {
                 last = last.max(index);
                 outcome.map_err(WireError::from)
@@ -33,8 +33,8 @@ impl Replica {
             ProposalResponse::NotProposed(_) => Err(Error::NOT_LEADER.into()),
         });
         let outcomes: Vec<Result<CommandResponse, WireError>> = outcomes.collect();
-        let answer: ForwardResponse = (last, outcomes);
-        Ok(codec::encode_in(self.state().cluster_version(), &answer))
+        let reply: ForwardResponse = (last, outcomes);
+        Ok(codec::encode_in(self.state().cluster_version(), &reply))
     }
 
     /// An index that covers everything that is committed now.
@@ -46,7 +46,7 @@ impl Replica {
     /// Handles a question about a lease.
     pub(super) async fn handle_lease(&self, request: &Bytes) -> Result<Bytes, String> {
         let question: LeaseRequest = codec::decode(request).map_err(|error| error.to_string())?;
-        let answer: Result<Option<i64>, WireError> = self.lease_here(question).await.map_err(WireError::from);
-        Ok(codec::encode(&answer))
+        let reply: Result<Option<i64>, WireError> = self.lease_here(question).await.map_err(WireError::from);
+        Ok(codec::encode(&reply))
     }
 }

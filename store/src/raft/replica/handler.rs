@@ -45,11 +45,11 @@ impl Handler for Replica {
                 Ok(codec::encode(&TransferReply::from(response)))
             }
             Method::Snapshot => {
-                let answer = self.receiver.receive(&self.state, &self.raft, &request).await;
-                if answer.is_ok() {
+                let reply = self.receiver.receive(&self.state, &self.raft, &request).await;
+                if reply.is_ok() {
                     self.leadership.contact().renew();
                 }
-                answer
+                reply
             }
             Method::Propose => self.handle_forwarded(&request).await,
             Method::ReadIndex if self.state.is_suspended() => Err("the database of this member is damaged".into()),

@@ -23,16 +23,16 @@ impl Replica {
     async fn lease(&self, question: impl Fn() -> LeaseRequest) -> Result<Option<i64>, Error> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
-            let answer = match self.leadership.leader() {
+            let reply = match self.leadership.leader() {
                 Some(leader) => forward::request_lease(&*self.transport, &leader, &question(), REQUEST_TIMEOUT).await,
                 None => self.lease_here(question()).await,
             };
-            match answer {
+            match reply {
                 Err(error) if error == Error::NOT_LEADER && Instant::now() < deadline => {
                     tokio::time::sleep(LEADER_POLL).await;
                 }
                 Err(error) if error == Error::NOT_LEADER => return Err(Error::NO_LEADER),
-                answer => return answer,
+                reply => return reply,
             }
         }
     }
@@ -41,7 +41,7 @@ impl Replica {
     pub(super) async fn lease_here(&self, question: LeaseRequest) -> Result<Option<i64>, Error> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
-            let answer = match (self.leadership.ready_term(), &question) {
+            let reply = match (self.leadership.ready_term(), &question) {
                 (Some(term), LeaseRequest::KeepAlive(id)) => self.renew(*id, term).await?,
                 (Some(term), LeaseRequest::Remaining(id)) => {
                     self.confirm(term).await?;
@@ -49,8 +49,8 @@ impl Replica {
                 }
                 (None, _) => None,
             };
-            if let Some(answer) = answer {
-                return Ok(answer);
+            if let Some(reply) = reply {
+                return Ok(reply);
             }
             // Leading, but the deadlines are not set up yet.
             if !self.leadership.is_leader() || Instant::now() >= deadline {

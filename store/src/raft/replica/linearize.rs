@@ -32,8 +32,8 @@ impl Replica {
 
     /// An index that covers everything that is committed now.
     pub(super) async fn read_index(&self) -> Result<u64, Error> {
-        let (waiting, answer) = oneshot::channel();
+        let (waiting, reply) = oneshot::channel();
         self.reads.send(waiting).await.map_err(|_| Error::STOPPED)?;
-        answer.await.map_err(|_| Error::STOPPED)?
+        reply.await.map_err(|_| Error::STOPPED)?
     }
 }

@@ -35,8 +35,8 @@ impl Replica {
             return self.client_urls.clone();
         }
         let target = Target { id, urls: node.peer_urls.clone() };
-        let answer = self.transport.call(&target, Method::Describe, Bytes::new(), DESCRIBE_TIMEOUT).await;
-        let urls: Option<Vec<String>> = answer.ok().and_then(|answer| codec::decode(&answer).ok());
+        let reply = self.transport.call(&target, Method::Describe, Bytes::new(), DESCRIBE_TIMEOUT).await;
+        let urls: Option<Vec<String>> = reply.ok().and_then(|reply| codec::decode(&reply).ok());
         let mut known = self.known_client_urls.lock();
         match urls {
             Some(urls) => {

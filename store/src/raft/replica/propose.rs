@@ -67,7 +67,7 @@ impl Replica {
     pub(super) async fn submit(&self, operation: Operation, as_leader: bool) -> ProposalResponse {
         let failed = |error| ProposalResponse::Outcome(Err(error), 0);
         match self.enqueue(operation, as_leader, None) {
-            Ok(answer) => answer.await.unwrap_or_else(|_| failed(Error::LEADER_CHANGED)),
+            Ok(reply) => reply.await.unwrap_or_else(|_| failed(Error::LEADER_CHANGED)),
             Err(error) => failed(error),
         }
     }
@@ -75,8 +75,8 @@ impl Replica {
     /// Queues a command. Commands are in the log in the order in which they were queued.
     pub(crate) fn enqueue(&self, operation: Operation, as_leader: bool, term: Option<u64>) -> Result<Pending, Error> {
         let share = self.waiting_bytes.take(proposer::weight(&operation)).ok_or(Error::TOO_MANY_REQUESTS)?;
-        let (answer, outcome) = oneshot::channel();
-        match self.proposals.try_send(Proposal { operation, answer, as_leader, term, share }) {
+        let (reply, outcome) = oneshot::channel();
+        match self.proposals.try_send(Proposal { operation, reply, as_leader, term, share }) {
             Ok(()) => Ok(outcome),
             Err(mpsc::error::TrySendError::Full(_)) => Err(Error::TOO_MANY_REQUESTS),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Error::STOPPED),

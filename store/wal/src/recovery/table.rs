@@ -90,7 +90,7 @@ pub enum Decision {
     /// Turn the empty next segment into a spare, then do the same as for [`Decision::Cut`].
     CutAndUnrotate,
     /// Do not open the log, and change nothing on disk.
-    Refuse(Damage),
+    Reject(Damage),
 }
 
 /// State of one segment on disk.
@@ -176,17 +176,17 @@ const fn row(
 #[rustfmt::skip]
 pub const ROWS: &[Row] = &[
     //  length      header         chain      stop           later      following      decision
-    row(ANY_LENGTH, BAD,           ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Refuse(Damage::SegmentHeader)),
-    row(ANY_LENGTH, OTHER_VERSION, ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Refuse(Damage::Version)),
-    row(ANY_LENGTH, FOREIGN,       ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Refuse(Damage::ForeignSegment)),
-    row(SHORT,      GOOD,          ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Refuse(Damage::ShortFile)),
+    row(ANY_LENGTH, BAD,           ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Reject(Damage::SegmentHeader)),
+    row(ANY_LENGTH, OTHER_VERSION, ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Reject(Damage::Version)),
+    row(ANY_LENGTH, FOREIGN,       ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Reject(Damage::ForeignSegment)),
+    row(SHORT,      GOOD,          ANY_CHAIN, ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::Reject(Damage::ShortFile)),
     row(FULL,       GOOD,          GAP,       ANY_STOP,      ANY_LATER, ANY_FOLLOWING, Decision::StartHere),
-    row(FULL,       GOOD,          FOLLOWS,   OTHER_BATCH,   ANY_LATER, ANY_FOLLOWING, Decision::Refuse(Damage::BatchSequence)),
-    row(FULL,       GOOD,          FOLLOWS,   SEALED,        YES,       ANY_FOLLOWING, Decision::Refuse(Damage::AfterSeal)),
-    row(FULL,       GOOD,          FOLLOWS,   SEALED,        NO,        NONE,          Decision::Refuse(Damage::MissingNextSegment)),
+    row(FULL,       GOOD,          FOLLOWS,   OTHER_BATCH,   ANY_LATER, ANY_FOLLOWING, Decision::Reject(Damage::BatchSequence)),
+    row(FULL,       GOOD,          FOLLOWS,   SEALED,        YES,       ANY_FOLLOWING, Decision::Reject(Damage::AfterSeal)),
+    row(FULL,       GOOD,          FOLLOWS,   SEALED,        NO,        NONE,          Decision::Reject(Damage::MissingNextSegment)),
     row(FULL,       GOOD,          FOLLOWS,   SEALED,        NO,        SOME,          Decision::Next),
-    row(FULL,       GOOD,          FOLLOWS,   CLEAN_OR_TORN, YES,       ANY_FOLLOWING, Decision::Refuse(Damage::MiddleBatch)),
-    row(FULL,       GOOD,          FOLLOWS,   CLEAN_OR_TORN, NO,        BATCHES,       Decision::Refuse(Damage::LostTail)),
+    row(FULL,       GOOD,          FOLLOWS,   CLEAN_OR_TORN, YES,       ANY_FOLLOWING, Decision::Reject(Damage::MiddleBatch)),
+    row(FULL,       GOOD,          FOLLOWS,   CLEAN_OR_TORN, NO,        BATCHES,       Decision::Reject(Damage::LostTail)),
     row(FULL,       GOOD,          FOLLOWS,   CLEAN,         NO,        NONE,          Decision::End),
     row(FULL,       GOOD,          FOLLOWS,   CLEAN,         NO,        EMPTY,         Decision::EndAndUnrotate),
     row(FULL,       GOOD,          FOLLOWS,   TORN,          NO,        NONE,          Decision::Cut),
@@ -238,7 +238,7 @@ mod tests {
         for facts in all_facts() {
             let decision = decide(&facts);
             if facts.later == Later::Yes || facts.following == Following::Batches {
-                let kept = matches!(decision, Decision::Refuse(_) | Decision::Next | Decision::StartHere);
+                let kept = matches!(decision, Decision::Reject(_) | Decision::Next | Decision::StartHere);
                 assert!(kept, "{facts:?}: {decision:?}");
                 assert!(decision != Decision::Next || facts.stop == Stop::Sealed, "{facts:?}");
             }

@@ -51,9 +51,9 @@ fn validate_service(service: &Value, path: &Path, errors: &mut ErrorList) {
     check::required(text(service, "namespace"), &path.child("name"), errors);
     check::required(text(service, "name"), &path.child("namespace"), errors);
     let port = int(service, "port").unwrap_or(0);
-    let complaints = names::is_port_number(port);
-    if !complaints.is_empty() {
-        let text = format!("port is not valid: {}", complaints.join(", "));
+    let problems = names::is_port_number(port);
+    if !problems.is_empty() {
+        let text = format!("port is not valid: {}", problems.join(", "));
         errors.push(Error::invalid(&path.child("port"), port, text));
     }
     let (url, path) = (text(service, "path"), path.child("path"));
@@ -74,8 +74,8 @@ fn validate_service(service: &Value, path: &Path, errors: &mut ErrorList) {
             errors.push(Error::invalid(&path, url, format!("segment[{index}] may not be empty")));
             continue;
         }
-        for complaint in names::is_dns1123_subdomain(step) {
-            errors.push(Error::invalid(&path, url, format!("segment[{index}]: {complaint}")));
+        for problem in names::is_dns1123_subdomain(step) {
+            errors.push(Error::invalid(&path, url, format!("segment[{index}]: {problem}")));
         }
     }
 }

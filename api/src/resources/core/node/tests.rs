@@ -95,17 +95,17 @@ fn a_row_shows_readiness_roles_addresses_and_system() {
 #[test]
 fn an_update_validates_pod_cidrs_features_and_external_id() {
     let old = created(&Node, node());
-    let refused = |key: &str, field: &str, value: Value| {
+    let rejected = |key: &str, field: &str, value: Value| {
         let mut new = old.clone();
         new[key][field] = value;
         messages(Node.validate_update(&new, &old))
     };
     let family = "may specify no more than one CIDR for each IP family";
     assert_eq!(
-        refused("spec", "podCIDRs", json!(["10.0.0.0/24", "10.0.0.0/24"])),
+        rejected("spec", "podCIDRs", json!(["10.0.0.0/24", "10.0.0.0/24"])),
         [format!("spec.podCIDRs: Invalid value: [\"10.0.0.0/24\",\"10.0.0.0/24\"]: {family}")]
     );
-    let unreadable = refused("spec", "podCIDRs", json!(["10.0.0.0/24", "x"]));
+    let unreadable = rejected("spec", "podCIDRs", json!(["10.0.0.0/24", "x"]));
     assert_eq!(
         unreadable[1..],
         [
@@ -115,16 +115,16 @@ fn an_update_validates_pod_cidrs_features_and_external_id() {
             format!("spec.podCIDRs: Invalid value: [\"10.0.0.0/24\",\"x\"]: {family}"),
         ]
     );
-    assert_eq!(refused("spec", "externalID", json!("x")), ["spec.externalID: Forbidden: may not be updated"]);
-    assert_eq!(refused("status", "declaredFeatures", json!(["A", "Ab/c1"])), [""; 0]);
+    assert_eq!(rejected("spec", "externalID", json!("x")), ["spec.externalID: Forbidden: may not be updated"]);
+    assert_eq!(rejected("status", "declaredFeatures", json!(["A", "Ab/c1"])), [""; 0]);
     assert_eq!(
-        refused("status", "declaredFeatures", json!(["B", "A", "A"])),
+        rejected("status", "declaredFeatures", json!(["B", "A", "A"])),
         [
             "status.declaredFeatures[1]: Invalid value: \"A\": list must be sorted alphabetically",
             "status.declaredFeatures[2]: Duplicate value: \"A\"",
         ]
     );
-    let misnamed = refused("status", "declaredFeatures", json!(["a/"]));
+    let misnamed = rejected("status", "declaredFeatures", json!(["a/"]));
     assert!(
         misnamed[0].starts_with("status.declaredFeatures[0]: Invalid value: \"a/\": invalid feature name \"a/\": must")
     );

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
     use crate::resources::testing::messages;
 
-    fn refusals(status: Value) -> Vec<String> {
+    fn rejections(status: Value) -> Vec<String> {
         let old = json!({"spec": {"restartPolicy": "Always"}, "status": {}});
         messages(validate(&json!({ "status": status }), &old))
     }
@@ -196,14 +196,14 @@ mod tests {
     fn invalid_addresses_and_generations_get_the_error_messages_of_kube_apiserver() {
         let ip = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
         let family = "may specify no more than one IP for each IP family";
-        assert_eq!(refusals(json!({"podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]})), [""; 0]);
+        assert_eq!(rejections(json!({"podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]})), [""; 0]);
         assert_eq!(
-            refusals(json!({"podIPs": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.1"}]})),
+            rejections(json!({"podIPs": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.1"}]})),
             [format!("status.podIPs: Invalid value: [{{\"IP\":\"10.0.0.1\"}},{{\"IP\":\"10.0.0.1\"}}]: {family}")]
         );
         let shown = r#"[{"IP":""},{"IP":"10.0.0.2"}]"#;
         assert_eq!(
-            refusals(json!({"podIPs": [{}, {"ip": "10.0.0.2"}]})),
+            rejections(json!({"podIPs": [{}, {"ip": "10.0.0.2"}]})),
             [
                 format!("status.podIPs[0]: Invalid value: \"\": {ip}"),
                 "status.podIPs: Internal error: failed to check for dual stack with error:invalid IP[0]: ".to_owned(),
@@ -214,13 +214,13 @@ mod tests {
             ]
         );
         assert_eq!(
-            refusals(json!({"observedGeneration": -1, "conditions": [{"type": "a", "observedGeneration": -2}]})),
+            rejections(json!({"observedGeneration": -1, "conditions": [{"type": "a", "observedGeneration": -2}]})),
             [
                 "status.conditions[0].observedGeneration: Invalid value: -2: must be a non-negative integer",
                 "status.observedGeneration: Invalid value: -1: must be a non-negative integer",
             ]
         );
-        let unnamed = refusals(json!({"conditions": [{"status": "True"}]}));
+        let unnamed = rejections(json!({"conditions": [{"status": "True"}]}));
         assert_eq!(unnamed[0], "status.conditions[0].Type: Invalid value: \"\": name part must be non-empty");
     }
 

@@ -263,25 +263,25 @@ fn an_update_can_change_only_images_deadline_and_tolerations() {
         pod["spec"]["tolerations"] = json!([{"key": "k", "operator": "Exists"}]);
     });
     assert_eq!(none, [""; 0]);
-    let (refused, _) = errors(&|pod| pod["spec"]["schedulerName"] = json!("mine"));
-    assert_eq!(refused.len(), 1);
-    assert!(refused[0].starts_with(
+    let (rejected, _) = errors(&|pod| pod["spec"]["schedulerName"] = json!("mine"));
+    assert_eq!(rejected.len(), 1);
+    assert!(rejected[0].starts_with(
         "spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,\
          `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing \
          tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)\n"
     ));
     assert!(
-        refused[0].ends_with(
+        rejected[0].ends_with(
             "\n@@ -67,7 +67,7 @@\n  \"Hostname\": \"\",\n  \"Subdomain\": \"\",\n  \"Affinity\": null,\n- \"SchedulerName\": \
              \"default-scheduler\",\n+ \"SchedulerName\": \"mine\",\n  \"Tolerations\": null,\n  \"HostAliases\": null,\n  \
              \"PriorityClassName\": \"\",\n"
         ),
         "{}",
-        refused[0]
+        rejected[0]
     );
-    let (refused, _) =
+    let (rejected, _) =
         errors(&|pod| pod["spec"]["containers"] = json!([{"name": "a", "image": "x"}, {"name": "b", "image": "x"}]));
-    assert_eq!(refused, ["spec.containers: Forbidden: pod updates may not add or remove containers"]);
+    assert_eq!(rejected, ["spec.containers: Forbidden: pod updates may not add or remove containers"]);
 }
 
 // proves: AM-33

@@ -16,9 +16,9 @@ use std::collections::HashSet;
 
 pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    let complaints = names::is_dns1123_label(name(pod));
-    if !complaints.is_empty() {
-        let listed = complaints.join(" ");
+    let problems = names::is_dns1123_label(name(pod));
+    if !problems.is_empty() {
+        let listed = problems.join(" ");
         warnings.push(format!(
             "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label \
              is recommended: [{listed}]"
@@ -30,9 +30,9 @@ pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
 
 /// Warns about a workload's name that is not valid as the host name of its pods.
 pub(crate) fn of_name(workload: &Value) -> Option<String> {
-    let complaints = names::is_dns1123_label(name(workload));
-    let listed = complaints.join(" ");
-    (!complaints.is_empty()).then(|| {
+    let problems = names::is_dns1123_label(name(workload));
+    let listed = problems.join(" ");
+    (!problems.is_empty()).then(|| {
         format!(
             "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS \
              label is recommended: [{listed}]"

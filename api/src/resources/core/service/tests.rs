@@ -167,17 +167,17 @@ fn the_cluster_ip_is_immutable() {
         messages(Service.validate_update(&new, &old)),
         ["spec.clusterIPs[0]: Invalid value: [\"10.96.0.8\"]: may not change once set"]
     );
-    let refused = |key: &str, value: &str| {
+    let rejected = |key: &str, value: &str| {
         let mut new = old.clone();
         new["spec"][key] = json!(value);
         messages(Service.validate_update(&updated(&Service, new, &old), &old))
     };
     assert_eq!(
-        refused("clusterIP", "x"),
+        rejected("clusterIP", "x"),
         ["spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"]
     );
     assert_eq!(
-        refused("type", "x"),
+        rejected("type", "x"),
         ["spec.type: Unsupported value: \"x\": supported values: \"ClusterIP\", \"ExternalName\", \"LoadBalancer\", \
           \"NodePort\""]
     );

@@ -69,7 +69,7 @@ impl Services {
         self.try_create(name, spec, false).await.expect("created")
     }
 
-    async fn refused(&self, name: &str, spec: Value) -> (u16, String) {
+    async fn rejected(&self, name: &str, spec: Value) -> (u16, String) {
         let status = self.try_create(name, spec, false).await.expect_err("refused");
         (status.http_code(), status.message.clone())
     }
@@ -124,7 +124,7 @@ async fn every_service_gets_a_unique_address_until_the_range_is_full() {
         assert!(!seen.contains(&address), "{address} was allocated twice");
         seen.push(address);
     }
-    let (code, message) = services.refused("more", web("ClusterIP")).await;
+    let (code, message) = services.rejected("more", web("ClusterIP")).await;
     assert_eq!(
         (code, message.as_str()),
         (500, "Internal error occurred: failed to allocate a serviceIP: range is full")
@@ -140,7 +140,7 @@ async fn allocated_and_out_of_range_values_are_rejected() {
     spec["ports"][0]["nodePort"] = json!(30000);
     services.create("a", spec.clone()).await;
     assert_eq!(
-        services.refused("b", at("ClusterIP", "10.96.0.7")).await,
+        services.rejected("b", at("ClusterIP", "10.96.0.7")).await,
         (
             422,
             "Service \"b\" is invalid: spec.clusterIPs: Invalid value: [\"10.96.0.7\"]: failed to allocate IP 10.96.0.7: \
@@ -150,7 +150,7 @@ async fn allocated_and_out_of_range_values_are_rejected() {
     );
     spec["clusterIP"] = json!("10.96.0.8");
     assert_eq!(
-        services.refused("b", spec.clone()).await.1,
+        services.rejected("b", spec.clone()).await.1,
         "Service \"b\" is invalid: spec.ports[0].nodePort: Invalid value: 30000: provided port is already allocated"
     );
     // The address allocated for the rejected service is free again.
@@ -158,13 +158,13 @@ async fn allocated_and_out_of_range_values_are_rejected() {
     spec["clusterIP"] = json!("10.96.0.9");
     spec["ports"][0]["nodePort"] = json!(80);
     assert_eq!(
-        services.refused("b", spec).await.1,
+        services.rejected("b", spec).await.1,
         "Service \"b\" is invalid: spec.ports[0].nodePort: Invalid value: 80: provided port is not in the valid range. \
          The range of valid ports is 30000-30001"
     );
     let mut invalid = at("ClusterIP", "10.96.0.10");
     invalid["ports"][0]["port"] = json!(0);
-    assert_eq!(services.refused("b", invalid).await.0, 422);
+    assert_eq!(services.rejected("b", invalid).await.0, 422);
     services.create("d", at("ClusterIP", "10.96.0.10")).await;
 }
 
@@ -174,7 +174,7 @@ async fn too_many_addresses_of_one_service_are_not_allocated() {
     services.create("a", at("ClusterIP", "10.96.0.9")).await;
     let mut greedy = at("ClusterIP", "10.96.0.7");
     greedy["clusterIPs"] = json!(["10.96.0.7", "10.96.0.8", "10.96.0.9"]);
-    let (code, message) = services.refused("b", greedy).await;
+    let (code, message) = services.rejected("b", greedy).await;
     // An attempt to allocate the third address would fail with another message.
     assert!(code == 422 && message.contains("may only hold up to 2 values"), "{message}");
 }
@@ -218,7 +218,7 @@ async fn ports_of_one_number_share_a_node_port_and_updates_keep_it() {
     more.push(json!({"name": "web", "port": 80}));
     let more = services.merge("dns", json!({ "ports": more })).await;
     assert!(node_port(&more, 2) != 0 && node_port(&more, 2) != node_port(&more, 0));
-    let (code, message) = services.refused("full", web("NodePort")).await;
+    let (code, message) = services.rejected("full", web("NodePort")).await;
     assert_eq!(
         (code, message.as_str()),
         (500, "Internal error occurred: failed to allocate a nodePort: range is full")
@@ -261,10 +261,10 @@ async fn a_dry_run_returns_an_address_but_allocates_none() {
 async fn two_ports_of_a_service_do_not_share_a_node_port() {
     let services = Services::start("10.96.0.0/28").await;
     let ports = json!([{"name": "a", "port": 80, "nodePort": 30000}, {"name": "b", "port": 81, "nodePort": 30000}]);
-    let refused = services.refused("a", json!({"type": "NodePort", "ports": ports})).await;
+    let rejected = services.rejected("a", json!({"type": "NodePort", "ports": ports})).await;
     let text =
         "Service \"a\" is invalid: spec.ports[1].nodePort: Invalid value: 30000: provided port is already allocated";
-    assert_eq!(refused, (422, text.to_owned()));
+    assert_eq!(rejected, (422, text.to_owned()));
     let protocols = json!([{"name": "a", "port": 80, "nodePort": 30000},
         {"name": "b", "port": 80, "protocol": "UDP", "nodePort": 30000}]);
     services.create("b", json!({"type": "NodePort", "ports": protocols})).await;
@@ -324,12 +324,12 @@ fn with_port(address: &str, port: u16) -> Value {
 async fn allocations_are_kept_when_the_outcome_of_the_write_is_unknown() {
     let services = Services::start("10.96.0.0/24").await;
     for (name, address, port, is_applied) in [("a", "10.96.0.7", 30_000, true), ("b", "10.96.0.8", 30_001, false)] {
-        services.store.lose_answer(SERVICES, is_applied);
-        let refused = services.refused(name, with_port(address, port)).await;
-        assert_eq!(refused, (500, "etcdserver: request timed out".to_owned()));
-        let (code, message) = services.refused("other", at("ClusterIP", address)).await;
+        services.store.lose_reply(SERVICES, is_applied);
+        let rejected = services.rejected(name, with_port(address, port)).await;
+        assert_eq!(rejected, (500, "etcdserver: request timed out".to_owned()));
+        let (code, message) = services.rejected("other", at("ClusterIP", address)).await;
         assert!(code == 422 && message.ends_with("provided IP is already allocated"), "{message}");
-        let (code, message) = services.refused("other", with_port("10.96.0.9", port)).await;
+        let (code, message) = services.rejected("other", with_port("10.96.0.9", port)).await;
         assert!(code == 422 && message.ends_with("provided port is already allocated"), "{message}");
     }
 }
@@ -338,11 +338,11 @@ async fn allocations_are_kept_when_the_outcome_of_the_write_is_unknown() {
 async fn an_update_with_unknown_outcome_keeps_old_and_new_allocations() {
     let services = Services::start("10.96.0.0/24").await;
     services.create("a", with_port("10.96.0.7", 30_000)).await;
-    services.store.lose_answer(SERVICES, true);
+    services.store.lose_reply(SERVICES, true);
     let ports = json!([{"port": 80, "nodePort": 30_001}]);
     assert_eq!(services.try_merge("a", json!({ "ports": ports })).await.expect_err("no answer").http_code(), 500);
     for port in [30_000, 30_001] {
-        let (_, message) = services.refused("other", with_port("10.96.0.9", port)).await;
+        let (_, message) = services.rejected("other", with_port("10.96.0.9", port)).await;
         assert!(message.ends_with("provided port is already allocated"), "{message}");
     }
 }
@@ -351,10 +351,10 @@ async fn an_update_with_unknown_outcome_keeps_old_and_new_allocations() {
 async fn the_repair_loop_releases_unused_but_not_recent_allocations() {
     let services = Services::start("10.96.0.0/24").await;
     let mut repair = Repair::default();
-    services.store.lose_answer(SERVICES, true);
-    services.refused("written", at("ClusterIP", "10.96.0.7")).await;
-    services.store.lose_answer(SERVICES, false);
-    services.refused("lost", at("ClusterIP", "10.96.0.8")).await;
+    services.store.lose_reply(SERVICES, true);
+    services.rejected("written", at("ClusterIP", "10.96.0.7")).await;
+    services.store.lose_reply(SERVICES, false);
+    services.rejected("lost", at("ClusterIP", "10.96.0.8")).await;
     let registry = &services.registry;
     let address = "10.96.0.9".parse().expect("an address");
     let early = registry.addresses().claim(address, "default/early", false).await.expect("free").expect("kept");
@@ -366,7 +366,7 @@ async fn the_repair_loop_releases_unused_but_not_recent_allocations() {
     assert_eq!(repair.run(registry).await.expect("compared"), 1);
     services.create("new", at("ClusterIP", "10.96.0.8")).await;
     for taken in ["10.96.0.7", "10.96.0.9"] {
-        assert_eq!(services.refused("other", at("ClusterIP", taken)).await.0, 422, "{taken}");
+        assert_eq!(services.rejected("other", at("ClusterIP", taken)).await.0, 422, "{taken}");
     }
 }
 
@@ -439,7 +439,7 @@ async fn a_deleted_service_does_not_release_the_allocations_of_its_successor() {
     services.create("a", at("ClusterIP", "10.96.0.7")).await;
     let hooks = kind.strategy.hooks().expect("services claim addresses");
     hooks.after_delete(&services.registry, deleted.decode().expect("an object")).await;
-    assert_eq!(services.refused("b", at("ClusterIP", "10.96.0.7")).await.0, 422);
+    assert_eq!(services.rejected("b", at("ClusterIP", "10.96.0.7")).await.0, 422);
 }
 
 #[tokio::test]
