@@ -176,7 +176,7 @@ impl Version {
         self.fingerprint.get_or_init(|| {
             let mut digest = Sha256::new();
             let labels = self.spec().selectable_fields.iter().map(|field| field.label());
-            for part in [&*self.api_version, &*self.gvk.kind, self.spec().schema.get()].into_iter().chain(labels) {
+            for part in [&*self.api_version, &*self.gvk.kind, &*self.spec().schema].into_iter().chain(labels) {
                 digest.update(part);
                 digest.update([0]);
             }

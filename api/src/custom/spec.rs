@@ -1,8 +1,7 @@
 //! The parts of a stored CustomResourceDefinition that the server uses. Schemas remain text until a request needs them.
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -22,7 +21,8 @@ pub(crate) struct VersionSpec {
     pub(super) storage: bool,
     pub(super) deprecated: bool,
     pub(super) deprecation_warning: Option<String>,
-    pub(super) schema: Box<RawValue>,
+    #[serde(deserialize_with = "json_text")]
+    pub(super) schema: Box<str>,
     pub(super) subresources: Subresources,
     pub(super) additional_printer_columns: Vec<ColumnSpec>,
     pub(crate) selectable_fields: Vec<SelectableField>,
@@ -73,7 +73,7 @@ impl Spec {
 impl VersionSpec {
     /// Parses the `openAPIV3Schema`.
     pub(crate) fn openapi(&self) -> Value {
-        let mut schema: Value = serde_json::from_str(self.schema.get()).unwrap_or_default();
+        let mut schema: Value = serde_json::from_str(&self.schema).unwrap_or_default();
         schema["openAPIV3Schema"].take()
     }
 }
@@ -83,4 +83,8 @@ impl SelectableField {
     pub(crate) fn label(&self) -> &str {
         self.json_path.trim_start_matches('.')
     }
+}
+
+fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<str>, D::Error> {
+    Value::deserialize(deserializer).map(|value| value.to_string().into())
 }

@@ -5,8 +5,6 @@
 
 mod protobuf;
 
-use serde::Serialize;
-use serde_json::value::to_raw_value;
 use serde_json::{Map, Value, json};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -23,8 +21,20 @@ const METHODS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "
 ///
 /// Only one of the documents is in memory at a time. Together they can take gigabytes, many times their encoded length.
 pub fn to_json(title: &str, version: &str, documents: impl IntoIterator<Item = impl Borrow<Value>>) -> Vec<u8> {
-    let encode = |value: &Value| to_raw_value(value).expect("a value has only text keys");
-    serde_json::to_vec(&Document::merge(title, version, documents, encode, encode)).expect("a vector takes everything")
+    let Document { head, paths, definitions } =
+        Document::merge(title, version, documents, Value::to_string, Value::to_string);
+    let mut json = head.to_string();
+    // The head is continued, so its closing brace is removed.
+    json.pop();
+    for (field, entries) in [("paths", paths), ("definitions", definitions)] {
+        json.extend([",\"", field, "\":{"]);
+        for (index, (name, encoded)) in entries.into_iter().enumerate() {
+            json.extend([if index == 0 { "" } else { "," }, &Value::String(name).to_string(), ":", &encoded]);
+        }
+        json.push('}');
+    }
+    json.push('}');
+    json.into_bytes()
 }
 
 /// As [`to_json`], in protobuf.
@@ -33,9 +43,7 @@ pub fn to_protobuf(title: &str, version: &str, documents: impl IntoIterator<Item
 }
 
 /// A v2 document whose paths and definitions are encoded already.
-#[derive(Serialize)]
 struct Document<T> {
-    #[serde(flatten)]
     head: Value,
     paths: BTreeMap<String, T>,
     definitions: BTreeMap<String, T>,
