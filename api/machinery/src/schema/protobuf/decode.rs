@@ -9,11 +9,12 @@ use serde_json::{Map, Value};
 
 use super::{DEPTH_MAX, Entries, Error, MAGIC, Wire, utf8, varint};
 use crate::codec::budget::Budget;
-use crate::codec::{self, DecodeError};
+use crate::codec::{self, DecodeError, NESTING_DEPTH_MAX};
 use crate::gvk::{GroupVersion, GroupVersionKind};
 use crate::schema::conform::is_omitted;
 use crate::schema::facts::Embedded;
 use crate::schema::{Definition, Field, SCHEMA_OF_FIELDS, Scalar, Schema, Shape};
+use crate::value::depth;
 
 /// Decodes an object. Without a kind it is assumed to be of the expected one.
 ///
@@ -62,7 +63,9 @@ pub(in crate::schema) fn decode_within(
     let Value::Object(mut object) = decoder.message(definition, raw)? else { return Err(Error::Wire) };
     object.insert("kind".into(), kind.into());
     object.insert("apiVersion".into(), api_version.into());
-    Ok(Value::Object(object))
+    let object = Value::Object(object);
+    // JSON within a message adds its own levels. A deeper object could be stored, but never be decoded again.
+    if depth(&object) > NESTING_DEPTH_MAX { Err(Error::Depth) } else { Ok(object) }
 }
 
 /// Decodes one part of an object.

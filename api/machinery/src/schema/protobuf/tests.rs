@@ -238,3 +238,15 @@ fn fields_that_are_new_in_the_compatible_version_arrive_also_when_they_are_zero(
             .expect("one");
     assert_eq!(deployment["spec"]["strategy"], json!({"rollingUpdate": {"maxSurge": 0}}));
 }
+
+#[test]
+fn json_within_a_message_counts_for_the_depth_of_the_object() {
+    let revision = |levels: usize| {
+        let data = format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
+        let body = envelope("apps/v1", "ControllerRevision", &bytes(2, &bytes(1, data.as_bytes())));
+        decode(Schema::built_in(), &body, &expected("apps", "ControllerRevision"))
+    };
+    let deepest = revision(crate::codec::NESTING_DEPTH_MAX - 1).unwrap();
+    assert_eq!(crate::codec::decode_json(&crate::codec::encode(&deepest)), Ok(deepest));
+    assert_eq!(revision(crate::codec::NESTING_DEPTH_MAX).err(), Some(Error::Depth));
+}
