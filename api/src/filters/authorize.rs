@@ -8,10 +8,10 @@ use crate::metrics;
 use api_machinery::status::Status;
 
 /// True for health and version endpoints, which anonymous clients may read too. In kube-apiserver the ClusterRole
-/// `system:public-info-viewer` allows this; here it does not depend on a role that could be deleted.
+/// `system:public-info-viewer` allows this; here it does not depend on a role that could be deleted. The paths of single
+/// checks are not public, because they return the reason of a failure.
 pub fn is_public(path: &str) -> bool {
-    let below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    below("/livez") || below("/readyz") || below("/healthz") || matches!(path, "/version" | "/version/")
+    matches!(path, "/livez" | "/readyz" | "/healthz" | "/version" | "/version/")
 }
 
 /// True if the authorizers allow a request to a resource.
@@ -94,8 +94,15 @@ mod tests {
 
     #[tokio::test]
     async fn all_users_may_read_health_and_version() {
-        for path in ["/livez", "/readyz/ping", "/healthz", "/version"] {
+        for path in ["/livez", "/readyz", "/healthz", "/version"] {
             assert_eq!(error(path).await, None, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_result_of_a_single_health_check_needs_a_permission() {
+        for path in ["/livez/etcd", "/readyz/ping", "/healthz/etcd"] {
+            assert_eq!(error(path).await, Some(format!(r#"forbidden: User "x" cannot get path "{path}""#)));
         }
     }
 }

@@ -29,9 +29,12 @@ async fn verbose_health_responses_list_all_checks() {
     let paths: Vec<&str> = root["paths"].as_array().expect("paths").iter().filter_map(Value::as_str).collect();
     let of_health = |path: &&&str| ["/healthz", "/livez", "/readyz"].iter().any(|root| path.starts_with(root));
     assert_eq!(paths.iter().filter(of_health).count(), 3 + 13 + 13 + 15);
+    let mut admin = server.admin().await;
     for path in paths.iter().filter(of_health) {
-        assert_eq!(anyone.get(path).await.text, "ok", "{path}");
-        assert_eq!(anyone.get(&format!("{path}/")).await.code, 404, "{path}/");
+        assert_eq!(admin.get(path).await.text, "ok", "{path}");
+        assert_eq!(admin.get(&format!("{path}/")).await.code, 404, "{path}/");
+        let is_of_one_check = path[1..].contains('/');
+        assert_eq!(anyone.get(path).await.code, if is_of_one_check { 401 } else { 200 }, "{path}");
     }
 }
 
