@@ -3,12 +3,13 @@
 
 use crate::Context;
 use crate::objects::name;
+use api_client::key::escape;
 use api_client::selector::matches_labels;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
-use kube::Api;
 use kube::api::{Patch, PatchParams};
+use kube::{Api, Client};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -32,15 +33,18 @@ pub fn start(context: &Context) {
             let index = informers.cluster_roles.index();
             let Some(role) = index.get(&key) else { return Ok(Next::Wait) };
             let Some(rules) = plan(&role, &index.list()) else { return Ok(Next::Wait) };
-            let patch = json!({ "metadata": { "resourceVersion": role.metadata.resource_version }, "rules": rules });
-            let roles: Api<ClusterRole> = Api::all(client);
-            match roles.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await {
-                Ok(_) => Ok(Next::Wait),
-                Err(kube::Error::Api(status)) if status.code == 404 => Ok(Next::Wait),
-                Err(error) => Err(error),
-            }
+            write(client, &role, &rules).await.map(|()| Next::Wait)
         }
     });
+}
+
+async fn write(client: Client, role: &ClusterRole, rules: &[PolicyRule]) -> Result<(), kube::Error> {
+    let patch = json!({ "metadata": { "resourceVersion": role.metadata.resource_version }, "rules": rules });
+    let roles: Api<ClusterRole> = Api::all(client);
+    match roles.patch(&escape(name(&role.metadata)), &PatchParams::default(), &Patch::Merge(patch)).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        outcome => outcome.map(drop),
+    }
 }
 
 /// The rules that the role should have, or `None` if it has them.
@@ -83,5 +87,12 @@ mod tests {
         done["rules"] = serde_json::to_value(rules).unwrap();
         assert_eq!(plan(&role(done), &roles), None);
         assert_eq!(plan(&roles[0], &roles), None, "a role without an aggregation rule is not changed");
+    }
+
+    #[tokio::test]
+    async fn the_name_of_a_role_cannot_select_another_role() {
+        let server = api_client::testing::Server::default();
+        write(server.client(), &crate::testing::typed(json!({"metadata": {"name": "view?a"}})), &[]).await.unwrap();
+        assert_eq!(server.writes(), ["PATCH /apis/rbac.authorization.k8s.io/v1/clusterroles/view%3Fa"]);
     }
 }

@@ -5,6 +5,7 @@ use crate::Context;
 use crate::certificates::condition;
 use crate::informers::NODE_LEASES;
 use crate::objects::{annotation, ignore_gone_or_changed, name};
+use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use jiff::Timestamp;
@@ -35,7 +36,7 @@ pub fn start(context: &Context) {
     });
 }
 
-async fn reconcile(client: &Client, csr: &CertificateSigningRequest) -> kube::Result<()> {
+pub(super) async fn reconcile(client: &Client, csr: &CertificateSigningRequest) -> kube::Result<()> {
     let Some(step) = plan::step(csr) else { return Ok(()) };
     let decision = if let Step::Reserve { node, key } = step
         && !reserve(client, &node, &key).await?
@@ -50,7 +51,8 @@ async fn reconcile(client: &Client, csr: &CertificateSigningRequest) -> kube::Re
     let mut new = csr.clone();
     new.status.get_or_insert_default().conditions = Some(vec![decision]);
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
-    ignore_gone_or_changed(api.replace_subresource("approval", name(&csr.metadata), &PostParams::default(), &new).await)
+    let own = escape(name(&csr.metadata));
+    ignore_gone_or_changed(api.replace_subresource("approval", &own, &PostParams::default(), &new).await)
 }
 
 /// Reserves a name by creating the node's Lease, which only one of several machines can do. The kubelet makes its Node the

@@ -1,4 +1,4 @@
-use super::controller::reserve;
+use super::controller::{reconcile, reserve};
 use super::plan::{Step, step};
 use crate::certificates::plan::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING};
 use api_client::testing::Server;
@@ -15,6 +15,10 @@ const MACHINE: Subject = ("raftsman:machine:a", "raftsman:machines");
 const OWN_NAME: &str = "a.node.raftsman.invalid";
 
 fn decide(user: Subject, signer: &str, subject: Subject, names: &[&str]) -> Option<Step> {
+    step(&request(user, signer, subject, names))
+}
+
+fn request(user: Subject, signer: &str, subject: Subject, names: &[&str]) -> CertificateSigningRequest {
     let mut params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
     params.distinguished_name.push(DnType::CommonName, subject.0);
     params.distinguished_name.push(DnType::OrganizationName, subject.1);
@@ -24,7 +28,7 @@ fn decide(user: Subject, signer: &str, subject: Subject, names: &[&str]) -> Opti
     csr.spec.signer_name = signer.to_owned();
     csr.spec.usages = Some(vec!["digital signature".to_owned(), purpose.to_owned()]);
     (csr.spec.username, csr.spec.groups) = (Some(user.0.to_owned()), Some(vec![user.1.to_owned()]));
-    step(&csr)
+    csr
 }
 
 #[test]
@@ -56,4 +60,12 @@ async fn a_name_is_reserved_for_the_first_key_unless_its_node_exists() {
     for (node, key, is_reserved) in cases {
         assert_eq!(reserve(&client, node, key).await.unwrap(), is_reserved, "{node} {key}");
     }
+}
+
+#[tokio::test]
+async fn the_name_of_a_request_cannot_change_the_path_of_its_approval() {
+    let (server, mut csr) = (Server::default(), request(NODE, CLIENT, MACHINE, &[]));
+    csr.metadata.name = Some("other?a".to_owned());
+    reconcile(&server.client(), &csr).await.unwrap();
+    assert_eq!(server.writes(), ["PUT /apis/certificates.k8s.io/v1/certificatesigningrequests/other%3Fa/approval"]);
 }

@@ -6,6 +6,7 @@ use crate::{Context, Informers};
 use api_client::Key;
 use api_client::Queue;
 use api_client::worker::{self, Next};
+use api_machinery::names::is_dns1123_subdomain;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -79,7 +80,8 @@ impl Collector {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let mut gone = HashSet::new();
         for node in due {
-            if nodes.get_metadata_opt(&node).await?.is_none() {
+            // A Binding can set any text as the name, which would change the URL.
+            if !is_dns1123_subdomain(&node).is_empty() || nodes.get_metadata_opt(&node).await?.is_none() {
                 gone.insert(node);
             }
         }
@@ -113,5 +115,23 @@ impl Collector {
             ..DeleteParams::default()
         };
         ignore_gone_or_changed(pods.delete(name(&pod.metadata), &parameters).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_client::testing::Server;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_with_an_invalid_name_is_gone_without_a_request() {
+        let informers = Arc::clone(&crate::testing::context(&Server::default().client()).informers);
+        let server = Server::default();
+        let collector = Collector { client: server.client(), informers, missing: Mutex::default() };
+        let names = HashSet::from(["?watch=1".to_owned(), "a/proxy/b".to_owned()]);
+        assert!(collector.gone(names.clone()).await.unwrap().is_empty());
+        tokio::time::sleep(QUARANTINE).await;
+        assert_eq!(collector.gone(names.clone()).await.unwrap(), names);
+        assert_eq!(server.requests(), [""; 0]);
     }
 }
