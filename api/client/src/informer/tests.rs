@@ -255,3 +255,16 @@ async fn check_list_after_rejection(code: u16) {
     assert!(server.queries.lock().iter().all(|query| query.contains("labelSelector=l")));
     term.shut_down();
 }
+
+/// Fails if any crate enables the feature `raw_value` of serde_json, which parses the value of this key as another document.
+#[tokio::test(start_paused = true)]
+async fn no_key_in_an_object_has_a_meaning_for_the_decoder() {
+    let mut object = event("ADDED", "x", "u", 6);
+    object["object"]["metadata"]["managedFields"] = json!([{"fieldsV1": {"$serde_json::private::RawValue": "["}}]);
+    let server = Server::new([vec![end_of_list(5), object, event("ADDED", "y", "v", 7)]]);
+    let term = Supervisor::new();
+    let informer = Informer::start(Api::all(server.client()), WatchParams::default(), &term);
+    seen(&informer, 7).await;
+    assert_eq!(informer.index().list().len(), 2);
+    term.shut_down();
+}
