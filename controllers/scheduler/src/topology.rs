@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Queries whose counts are kept; the least recently used one is dropped. Each takes up to 34 bytes per node.
 const QUERIES_MAX: usize = 128;
+/// Largest [`Query::size`] that is kept. A query has copies of parts of a pod, and would outlive it.
+const KEPT_SIZE_MAX: usize = 10_000;
 
 /// The counts of recent queries, the most recent first.
 #[derive(Debug, Default)]
@@ -32,6 +34,11 @@ impl Registry {
         });
         // Cycles release their counts before the snapshot changes, so this does not copy.
         Arc::make_mut(&mut counts).update(snapshot);
+        if counts.query.size() > KEPT_SIZE_MAX {
+            // Each spread constraint of a pod has its own copy of the node selectors, which `Counts::new` has already applied.
+            Arc::make_mut(&mut counts).query.nodes = Nodes::default();
+            return counts;
+        }
         self.0.push_front(Arc::clone(&counts));
         // Every cycle makes two queries for each of these keys, which must not displace each other.
         self.0.truncate(QUERIES_MAX + 2 * snapshot.term_keys().count());

@@ -4,7 +4,9 @@ use crate::algorithm::Algorithm;
 use crate::framework::{ClusterEvent, Cycle};
 use crate::snapshot::Snapshot;
 use crate::testing::{Bench, node, object, pod, queue};
+use crate::topology::{Nodes, Pods, Query};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 const NODES: &[&str] =
@@ -178,4 +180,19 @@ fn terms_with_a_key_that_their_node_lacks_cause_no_queries() {
     let mut bench = Bench::new(NODES, &[&known, &unknown]);
     assert_eq!(bench.feasible("p label=app:web"), "a b d");
     assert_eq!(bench.snapshot.term_keys().collect::<Vec<_>>(), ["zone"]);
+}
+
+#[test]
+fn large_queries_are_not_kept() {
+    let mut bench = Bench::new(NODES, &[]);
+    bench.cache.refresh(&mut bench.snapshot);
+    let counts = |size: usize| {
+        let labels = Some((0..size).map(|number| (format!("wanted-{number}"), String::new())).collect());
+        let pods = Pods::Spread { namespace: "a".to_owned(), selector: None };
+        bench.snapshot.counts(Query { nodes: Nodes { labels, ..Nodes::default() }, ..Query::new("zone", pods) })
+    };
+    let (small, large) = (counts(10), counts(20_000));
+    assert_eq!((Arc::strong_count(&small), Arc::strong_count(&large)), (2, 1));
+    assert!(!format!("{large:?}").contains("wanted-"));
+    assert_eq!((counts(0).by_domain().count(), large.by_domain().count()), (2, 0));
 }

@@ -58,6 +58,24 @@ impl Query {
         Self { key: Some(key.to_owned()), pods, nodes: Nodes::default() }
     }
 
+    /// Number of labels, requirements, values and other items, as a measure of the memory.
+    pub(super) fn size(&self) -> usize {
+        let of_term = |term: &Term| {
+            term.namespaces.len()
+                + selector_size(term.selector.as_ref())
+                + selector_size(term.namespace_selector.as_ref())
+        };
+        let of_pods: usize = match &self.pods {
+            Pods::Matching(terms) => terms.iter().map(of_term).sum(),
+            Pods::Spread { selector, .. } => selector_size(selector.as_ref()),
+            Pods::Repelling(subject) | Pods::Weighting { subject, .. } => {
+                subject.labels.as_ref().map_or(0, Labels::len)
+            }
+            Pods::UsingClaims { claims, .. } => claims.len(),
+        };
+        of_pods + self.nodes.size()
+    }
+
     pub(super) fn count(&self, node: &NodeInfo) -> i64 {
         let reads_terms = matches!(self.pods, Pods::Repelling(_) | Pods::Weighting { .. });
         if reads_terms && node.term_keys().next().is_none() {
@@ -91,7 +109,24 @@ impl Query {
     }
 }
 
+fn selector_size(selector: Option<&LabelSelector>) -> usize {
+    let Some(selector) = selector else { return 0 };
+    let expressions = selector.match_expressions.iter().flatten();
+    selector.match_labels.as_ref().map_or(0, Labels::len)
+        + expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len)).sum::<usize>()
+}
+
 impl Nodes {
+    fn size(&self) -> usize {
+        let terms = self.selector.iter().flat_map(|selector| &selector.node_selector_terms);
+        let requirements =
+            terms.clone().flat_map(|term| term.match_expressions.iter().chain(&term.match_fields).flatten());
+        self.labels.as_ref().map_or(0, Labels::len)
+            + self.tolerations.as_ref().map_or(0, Vec::len)
+            + terms.count()
+            + requirements.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len)).sum::<usize>()
+    }
+
     pub(super) fn include(&self, node: &NodeInfo) -> bool {
         let matches = |term| node.node.as_ref().is_some_and(|node| matches_term(term, node));
         self.keys.iter().all(|key| node.label(key).is_some())
