@@ -4,7 +4,7 @@ use api_client::Index;
 use api_client::isolation::{Policy, Ports, Rule};
 use api_client::selector::matches_labels;
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::{Container, Namespace, Pod};
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
 };
@@ -20,6 +20,8 @@ const BYTES_MAX: usize = 1_000_000;
 const RULE_BYTES_MIN: usize = 2000;
 /// Maximum number of comparisons for one policy.
 const STEPS_MAX: usize = 2_000_000;
+/// Number of containers and ports that are searched for a name in the time of one comparison.
+const SEARCHES_PER_STEP: usize = 16;
 
 pub(super) struct Cluster<'a> {
     pub(super) pods: &'a Index<Pod>,
@@ -80,6 +82,8 @@ impl Resolver<'_> {
                 }
                 Some(IntOrString::String(name)) => {
                     for pod in self.destinations(source)?.into_iter().filter(|pod| addresses(pod).next().is_some()) {
+                        let size: usize = containers(&pod).map(|one| 1 + one.ports.as_ref().map_or(0, Vec::len)).sum();
+                        self.steps_left = self.steps_left.checked_sub(size / SEARCHES_PER_STEP)?;
                         for number in port_numbers(&pod, name, protocol) {
                             named.entry((protocol, number)).or_default().extend(addresses(&pod));
                         }
@@ -196,10 +200,12 @@ fn selects(selector: Option<&LabelSelector>, object: &ObjectMeta) -> bool {
     selector.is_none() || matches_labels(selector, object.labels.as_ref())
 }
 
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
+}
+
 fn port_numbers(pod: &Pod, name: &str, protocol: &str) -> impl Iterator<Item = u16> {
-    let containers =
-        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-    let ports = containers.flat_map(|container| &container.ports).flatten();
+    let ports = containers(pod).flat_map(|container| &container.ports).flatten();
     let named = ports.filter(move |port| {
         port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
     });

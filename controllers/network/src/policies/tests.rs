@@ -74,3 +74,18 @@ fn a_policy_above_the_limit_still_isolates_its_pods() {
         resolve(json!({"policyTypes": ["Ingress", "Egress"], "ingress": vec![json!({}); 600], "egress": [{}]}));
     assert_eq!((is_cut, policy.pods.len(), policy.egress), (true, 1, Some(Vec::new())));
 }
+
+#[test]
+fn the_search_for_named_ports_counts_for_the_limit() {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    let pod = json!({"metadata": {"namespace": "shop", "name": "p"},
+        "spec": {"containers": [{"name": "c", "ports": vec![json!({"containerPort": 80}); 8000]}]},
+        "status": {"podIPs": [{"ip": "10.0.0.1"}]}});
+    pods.apply(from_value(pod).unwrap());
+    let cluster = Cluster { pods: pods.index(), namespaces: namespaces.index() };
+    let is_cut = |names: usize| {
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"ports": vec![json!({"port": "web"}); names]}]});
+        cluster.resolve(&from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap()).1
+    };
+    assert_eq!((is_cut(10), is_cut(5000)), (false, true));
+}
