@@ -3,7 +3,7 @@
 use super::{identity, retention};
 use crate::objects::{error_message, name};
 use api_client::events::Level;
-use api_client::{Informer, Key, Recorder};
+use api_client::{Informer, Recorder};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::PostParams;
@@ -51,11 +51,11 @@ impl Claims {
     /// A claim could not be created or is being deleted. The others were created nevertheless.
     pub(super) async fn create_missing(&self, set: &StatefulSet, pod: &Pod) -> Result<(), Failure> {
         let mut failures = Vec::new();
-        for claim in identity::ordinal(set, pod).into_iter().flat_map(|ordinal| identity::claims(set, ordinal)) {
-            let known = self.informer.index().get(&Key::of(&claim));
+        for (key, template) in identity::claims(set, pod) {
+            let known = self.informer.index().get(&key);
             let existing = match known {
                 Some(known) => Some(known),
-                None => match self.create(set, pod, &claim).await {
+                None => match self.create(set, pod, &identity::new_claim(set, &key, template)).await {
                     Ok(existing) => existing.map(Arc::new),
                     Err(failure) => {
                         failures.push(failure);
@@ -64,7 +64,7 @@ impl Claims {
                 },
             };
             if existing.is_some_and(|existing| existing.metadata.deletion_timestamp.is_some()) {
-                failures.push(format!("pvc {} is being deleted", name(&claim.metadata)));
+                failures.push(format!("pvc {} is being deleted", key.name));
             }
         }
         match failures.len() {
@@ -151,8 +151,7 @@ impl Claims {
 
     /// The claims of a pod that the informer shows.
     fn existing(&self, set: &StatefulSet, pod: &Pod) -> Vec<Arc<PersistentVolumeClaim>> {
-        let wanted = identity::ordinal(set, pod).into_iter().flat_map(|ordinal| identity::claims(set, ordinal));
-        wanted.filter_map(|claim| self.informer.index().get(&Key::of(&claim))).collect()
+        identity::claims(set, pod).iter().filter_map(|(key, _)| self.informer.index().get(key)).collect()
     }
 
     fn api(&self, set: &StatefulSet) -> Api<PersistentVolumeClaim> {

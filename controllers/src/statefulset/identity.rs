@@ -2,6 +2,7 @@
 
 use crate::objects::{Labels, name};
 use crate::pods::from_template;
+use api_client::Key;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
@@ -75,16 +76,21 @@ pub(super) fn has_volumes(set: &StatefulSet, pod: &Pod, ordinal: i32) -> bool {
         .all(|wanted| own.iter().any(|volume| volume.name == wanted.name && claim(volume) == claim(wanted)))
 }
 
-/// The claims of the pod with this ordinal.
-pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = PersistentVolumeClaim> {
-    claim_templates(set).map(move |template| {
-        let mut claim = template.clone();
-        claim.metadata.name = Some(claim_name(set, template, ordinal));
-        claim.metadata.namespace.clone_from(&set.metadata.namespace);
-        let labels = claim.metadata.labels.get_or_insert_default();
-        labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
-        claim
-    })
+/// The keys of a pod's claims, each with its template.
+pub(super) fn claims<'a>(set: &'a StatefulSet, pod: &Pod) -> Vec<(Key, &'a PersistentVolumeClaim)> {
+    let Some(ordinal) = ordinal(set, pod) else { return Vec::new() };
+    let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+    claim_templates(set).map(|template| (Key::new(namespace, claim_name(set, template, ordinal)), template)).collect()
+}
+
+/// A claim for one of the results of [`claims`].
+pub(super) fn new_claim(set: &StatefulSet, key: &Key, template: &PersistentVolumeClaim) -> PersistentVolumeClaim {
+    let mut claim = template.clone();
+    claim.metadata.name = Some(key.name.clone());
+    claim.metadata.namespace.clone_from(&set.metadata.namespace);
+    let labels = claim.metadata.labels.get_or_insert_default();
+    labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
+    claim
 }
 
 /// True if this is the name of a claim of one of the set's pods.

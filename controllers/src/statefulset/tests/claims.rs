@@ -1,7 +1,10 @@
 //! Tests of the owners of claims.
 
+use super::super::claims::Claims;
 use super::super::retention::{has_conflict, is_stale, owners};
 use super::{pod, set};
+use crate::testing;
+use api_client::testing::Server;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
@@ -60,4 +63,18 @@ fn claims_of_a_deleted_pod_are_left_to_the_garbage_collector() {
     assert_eq!(new_owners("Delete", "Delete", "1 new", std::slice::from_ref(&old)), None);
     assert!(is_stale(&claim(&[old]), pod("1 new").as_ref()));
     assert!(!is_stale(&claim(&[owner("Pod", "db-1", "db-1")]), pod("1 new").as_ref()));
+}
+
+#[tokio::test]
+async fn many_claims_of_a_set_with_many_labels_are_found_in_linear_time() {
+    let labels: serde_json::Map<String, Value> = (0..30_000).map(|key| (format!("k{key}"), json!(""))).collect();
+    let templates = vec![json!({"metadata": {"name": "data"}}); 30_000];
+    let set = set(json!({"selector": {"matchLabels": labels}, "volumeClaimTemplates": templates,
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Retain"}}));
+    let server = Server::default();
+    let context = testing::context(&server.client());
+    context.informers.claims.apply(testing::typed(json!({"metadata": {"name": "data-db-1", "namespace": "a"}})));
+    let claims = Claims::new(server.client(), &context.informers.claims, testing::recorder());
+    assert!(!claims.are_stale(&set, &pod("1 new")));
+    claims.create_missing(&set, &pod("1 new")).await.unwrap();
 }
