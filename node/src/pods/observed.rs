@@ -30,8 +30,8 @@ impl Observed {
         Ok(Self { sandboxes, containers })
     }
 
-    /// Treats the containers whose start was interrupted by the end of an earlier agent as only created. They never ran, so they
-    /// neither count as a restart nor end their pod. `began_at` is the start of this pod's worker.
+    /// Treats the containers whose start was interrupted by the end of an earlier agent as only created. They ran at most for a
+    /// moment, so they neither count as a restart nor end their pod. `began_at` is the start of this pod's worker.
     pub(super) fn reset_interrupted_starts(&mut self, began_at: Timestamp) {
         let mut names = BTreeSet::new();
         let newest = self.containers.iter_mut().filter(|one| names.insert(one.name.clone()));

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, IMAGE};
 use anyhow::{Result, ensure};
+use std::collections::BTreeMap;
 use std::fs;
 
 const KILLS: usize = 10;
@@ -29,9 +30,9 @@ pub(crate) fn pods_are_consistent_after_ten_crashes_of_the_server(cluster: &mut 
         template.replace("\n    ", "\n      ")
     ))?;
     cluster.shell("kubectl wait --for=condition=Ready --timeout=90s pod/steady")?;
-    let id = "kubectl get pod steady -o jsonpath='{.status.containerStatuses[0].containerID}'";
-    let before = cluster.shell(id)?;
+    let mut running_ids = BTreeMap::new();
     for turn in 0..KILLS {
+        check_running_containers(cluster, &mut running_ids)?;
         // The server is killed as soon as the change is visible, or when it is complete.
         let (change, sign, running) = match turn % 4 {
             0 => ("kubectl scale deployment/drill --replicas=4", "ContainerCreating", 5),
@@ -49,13 +50,32 @@ pub(crate) fn pods_are_consistent_after_ten_crashes_of_the_server(cluster: &mut 
     }
     cluster.shell("kubectl scale deployment/drill --replicas=3")?;
     cluster.shell("kubectl rollout status deployment/drill --timeout=90s")?;
-    check_consistency(cluster, &starts)?;
-    ensure!(cluster.shell(id)? == before, "the container of an unchanged pod was replaced");
+    check_consistency(cluster)?;
+    check_running_containers(cluster, &mut running_ids)?;
+    let text = fs::read_to_string(starts.join("steady"))?;
+    ensure!(text == "start\n", "the container of an unchanged pod was started again: {text:?}");
     cluster.shell("kubectl delete deployment drill && kubectl delete pod steady --now").map(drop)
 }
 
-/// Checks that API, containerd and disk have the same pods, and that each container was started once.
-fn check_consistency(cluster: &Cluster, starts: &std::path::Path) -> Result<()> {
+/// Checks that no container was replaced or counted as restarted after it was reported as running. Before that, it can start twice:
+/// containerd kills a process that it has just started if its client has gone.
+fn check_running_containers(cluster: &Cluster, known: &mut BTreeMap<String, String>) -> Result<()> {
+    let pods = cluster.shell(
+        "kubectl get pods -o jsonpath='{range .items[*]}{.metadata.name} {.status.containerStatuses[0].containerID}/\
+         {.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].state.running.startedAt};{end}'",
+    )?;
+    for pod in pods.split(';') {
+        if let [name, container, _started_at] = pod.split_whitespace().collect::<Vec<_>>()[..] {
+            let first = known.entry(name.to_owned()).or_insert_with(|| container.to_owned());
+            ensure!(first == container, "the container {first} of {name} was replaced by {container}");
+        }
+    }
+    ensure!(known.get("steady").is_some_and(|container| container.ends_with("/0")), "{pods}");
+    Ok(())
+}
+
+/// Checks that API, containerd and disk have the same pods, each with one container.
+fn check_consistency(cluster: &Cluster) -> Result<()> {
     cluster
         .until_some(PODS, |out| (out.lines().count() == 4 && out.matches(" Running ").count() == 4).then_some(()))?;
     // Each pod has one task for its container and one for its sandbox.
@@ -67,13 +87,6 @@ fn check_consistency(cluster: &Cluster, starts: &std::path::Path) -> Result<()> 
         cluster.socket().display()
     ))?;
     ensure!(named == "1\n", "containerd does not run the containers in the pods' status: {named}");
-    let restarts = "kubectl get pods -o jsonpath='{.items[*].status.containerStatuses[*].restartCount}'";
-    cluster.until(restarts, "0 0 0 0")?;
-    for entry in fs::read_dir(starts)? {
-        let path = entry?.path();
-        let text = fs::read_to_string(&path)?;
-        ensure!(text == "start\n", "{} was started more than once: {text:?}", path.display());
-    }
     for folder in ["data/node/pods", "data/node/logs"] {
         let folder = cluster.path(folder);
         cluster.until_some("true", |_| (fs::read_dir(&folder).ok()?.count() == 4).then_some(()))?;
