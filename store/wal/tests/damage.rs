@@ -130,6 +130,11 @@ fn stale_bytes_in_a_recycled_segment_are_ignored() {
     write_log(dir.path(), 24);
     let (log, _) = Log::open(options(dir.path())).unwrap();
     purge(&log, 22);
+    // Closing waits until the purged segments are spares. The zeroed spare is removed, so that the next segment is one of them.
+    log.close();
+    let is_zeroed = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("new-");
+    contents(dir.path()).into_keys().filter(is_zeroed).for_each(|path| fs::remove_file(path).unwrap());
+    let (log, _) = Log::open(options(dir.path())).unwrap();
     for index in 24..31 {
         append(&log, index, 2);
     }
