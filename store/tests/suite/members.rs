@@ -255,3 +255,20 @@ async fn one_member_goes_on_alone_when_the_quorum_is_lost() {
     let new = cluster.member(kept).status().identity;
     assert_ne!((new.cluster_id, new.member_id), (old.cluster_id, old.member_id));
 }
+
+/// The caller runs in another thread than consensus, as in a server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_the_members_is_listed_when_it_returns() {
+    const ROUNDS: usize = 300;
+    let directory = tempfile::tempdir().unwrap();
+    let member = start_single(directory.path()).await;
+    let members = member.members();
+    let is_listed = || members.peer_urls().iter().any(|(name, _)| name == "new");
+    for round in 0..ROUNDS {
+        let id = members.add("new", vec!["http://127.0.0.1:1".to_owned()], true).await.unwrap();
+        assert!(is_listed(), "not listed after it was added in round {round}");
+        members.remove(id).await.unwrap();
+        assert!(!is_listed(), "listed after it was removed in round {round}");
+    }
+    member.shut_down().await;
+}

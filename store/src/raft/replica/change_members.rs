@@ -65,7 +65,8 @@ impl Replica {
             match outcome {
                 Ok(changed) => {
                     let applied = timeout_at(deadline, self.state.wait_applied(changed.index)).await;
-                    return applied.map(|()| changed.id).map_err(|_| Error::TIMEOUT);
+                    applied.map_err(|_| Error::TIMEOUT)?;
+                    return self.wait_membership_reported(changed.index, deadline).await.map(|()| changed.id);
                 }
                 Err(error) if is_repeated && change.was_applied(&error) => return Ok(change.member()),
                 Err(error) if error != Error::NOT_LEADER => return Err(error),
@@ -141,7 +142,11 @@ impl Replica {
     async fn apply_change(&self, changes: ChangeMembers, deadline: Instant) -> Result<Option<u64>, Error> {
         let changed = timeout_at(deadline, self.raft.change_membership(changes, false)).await;
         match changed.map_err(|_| Error::TIMEOUT)? {
-            Ok(response) => Ok(Some(response.log_id.index)),
+            Ok(response) => {
+                // The next change is planned from the reported membership.
+                self.wait_membership_reported(response.log_id.index, deadline).await?;
+                Ok(Some(response.log_id.index))
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(Error::NOT_LEADER),
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(Error::LEADER_CHANGED),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
@@ -150,6 +155,15 @@ impl Replica {
             Err(RaftError::Fatal(_)) => Err(Error::STOPPED),
             Err(error) => Err(Error::new(Code::Internal, format!("etcdserver: {error}"))),
         }
+    }
+
+    /// Waits until openraft's metrics, from which the members are read, have the membership of the entry `index` or a later one.
+    /// openraft updates them at the end of a round of its loop, which can be after it has applied the entry and responded.
+    async fn wait_membership_reported(&self, index: u64, deadline: Instant) -> Result<(), Error> {
+        // The server's metrics are updated before these.
+        let mut metrics = self.raft.metrics();
+        let reported = metrics.wait_until(|now| now.membership_config.log_id().map_or(0, |id| id.index) >= index);
+        timeout_at(deadline, reported).await.map_err(|_| Error::TIMEOUT)?.map(drop).map_err(|_| Error::STOPPED)
     }
 
     /// Reads the cluster as this member, the leader, sees it.
