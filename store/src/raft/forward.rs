@@ -14,12 +14,12 @@ use crate::peer::{CallError, Method, Target, Transport};
 use crate::state::State;
 
 /// The first cluster version in which messages carry an id.
-const VERSION_WITH_ID: u8 = 2;
+pub(super) const VERSION_WITH_ID: u8 = 2;
 
 /// Commands on their way to the leader.
 pub(super) struct ForwardRequest {
     pub(super) operations: Vec<Operation>,
-    /// `None` from members that are too old to send one.
+    /// `None` if the sender knows only an older cluster version.
     pub(super) id: Option<MessageId>,
 }
 

@@ -12,7 +12,8 @@ use store_sim::Trace;
 use store_sim::checks::Online;
 use store_sim::clients::call;
 use store_sim::cluster::Cluster;
-use store_sim::network::{HEALTHY, NetworkConditions};
+use store_sim::network::{HEALTHY, NetworkConditions, Request};
+use store_simulated::peer::Method;
 use store_types::etcdserverpb as pb;
 use store_types::version;
 use tokio::time::{Instant, timeout};
@@ -283,6 +284,31 @@ async fn a_forwarded_command_is_applied_once_if_its_message_is_repeated() {
     let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
     let found = timeout(TIMEOUT, store.range(request)).await.unwrap().unwrap();
     assert_eq!(found.kvs[0].version, written);
+}
+
+/// Found by seed 356. A follower that has not yet applied its log after a crash believes in the oldest cluster version, whose
+/// messages have no id. Here such a message is recorded before an upgrade.
+#[tokio::test(start_paused = true)]
+async fn a_forwarded_command_without_an_id_is_not_applied_if_the_cluster_has_ids() {
+    let cluster = new_cluster(3, 13);
+    for member in 0..3 {
+        cluster.set_supported_version(member, version::OLDEST);
+        cluster.start(member).await.unwrap();
+    }
+    let follower = (leader(&cluster).await + 1) % 3;
+    cluster.network.record(Method::Propose);
+    put(&cluster, follower, "old").await.unwrap();
+    let without_id = cluster.network.take_recorded().pop().unwrap();
+    for member in 0..3 {
+        cluster.stop(member).await.unwrap();
+        cluster.set_supported_version(member, version::NEWEST);
+        cluster.start(member).await.unwrap();
+    }
+    wait_for_version(&cluster, version::NEWEST).await;
+    let leading = leader(&cluster).await;
+    put(&cluster, leading, "new").await.unwrap();
+    cluster.network.repeat(Request { to: id(&cluster, leading), ..without_id }).await.unwrap();
+    assert_eq!(get(&cluster, leading).await, Some(Bytes::from_static(b"new")));
 }
 
 /// Requests and responses are lost, requests are repeated, and the leader changes. A follower does not know the outcome of a

@@ -8,7 +8,7 @@ use store_types::CommandResponse;
 use super::Replica;
 use crate::probe::{Bug, planted};
 use crate::raft::codec;
-use crate::raft::forward::{ForwardRequest, ForwardResponse, LeaseRequest, WireError};
+use crate::raft::forward::{ForwardRequest, ForwardResponse, LeaseRequest, VERSION_WITH_ID, WireError};
 use crate::raft::proposal::ProposalResponse;
 
 impl Replica {
@@ -18,7 +18,7 @@ impl Replica {
         if message.id.is_some_and(|id| !self.received.is_new(id)) && !planted(Bug::ProposeRepeatedMessage) {
             return Err("the message was received before; its first copy decides".into());
         }
-        if self.state.is_suspended() {
+        if self.state.is_suspended() || message.id.is_none() && !self.accepts_messages_without_id() {
             let outcomes = message.operations.iter().map(|_| Err(Error::NOT_LEADER.into())).collect();
             let reply: ForwardResponse = (0, outcomes);
             return Ok(codec::encode_in(self.state().cluster_version(), &reply));
@@ -35,6 +35,12 @@ impl Replica {
         let outcomes: Vec<Result<CommandResponse, WireError>> = outcomes.collect();
         let reply: ForwardResponse = (last, outcomes);
         Ok(codec::encode_in(self.state().cluster_version(), &reply))
+    }
+
+    /// A follower that has not applied its log yet believes in an older cluster version, and sends no id. A copy of such a message
+    /// would not be recognized, so the follower must try again later. The leader knows the version once it has applied its own log.
+    fn accepts_messages_without_id(&self) -> bool {
+        self.leadership.ready_term().is_some() && self.state.cluster_version() < VERSION_WITH_ID
     }
 
     /// An index that covers everything that is committed now.
