@@ -2,7 +2,7 @@
 //! act for a signer, by permissions on the virtual resource `signers`.
 
 use crate::auth::UserInfo;
-use crate::auth::authz::Attributes;
+use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::MASTERS;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::certificates::Request;
@@ -82,7 +82,7 @@ async fn check(
     action: &str,
 ) -> Result<(), Status> {
     let signer = signer(object);
-    if may_act_for(registry, cx.user, verb, signer).await {
+    if may_act_for(registry.authorizer(), cx.user, verb, signer).await {
         return Ok(());
     }
     let why = format!("user not permitted to {action} {}", quote(signer));
@@ -90,8 +90,8 @@ async fn check(
 }
 
 /// True if the user has a permission for the signer, or for all signers of its domain.
-pub(crate) async fn may_act_for(registry: &Registry, user: &UserInfo, verb: &str, signer: &str) -> bool {
+pub(crate) async fn may_act_for(authorizer: &Authorizer, user: &UserInfo, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
     let [own, all] = [signer, &domain].map(|name| Attributes::on_object(user, verb, GROUP, "signers", name));
-    registry.authorizer().permits(&own).await || registry.authorizer().permits(&all).await
+    authorizer.permits(&own).await || authorizer.permits(&all).await
 }

@@ -14,6 +14,7 @@ mod limits;
 mod logs;
 mod parity;
 mod patches;
+mod permissions;
 mod plugins;
 mod policies;
 mod protobuf;

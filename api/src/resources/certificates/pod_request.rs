@@ -3,12 +3,15 @@
 mod issued;
 
 use super::{bytes, is_kubernetes_signer, signatures};
+use crate::admission::certificates::may_act_for;
+use crate::auth::authz::Authorizer;
 use crate::registry::strategy::{Column, Cx, KindInfo, SelectableFields, Strategy, Subresource, keep_all_but_status};
 use crate::resources::lifecycle::keep_metadata;
 use crate::resources::value::{child, default_absent, int, keep, list, name, pairs, same, set, size, text};
 use crate::resources::{cells, check};
 use api_machinery::certificates::parse_request;
 use api_machinery::field::{Error, ErrorKind, ErrorList, Path};
+use api_machinery::gotext::quote;
 use api_machinery::{meta, names};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -75,6 +78,16 @@ impl Strategy for PodCertificateRequest {
         validate_status(new, old, cx.now)
     }
 
+    fn authorize_subresource_update<'a>(
+        &self,
+        cx: &'a Cx<'a>,
+        authorizer: &'a Authorizer,
+        new: &'a Value,
+        old: &'a Value,
+    ) -> futures::future::BoxFuture<'a, ErrorList> {
+        Box::pin(authorize_signer(cx, authorizer, new, old))
+    }
+
     fn field_labels(&self) -> &'static [&'static str] {
         &["spec.nodeName", "spec.podName", "spec.signerName"]
     }
@@ -114,6 +127,16 @@ impl Strategy for PodCertificateRequest {
     fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
+
+/// Checks that a user who changes the status may sign for the signer of the request.
+async fn authorize_signer(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value, old: &Value) -> ErrorList {
+    let signer = text(&old["spec"], "signerName");
+    if same(&new["status"], &old["status"]) || may_act_for(authorizer, cx.user, "sign", signer).await {
+        return ErrorList::new();
+    }
+    let why = format!("User {} is not permitted to \"sign\" for signer {}", quote(&cx.user.name), quote(signer));
+    Error::forbidden(&Path::of(&["spec", "signerName"]), why).into()
 }
 
 /// An error that shows no value.
