@@ -268,6 +268,17 @@ pub trait Hooks: Send + Sync {
         Ok(Reservation::new())
     }
 
+    /// Runs before an update of the status is validated.
+    async fn check_status_update(
+        &self,
+        _cx: &Cx<'_>,
+        _registry: &Registry,
+        _new: &Value,
+        _old: &Value,
+    ) -> Result<(), Status> {
+        Ok(())
+    }
+
     /// Releases the claims of an object after its deletion. The object can be large, so an implementation drops it before it
     /// waits.
     async fn after_delete(&self, _registry: &Registry, _object: Value) {}

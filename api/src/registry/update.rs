@@ -209,6 +209,9 @@ impl Registry {
                 errors.append(self.validated(kind, new, Some(old), || strategy.validate_update(new, old)).await)
             }
             Part::Status => {
+                if let Some(hooks) = strategy.hooks() {
+                    hooks.check_status_update(cx, self, new, old).await?;
+                }
                 let validate = || strategy.validate_subresource_update(cx, new, old);
                 errors.append(self.validated(kind, new, Some(old), validate).await);
                 errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);

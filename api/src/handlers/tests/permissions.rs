@@ -41,3 +41,27 @@ async fn only_its_signer_decides_a_pod_certificate_request() {
     act_with(&mut server, signer("x.io/own"));
     server.patch(&status, "merge-patch", &denial).await.expect(200);
 }
+
+/// Creates a ResourceClaim. Returns the path of its status, and a patch that allocates a device.
+async fn device_claim(server: &Server, has_admin_access: bool) -> (String, Value) {
+    let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let spec = json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}});
+    server.post(claims, &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
+    let result = json!({"request": "r", "driver": "d.io", "pool": "p", "device": "d", "adminAccess": has_admin_access});
+    (format!("{claims}/a/status"), json!({"status": {"allocation": {"devices": {"results": [result]}}}}))
+}
+
+#[tokio::test]
+async fn an_allocation_with_admin_access_needs_the_label_of_the_namespace() {
+    let server = Server::start().await;
+    let (status, allocation) = device_claim(&server, true).await;
+    let (code, _, message) = server.patch(&status, "merge-patch", &allocation).await.rejection();
+    let why = "status.allocation.devices.results[0].adminAccess: Forbidden: admin access to devices requires";
+    assert!(code == 422 && message.contains(why), "{message}");
+
+    for label in [json!("true"), Value::Null] {
+        let labels = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": label}}});
+        server.patch("/api/v1/namespaces/default", "merge-patch", &labels).await.expect(200);
+        server.patch(&status, "merge-patch", &allocation).await.expect(200);
+    }
+}
