@@ -65,3 +65,17 @@ async fn an_allocation_with_admin_access_needs_the_label_of_the_namespace() {
         server.patch(&status, "merge-patch", &allocation).await.expect(200);
     }
 }
+
+#[tokio::test]
+async fn a_patch_of_the_status_of_a_claim_needs_permissions_to_patch() {
+    let mut server = Server::start().await;
+    let (status, allocation) = device_claim(&server, false).await;
+    let report = json!({"status": {"devices": [{"driver": "d.io", "pool": "p", "device": "d"}]}});
+    for (patch, subresource, prefix) in [(allocation, "binding", ""), (report, "driver", "arbitrary-node:")] {
+        for (verb, code) in [("update", 422), ("patch", 200)] {
+            let (verbs, resources) = ([format!("{prefix}{verb}")], [format!("resourceclaims/{subresource}")]);
+            act_with(&mut server, json!({"verbs": verbs, "apiGroups": ["resource.k8s.io"], "resources": resources}));
+            server.patch(&status, "merge-patch", &patch).await.expect(code);
+        }
+    }
+}

@@ -156,22 +156,26 @@ fn validate_device(device: &Value, allocated: &BTreeSet<[&str; 4]>, path: &Path,
 pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value, old: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let (after, before) = (&new["status"], &old["status"]);
+    let verb = cx.request.map_or("update", |request| request.info.verb().as_str());
+    let (associated, arbitrary) = (format!("associated-node:{verb}"), format!("arbitrary-node:{verb}"));
     let access = |verb, subresource, namespace, name| {
         let attributes = Attributes::on_object(cx.user, verb, GROUP, "resourceclaims", name).in_namespace(namespace);
         Attributes { subresource, ..attributes }
     };
     let is_bound = ["allocation", "reservedFor"].iter().any(|key| !same(&after[*key], &before[*key]));
-    if is_bound && !authorizer.permits(&access("update", "binding", "", "")).await {
-        let text = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
-                    verb=\"update\" permission";
+    if is_bound && !authorizer.permits(&access(verb, "binding", "", "")).await {
+        let text = format!(
+            "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
+             verb=\"{verb}\" permission"
+        );
         errors.push(Error::forbidden(&Path::of(&["status", "allocation"]), text));
     }
     if !has(after, "allocation") {
         return errors;
     }
     let verbs: &[&str] = match is_on_node(cx, &after["allocation"]) {
-        true => &["associated-node:update", "arbitrary-node:update"],
-        false => &["arbitrary-node:update"],
+        true => &[associated.as_str(), arbitrary.as_str()],
+        false => &[arbitrary.as_str()],
     };
     for driver in changed_drivers(after, before) {
         let mut is_allowed = false;
