@@ -28,7 +28,8 @@ const LOOKUPS_MAX: usize = 2_000_000;
 /// The API group of the RBAC kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Checks a Role (`roles`) or ClusterRole (`clusterroles`, empty namespace) before it is written.
+/// Checks a Role (`roles`) or ClusterRole (`clusterroles`, empty namespace) before it is written. `path_name` is the name in
+/// the path of the request, for which the verb `escalate` is checked. A POST has none.
 ///
 /// # Errors
 /// 403 with kube-apiserver's message if the user does not have all permissions of the role, or sets an aggregation rule
@@ -38,14 +39,15 @@ pub async fn check_role(
     user: &UserInfo,
     namespace: &str,
     resource: &str,
+    path_name: &str,
     role: &Value,
 ) -> Result<(), Status> {
-    if may_escalate(authorizer, user, namespace, resource, name_of(role)).await {
+    if may_escalate(authorizer, user, namespace, resource, path_name).await {
         return Ok(());
     }
     let forbidden = |reason| Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason);
     confirm_no_escalation(authorizer, user, namespace, &rules_of(role)).map_err(forbidden)?;
-    check_aggregation(authorizer, user, namespace, resource, role).await
+    check_aggregation(authorizer, user, namespace, resource, path_name, role).await
 }
 
 /// Checks the old or the new state of a role. If it has an aggregation rule, the user needs every permission: the rule can
@@ -58,17 +60,17 @@ pub async fn check_aggregation(
     user: &UserInfo,
     namespace: &str,
     resource: &str,
+    path_name: &str,
     role: &Value,
 ) -> Result<(), Status> {
-    let name = name_of(role);
     if value::items_at(role, &["aggregationRule", "clusterRoleSelectors"]).is_empty()
-        || may_escalate(authorizer, user, namespace, resource, name).await
+        || may_escalate(authorizer, user, namespace, resource, path_name).await
     {
         return Ok(());
     }
     confirm_no_escalation(authorizer, user, namespace, &[Rule::everything(), Rule::every_path()]).map_err(|_| {
         let reason = "must have cluster-admin privileges to use the aggregationRule";
-        Status::forbidden(GroupResource { group: GROUP, resource }, name, reason)
+        Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason)
     })
 }
 

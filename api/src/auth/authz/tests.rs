@@ -143,8 +143,9 @@ fn users_cannot_write_roles_with_permissions_that_they_do_not_have() {
     let authorizer = authorizer();
     let jane = UserInfo::new("jane", ["dev"]);
     let wanted = |rules: Value| json!({"metadata": {"name": "r"}, "rules": rules});
-    let check =
-        |user: &UserInfo, rules| check_role(&authorizer, user, "a", "roles", &wanted(rules)).now_or_never().unwrap();
+    let check = |user: &UserInfo, rules| {
+        check_role(&authorizer, user, "a", "roles", "r", &wanted(rules)).now_or_never().unwrap()
+    };
     let held = json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["x"]}]);
     assert_eq!(check(&jane, held), Ok(()));
     let rejected = check(
@@ -182,18 +183,21 @@ fn an_aggregation_rule_requires_every_permission_also_to_remove_it() {
     let jane = UserInfo::new("jane", ["dev"]);
     let rule = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
     let role = json!({"metadata": {"name": "r"}, "rules": [], "aggregationRule": rule});
-    let rejected = check_aggregation(&authorizer, &jane, "", "clusterroles", &role)
+    let rejected = check_aggregation(&authorizer, &jane, "", "clusterroles", "r", &role)
         .now_or_never()
         .unwrap()
         .expect_err("jane is no administrator");
     let text = "clusterroles.rbac.authorization.k8s.io \"r\" is forbidden: must have cluster-admin privileges to use the \
                 aggregationRule";
     assert_eq!((rejected.http_code(), &*rejected.message), (403, text));
-    assert_eq!(check_role(&authorizer, &jane, "", "clusterroles", &role).now_or_never().unwrap(), Err(rejected));
+    assert_eq!(check_role(&authorizer, &jane, "", "clusterroles", "r", &role).now_or_never().unwrap(), Err(rejected));
     let root = UserInfo::new("root", [MASTERS]);
-    assert_eq!(check_aggregation(&authorizer, &root, "", "clusterroles", &role).now_or_never().unwrap(), Ok(()));
+    assert_eq!(check_aggregation(&authorizer, &root, "", "clusterroles", "r", &role).now_or_never().unwrap(), Ok(()));
     let ordinary = json!({"metadata": {"name": "r"}, "rules": []});
-    assert_eq!(check_aggregation(&authorizer, &jane, "", "clusterroles", &ordinary).now_or_never().unwrap(), Ok(()));
+    assert_eq!(
+        check_aggregation(&authorizer, &jane, "", "clusterroles", "r", &ordinary).now_or_never().unwrap(),
+        Ok(())
+    );
 }
 
 #[test]
@@ -204,7 +208,7 @@ fn a_small_role_with_billions_of_permissions_is_rejected() {
     let role = json!({"metadata": {"name": "r"}, "rules": [
         {"verbs": names, "apiGroups": names, "resources": names, "resourceNames": names},
     ]});
-    let rejected = check_role(&authorizer, &jane, "a", "roles", &role)
+    let rejected = check_role(&authorizer, &jane, "a", "roles", "r", &role)
         .now_or_never()
         .unwrap()
         .expect_err("jane does not have these permissions");
@@ -284,7 +288,8 @@ fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
     assert!(authorizer.allows(&asked(&jane, "delete", "a@pods/n99999")));
     assert!(!authorizer.allows(&asked(&jane, "delete", "a@pods/other")));
     let wanted = |rules: Value| json!({"metadata": {"name": "r"}, "rules": rules});
-    let check = |rules| check_role(&authorizer, &jane, "a", "roles", &wanted(rules)).now_or_never().unwrap().is_ok();
+    let check =
+        |rules| check_role(&authorizer, &jane, "a", "roles", "r", &wanted(rules)).now_or_never().unwrap().is_ok();
     assert!(check(named("delete")));
     assert!(!check(named("update")));
     let unknown = json!({"verbs": ["update"], "apiGroups": [""], "resources": ["pods"]});
@@ -323,7 +328,7 @@ fn long_names_count_towards_the_limits_of_rbac() {
     let resources: Vec<String> = (0..20).map(|number| format!("r{number}")).collect();
     let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": resources, "resourceNames": [long]});
     let wanted = json!({"metadata": {"name": "r"}, "rules": [rule]});
-    let error = check_role(&authorizer, &user, "c", "roles", &wanted);
+    let error = check_role(&authorizer, &user, "c", "roles", "r", &wanted);
     assert!(
         error.now_or_never().unwrap().unwrap_err().message.contains(r#"Resources:["r0" "r1""#),
         "the rule is not broken down"

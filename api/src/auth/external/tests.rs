@@ -194,7 +194,7 @@ async fn the_first_authorizer_with_an_opinion_decides() {
         let role =
             json!({"metadata": {"name": name}, "rules": [{"verbs": ["*"], "apiGroups": [""], "resources": ["*"]}]});
         assert_eq!(
-            check_role(&authorizer, &UserInfo::new("u", ["dev"]), "a", "roles", &role).await.is_ok(),
+            check_role(&authorizer, &UserInfo::new("u", ["dev"]), "a", "roles", name, &role).await.is_ok(),
             is_allowed
         );
     }

@@ -79,3 +79,18 @@ async fn a_patch_of_the_status_of_a_claim_needs_permissions_to_patch() {
         }
     }
 }
+
+// proves: SE-10
+#[tokio::test]
+async fn the_verb_escalate_for_one_name_does_not_apply_to_a_post() {
+    let mut server = Server::start().await;
+    let (group, roles) = ("rbac.authorization.k8s.io", "/apis/rbac.authorization.k8s.io/v1/clusterroles");
+    let rule = json!({"verbs": ["create", "escalate"], "apiGroups": [group], "resources": ["clusterroles"], "resourceNames": ["a"]});
+    act_with(&mut server, rule);
+    let rules = json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]);
+    let role = json!({"metadata": {"name": "a"}, "rules": rules});
+    server.post(roles, &role).await.expect(403);
+    let aggregated = json!({"metadata": {"name": "a"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
+    server.post(roles, &aggregated).await.expect(403);
+    server.put(&format!("{roles}/a"), &role).await.expect(201);
+}

@@ -19,7 +19,7 @@ impl NoEscalation {
         if self.resource.ends_with("bindings") {
             check_binding(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await?;
         } else {
-            check_role(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await?;
+            check_role(registry.authorizer(), cx.user, cx.namespace, self.resource, path_name(cx), object).await?;
         }
         Ok(Reservation::new())
     }
@@ -42,9 +42,14 @@ impl Hooks for NoEscalation {
             return Ok(Reservation::new());
         }
         self.check(cx, registry, new).await?;
-        check_aggregation(registry.authorizer(), cx.user, cx.namespace, self.resource, old).await?;
+        check_aggregation(registry.authorizer(), cx.user, cx.namespace, self.resource, path_name(cx), old).await?;
         Ok(Reservation::new())
     }
+}
+
+/// The name in the path of the request; empty for a POST.
+fn path_name<'a>(cx: &Cx<'a>) -> &'a str {
+    cx.request.map_or("", |request| request.info.name())
 }
 
 /// True if an update only changes metadata for the garbage collector. It does not need the granted permissions.
