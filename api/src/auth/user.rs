@@ -27,13 +27,14 @@ pub struct UserInfo {
 }
 
 impl UserInfo {
-    /// A user with these groups and [`AUTHENTICATED`].
+    /// A user with these groups and [`AUTHENTICATED`], unless the name or a group marks the user as anonymous.
     pub fn new<G: Into<String>>(name: impl Into<String>, groups: impl IntoIterator<Item = G>) -> Self {
+        let name: String = name.into();
         let mut groups: Vec<String> = groups.into_iter().map(Into::into).collect();
-        if !groups.iter().any(|group| group == AUTHENTICATED) {
+        if name != ANONYMOUS && !groups.iter().any(|group| group == AUTHENTICATED || group == UNAUTHENTICATED) {
             groups.push(AUTHENTICATED.to_owned());
         }
-        Self { name: name.into(), uid: String::new(), groups, extra: BTreeMap::new() }
+        Self { name, uid: String::new(), groups, extra: BTreeMap::new() }
     }
 
     pub fn anonymous() -> Self {

@@ -183,6 +183,16 @@ mod tests {
         assert_eq!(verifier.authenticate(&nobody), Ok(None));
     }
 
+    #[test]
+    fn credentials_of_an_anonymous_user_do_not_make_it_authenticated() {
+        let ca = ca();
+        let verifier = Verifier::new(std::slice::from_ref(&ca.der)).expect("a CA");
+        for (name, group) in [("system:anonymous", "guests"), ("guest", "system:unauthenticated")] {
+            let peer = client(&ca, name, &[group], ExtendedKeyUsagePurpose::ClientAuth, 2100);
+            assert_eq!(verifier.authenticate(&peer).expect("trusted").expect("has a name").groups, [group]);
+        }
+    }
+
     // proves: SE-19
     #[test]
     fn an_open_connection_loses_its_user_when_its_ca_is_removed() {
