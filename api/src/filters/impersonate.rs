@@ -12,6 +12,7 @@ use crate::filters::request_info::RequestInfo;
 use crate::http::query;
 use ::http::header::{HeaderMap, HeaderName, HeaderValue};
 use api_machinery::gotext::quote;
+use api_machinery::names::{is_dns1123_label, is_dns1123_subdomain};
 use api_machinery::status::Status;
 use futures::FutureExt;
 use std::collections::BTreeMap;
@@ -129,7 +130,7 @@ impl Identity {
     /// The namespace and name, if this is a service account.
     fn account(&self) -> Option<(&str, &str)> {
         let (namespace, name) = self.name.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-        (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
+        (is_dns1123_label(namespace).is_empty() && is_dns1123_subdomain(name).is_empty()).then_some((namespace, name))
     }
 
     /// Checks that the user has the verb on every part. Users, service accounts and groups are resources of `api_group`.
@@ -247,6 +248,14 @@ mod tests {
             Some("n1")
         );
         assert!(request(pods, agent, &[("impersonate-user", "system:node:n2")]).is_err());
+    }
+
+    #[test]
+    fn a_name_that_no_service_account_can_have_is_that_of_a_user() {
+        for name in ["system:serviceaccount:a:Bad Name", "system:serviceaccount:a.b:bot"] {
+            let error = impersonate(op(), &[("impersonate-user", name)]).expect_err("granted for service accounts");
+            assert!(error.message.starts_with("users "), "{}", error.message);
+        }
     }
 
     #[test]
