@@ -1,6 +1,6 @@
 //! Authenticates requests by a client certificate or, if there is no valid one, by a bearer token.
 //!
-//! Requests without credentials are anonymous. They may only read the health and version endpoints.
+//! Requests without credentials are anonymous if they are for the health and version endpoints. Others get 401.
 
 use crate::auth::UserInfo;
 use crate::auth::tokens::{TokenError, Tokens};
@@ -64,7 +64,7 @@ impl Authenticator {
             },
             (None, Err(error)) => error.to_string(),
             (None, Ok(_)) if !self.tokens.external().admits_anonymous(info.path()) => "no credentials".to_owned(),
-            (None, Ok(_)) if !info.is_resource() && authorize::is_public(info.path()) => {
+            (None, Ok(_)) if !info.is_resource() && authorize::is_health_or_version(info.path()) => {
                 return Ok(Arc::new(UserInfo::anonymous()));
             }
             (None, Ok(_)) => "no credentials".to_owned(),

@@ -14,6 +14,12 @@ pub fn is_public(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz" | "/healthz" | "/version" | "/version/")
 }
 
+/// True for the public paths and those of single health checks. Requests for them without credentials are anonymous, and all
+/// others get 401. They take no capacity, so anonymous clients never do.
+pub fn is_health_or_version(path: &str) -> bool {
+    is_public(path) || ["/livez/", "/readyz/", "/healthz/"].iter().any(|root| path.starts_with(root))
+}
+
 /// True if the authorizers allow a request to a resource.
 pub async fn allows(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> bool {
     authorizer.permits(&Attributes::of_request(user, info)).await

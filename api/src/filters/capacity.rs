@@ -77,7 +77,7 @@ impl Claim<'_> {
     /// There is none, or the wait took too long.
     pub(crate) async fn enter(&self, deadline: Option<Duration>) -> Result<Slot, Rejected> {
         let info = &self.cx.info;
-        if !info.is_resource() && authorize::is_public(info.path()) {
+        if !info.is_resource() && authorize::is_health_or_version(info.path()) {
             return Ok(Slot::Public);
         }
         let (seat, watching) = match (self.capacity, &self.flow) {

@@ -34,7 +34,7 @@ async fn verbose_health_responses_list_all_checks() {
         assert_eq!(admin.get(path).await.text, "ok", "{path}");
         assert_eq!(admin.get(&format!("{path}/")).await.code, 404, "{path}/");
         let is_of_one_check = path[1..].contains('/');
-        assert_eq!(anyone.get(path).await.code, if is_of_one_check { 401 } else { 200 }, "{path}");
+        assert_eq!(anyone.get(path).await.code, if is_of_one_check { 403 } else { 200 }, "{path}");
     }
 }
 
