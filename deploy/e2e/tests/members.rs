@@ -170,8 +170,9 @@ async fn a_lost_server_is_replaced_and_the_last_one_goes_on_alone() -> Result<()
     for index in 0..3 {
         servers.start(index)?;
     }
-    servers.until_ready(0).await?;
-    servers.until_ready(1).await?;
+    for index in 0..3 {
+        servers.until_ready(index).await?;
+    }
     let moved: Value = serde_json::from_str(&servers.run(0, &["leader", "move", "s1", "-o", "json"])?)?;
     let leads = |member: &Value| member["name"] == "s1" && member["role"] == "leader";
     ensure!(moved["members"].as_array().is_some_and(|members| members.iter().any(leads)), "{moved}");

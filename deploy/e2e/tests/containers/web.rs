@@ -41,19 +41,17 @@ spec:
             == "PodReadyToStartContainers=True/1 Initialized=True/1 Ready=True/1 ContainersReady=True/1 PodScheduled=True/1 ",
         "{conditions}"
     );
-    let events = cluster.until_some(
-        &format!(
-            "kubectl get events --field-selector involvedObject.name={name} -o jsonpath='{{range .items[*]}}{{.reason}}: {{.message}};{{end}}'"
-        ),
-        |events| events.contains("Started: ").then(|| events.to_owned()),
-    )?;
+    // Events are posted concurrently, so a later one can be stored first.
+    let events = format!(
+        "kubectl get events --field-selector involvedObject.name={name} -o jsonpath='{{range .items[*]}}{{.reason}}: {{.message}};{{end}}'"
+    );
     for wanted in [
         format!("Scheduled: Successfully assigned default/{name} to real"),
         format!("Pulled: Container image \"{IMAGE}\" already present on machine and can be accessed by the pod"),
         "Created: Container created".to_owned(),
         "Started: Container started".to_owned(),
     ] {
-        ensure!(events.contains(&wanted), "no event {wanted:?} in {events}");
+        cluster.until_holds(&events, &wanted)?;
     }
     let events = "kubectl get events --field-selector involvedObject.kind=Node -o jsonpath='{range .items[*]}{.reason}: {.message};{end}'";
     for wanted in [
