@@ -25,6 +25,9 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client waits: longer than the store takes to change its members.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the response to a move of the leadership waits for the first message of the new leader.
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_POLL: Duration = Duration::from_millis(20);
 /// Pause after a failed accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -118,7 +121,7 @@ impl Server {
                 }
                 self.members.remove(found.id).await?;
             }
-            Request::Lead { member } => self.members.lead(self.find(&member).await?.id).await?,
+            Request::Lead { member } => self.lead(self.find(&member).await?.id).await?,
             Request::Authorities(change) => {
                 let services = self.services.as_ref();
                 let services = services.context("a store alone has no certificate authorities of its own")?;
@@ -134,6 +137,19 @@ impl Server {
         }
         let members = members(self.overview.members().await);
         Ok(Reply { members, cluster_version: self.overview.cluster_version(), join, authorities })
+    }
+
+    /// Moves the leadership. The old leader reports success, and this member can learn of the new one a moment later.
+    async fn lead(&self, id: u64) -> Result<()> {
+        self.members.lead(id).await?;
+        let is_known = async {
+            while !self.overview.members().await.iter().any(|member| member.id == id && member.is_leader) {
+                tokio::time::sleep(LEADER_POLL).await;
+            }
+        };
+        // If yet another member leads by now, the response shows that.
+        let _ = tokio::time::timeout(NEW_LEADER_TIMEOUT, is_known).await;
+        Ok(())
     }
 
     /// The member with this name, or with this id in hexadecimal.
