@@ -103,7 +103,10 @@ impl fmt::Display for Target {
 /// A call without a response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
-    /// No connection could be made, or it broke. The request may have been delivered in the second case.
+    /// No connection could be made. The request was not sent.
+    #[error("not connected: {0}")]
+    NotConnected(String),
+    /// The connection broke, or the cause is not known. The request may have been delivered.
     #[error("unreachable: {0}")]
     Unreachable(String),
     /// No response in time. The request may have been delivered.

@@ -64,7 +64,7 @@ impl GrpcTransport {
         }
         let unreachable = |error: tonic::transport::Error| CallError::Unreachable(describe(&error));
         let tls = self.tls.as_ref().map(client_config).transpose();
-        let tls = tls.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        let tls = tls.map_err(|error| CallError::NotConnected(error.to_string()))?;
         let mut endpoints = Vec::with_capacity(target.urls.len());
         for url in &target.urls {
             let mut endpoint = Endpoint::from_shared(url.clone())
@@ -136,7 +136,8 @@ impl Transport for GrpcTransport {
                         // The next connection reads the certificate files again.
                         self.channels.lock().remove(&(target.id, lane));
                     }
-                    CallError::Unreachable(status.message().to_owned())
+                    let message = status.message().to_owned();
+                    if is_unsent(&status) { CallError::NotConnected(message) } else { CallError::Unreachable(message) }
                 }
                 tonic::Code::Unknown | tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => CallError::Timeout,
                 _ => CallError::Rejected(status.message().to_owned()),
@@ -155,6 +156,12 @@ impl Transport for GrpcTransport {
         };
         tokio::time::timeout(limit, all).await.unwrap_or(false)
     }
+}
+
+/// True if the call failed while its connection was being made.
+fn is_unsent(status: &tonic::Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.any(|cause| cause.is::<tonic::ConnectError>())
 }
 
 /// True if the host reports that nothing listens on the port of this URL.

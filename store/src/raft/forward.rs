@@ -72,7 +72,8 @@ pub(super) enum LeaseRequest {
 /// Sends commands to the leader. The clients get their responses when this member has applied the commands too, so that they
 /// can read their own writes here.
 ///
-/// The message is sent once. Without a response, the clients get an error that means an unknown outcome.
+/// The message is sent once. Without a response, the clients get an error that means an unknown outcome. If it could not be
+/// sent at all, as after the end of the leader's process, the commands return to their clients, which wait for the next leader.
 pub(super) async fn send(
     transport: &dyn Transport,
     state: &State,
@@ -89,6 +90,13 @@ pub(super) async fn send(
     let forwarded = match reply {
         Ok(reply) => codec::decode_in::<ForwardResponse>(&reply)
             .map_err(|_| Error::new(Code::Internal, "etcdserver: malformed response from the leader")),
+        Err(CallError::NotConnected(_)) => {
+            for (operation, reply) in message.operations.into_iter().zip(waiting) {
+                // Sending fails if the client has left.
+                let _ = reply.send(ProposalResponse::NotProposed(Box::new(operation)));
+            }
+            return;
+        }
         Err(CallError::Rejected(reason)) => Err(Error::new(Code::Unavailable, format!("etcdserver: {reason}"))),
         // It may or may not have been delivered.
         Err(CallError::Unreachable(_) | CallError::Timeout) => Err(Error::TIMEOUT),

@@ -79,7 +79,7 @@ impl Connection {
     async fn call(&self, action: RPCTypes, method: Method, request: Bytes, limit: Duration) -> RpcResult<Bytes> {
         let target = self.peers.current(&self.target);
         self.transport.call(&target, method, request, limit).await.map_err(|error| match error {
-            CallError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
+            CallError::NotConnected(_) | CallError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
             CallError::Timeout => {
                 RPCError::Timeout(Timeout { action, id: self.member_id, target: self.target.id, timeout: limit })
             }

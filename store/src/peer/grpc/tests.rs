@@ -4,7 +4,7 @@ use crate::rpc::{bind, serve_peers};
 use daemon::Supervisor;
 use std::sync::Arc;
 use std::time::Instant;
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -62,6 +62,29 @@ async fn a_connection_that_goes_silent_is_replaced() {
     while call().await.is_err() {
         assert!(started.elapsed() < TIMEOUT, "calls still go to the connection that is silent");
     }
+}
+
+/// Commands are repeated after the first error, which would apply them twice after the second one.
+#[tokio::test]
+async fn a_refused_connection_differs_from_one_that_breaks_after_the_request() {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let target = Target { id: 2, urls: vec![format!("http://{}", socket.local_addr().unwrap())] };
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
+    let call = || transport.call(&target, Method::Propose, Bytes::from_static(b"command"), TIMEOUT);
+    let refused = call().await;
+    assert!(matches!(refused, Err(CallError::NotConnected(_))), "{refused:?}");
+
+    let listener = socket.listen(1).unwrap();
+    let read_and_close = async {
+        let (mut connection, _) = listener.accept().await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(b"command") {
+            received.push(connection.read_u8().await.unwrap());
+        }
+    };
+    let (broken, ()) = tokio::join!(call(), read_and_close);
+    assert!(matches!(broken, Err(CallError::Unreachable(_) | CallError::Timeout)), "{broken:?}");
 }
 
 /// Returns a response that is longer than any other message.

@@ -90,7 +90,7 @@ impl Replica {
         let response = self.transport.call(target, Method::ChangeMembers, request, limit).await;
         let response = response.map_err(|error| match error {
             CallError::Rejected(reason) => Error::new(Code::Unavailable, format!("etcdserver: {reason}")),
-            CallError::Unreachable(_) | CallError::Timeout => Error::TIMEOUT,
+            CallError::NotConnected(_) | CallError::Unreachable(_) | CallError::Timeout => Error::TIMEOUT,
         })?;
         let outcome: Result<Changed, WireError> = codec::decode(&response).map_err(|_| Error::TIMEOUT)?;
         outcome.map_err(Error::from)
