@@ -14,13 +14,17 @@ use crate::raft::types::{LogId, Node};
 const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replica {
-    /// The members of the cluster, by id.
+    /// The members of the cluster, by id, with true for learners. A member counts as a learner until its promotion is committed
+    /// completely: before that, the old voters need a quorum among themselves.
     pub(crate) fn members(&self) -> Vec<(u64, Node, bool)> {
+        let applied = self.state.position().membership;
+        let old_voters = applied.membership().get_joint_config().first();
+        let was_learner = |id: &u64| applied.get_node(id).is_some() && !old_voters.is_some_and(|old| old.contains(id));
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
-        membership.nodes().map(|(id, node)| (*id, node.clone(), !voters.contains(id))).collect()
+        membership.nodes().map(|(id, node)| (*id, node.clone(), !voters.contains(id) || was_learner(id))).collect()
     }
 
     /// The cluster as a member that wants to join it needs it. Only committed changes count: the id of a member whose addition is
