@@ -216,8 +216,7 @@ async fn three_members_restored_from_one_backup_are_one_cluster() {
     let (member, backup) = member_with_backup(&folder).await;
     member.shut_down().await;
     let archive = Archive::open(&backup).unwrap();
-    let port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let urls: Vec<String> = (0..3).map(|_| format!("http://127.0.0.1:{}", port())).collect();
+    let urls: Vec<String> = (0..3).map(|_| format!("http://127.0.0.1:{}", free_port())).collect();
     let config = &|index: usize| -> Config {
         let mut config = single(&folder.path().join(format!("m{index}")));
         config.name = format!("m{index}");

@@ -68,6 +68,16 @@ async fn a_leader_whose_process_has_ended_is_replaced_before_its_lease_ends() {
 }
 
 #[tokio::test]
+async fn a_write_that_cannot_be_sent_to_an_ended_leader_waits_for_the_next_one() {
+    let cluster = Cluster::start(|_| {}).await;
+    let ended = cluster.leader().await;
+    let store = cluster.client((ended + 1) % 3);
+    cluster.net.end(cluster.id(ended));
+    put_at(&store, "key", "value").await;
+    assert_eq!(store.range(get("key")).await.unwrap().kvs[0].version, 1);
+}
+
+#[tokio::test]
 async fn a_leader_that_refuses_only_one_member_stays() {
     let cluster = Cluster::start(|_| {}).await;
     let leader = cluster.leader().await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use store::StartError;
+use store::peer::Method;
 use store_client::{Error, Store};
 use store_types::etcdserverpb as pb;
 use tokio::task::JoinSet;
@@ -68,6 +69,31 @@ async fn one_member_becomes_three_and_five_while_it_serves() {
     assert_eq!(count(&cluster.client(leader)).await, written);
 }
 
+/// Until then the old voters need a quorum of their own, so an operator must not stop one of them.
+#[tokio::test]
+async fn a_learner_is_listed_as_a_voter_only_when_its_promotion_is_complete() {
+    let mut cluster = Cluster::of(1, |config| config.election_timeout = LIMIT);
+    cluster.start_member(0).await;
+    let learner = cluster.join_learner(0).await;
+    // The second write is sent after the response to the first one, so the leader knows that the learner follows.
+    for value in ["1", "2"] {
+        let revision = put_at(&cluster.client(0), "key", value).await;
+        let follows = || async { (cluster.member(learner).status().revision == revision).then_some(()) };
+        eventually("the learner has the write", follows).await;
+    }
+    let entries = cluster.net.hold(Method::Append, Some(cluster.id(learner)), false, 0);
+    let (members, before) = (cluster.member(0).members(), cluster.member(0).status().last_index);
+    let listing = async {
+        let has_begun = || async { (cluster.member(0).status().last_index > before).then_some(()) };
+        eventually("the promotion has begun", has_begun).await;
+        assert_eq!(cluster.voters(0).await, [cluster.id(0)]);
+        entries.permits.close();
+    };
+    let (promoted, ()) = tokio::join!(members.promote(cluster.id(learner)), listing);
+    promoted.unwrap();
+    assert_eq!(cluster.voters(0).await.len(), 2);
+}
+
 // proves: ST-24
 #[tokio::test]
 async fn a_member_that_lost_its_directory_is_replaced_and_no_write_is_lost() {
@@ -117,7 +143,9 @@ async fn a_removed_member_ends_with_the_reason_and_cannot_come_back() {
 async fn a_leader_that_is_removed_hands_over_and_ends() {
     let cluster = Cluster::start(|_| {}).await;
     let leader = cluster.leader().await;
-    cluster.member(leader).members().remove(cluster.id(leader)).await.unwrap();
+    let members = cluster.member(leader).members();
+    let removal = || async { Some(members.remove(cluster.id(leader)).await).filter(|it| *it != Err(Error::UNHEALTHY)) };
+    eventually("the new leader has responses of all members", removal).await.unwrap();
     let reason = eventually("it ends", || async { cluster.failure(leader) }).await;
     assert!(reason.contains("was removed from the cluster"), "{reason}");
     let next = cluster.leader_besides(leader).await;
@@ -172,8 +200,12 @@ async fn the_services_of_etcd_change_members_and_return_its_errors() {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let channel = connect(cluster.member(follower)).await;
     let add = |url: &str, is_learner| pb::MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner };
+    let addition = || async {
+        let added = unary(&channel, "/etcdserverpb.Cluster/MemberAdd", add("http://new:1", true)).await;
+        Some(added).filter(|it| !it.as_ref().is_err_and(|error| error.message() == Error::UNHEALTHY.message))
+    };
     let added: pb::MemberAddResponse =
-        unary(&channel, "/etcdserverpb.Cluster/MemberAdd", add("http://new:1", true)).await.unwrap();
+        eventually("the new leader has responses of all members", addition).await.unwrap();
     let member = added.member.unwrap();
     assert_eq!((member.is_learner, &*member.name, added.members.len()), (true, "", 4));
     for (request, expected) in [

@@ -104,9 +104,22 @@ pub(crate) fn copy_files(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy_files(&entry.path(), &target);
         } else if !entry.file_name().to_string_lossy().eq_ignore_ascii_case("lock") {
-            std::fs::copy(entry.path(), target).unwrap();
+            // A running member renames the spare segment of its log in the background.
+            let copied = std::fs::copy(entry.path(), target);
+            assert!(copied.is_ok() || !entry.path().exists(), "{copied:?}");
         }
     }
+}
+
+/// A free port of the loopback address for a member that must know it before its start. Each call returns another one, from a range
+/// that the kernel does not use for other sockets.
+pub(crate) fn free_port() -> u16 {
+    const FIRST: usize = 20_000;
+    const COUNT: usize = 10_000;
+    static TAKEN: AtomicUsize = AtomicUsize::new(0);
+    let next = || (FIRST + (std::process::id() as usize + TAKEN.fetch_add(1, Ordering::Relaxed)) % COUNT) as u16;
+    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    std::iter::repeat_with(next).take(COUNT).find(is_free).expect("a free port")
 }
 
 /// The network of a cluster in this process. Members can be cut off.
@@ -216,6 +229,9 @@ impl Transport for Link {
             id => id,
         };
         self.net.pass(method, target_id, false).await;
+        if self.net.ended.lock().contains(&target_id) {
+            return Err(CallError::NotConnected("connection refused".into()));
+        }
         let handler = self.net.handlers.lock().get(&target_id).and_then(Weak::upgrade);
         let Some(handler) = handler.filter(|_| !self.net.is_cut([own, target_id])) else {
             return Err(CallError::Unreachable("cut off".into()));
@@ -261,7 +277,12 @@ impl Cluster {
         for index in 0..3 {
             cluster.start_member(index).await;
         }
-        cluster.leader().await;
+        // A member reports the leader from its first heartbeat on, when its log can still be empty.
+        let first = cluster.member(cluster.leader().await).status().last_index;
+        eventually("all members have the first entries", || async {
+            (0..3).all(|index| cluster.member(index).status().applied_index >= first).then_some(())
+        })
+        .await;
         cluster
     }
 
@@ -290,8 +311,17 @@ impl Cluster {
 
     /// Adds a member at a running one and starts it. Returns its index.
     pub(crate) async fn join_member(&mut self, contact: usize) -> usize {
+        self.join(contact, true).await
+    }
+
+    /// The same for a member that stays a learner.
+    pub(crate) async fn join_learner(&mut self, contact: usize) -> usize {
+        self.join(contact, false).await
+    }
+
+    async fn join(&mut self, contact: usize, promote: bool) -> usize {
         let index = self.new_slot();
-        self.member(contact).members().add("", vec![peer_url(index)], true).await.unwrap();
+        self.member(contact).members().add("", vec![peer_url(index)], promote).await.unwrap();
         self.start_member(index).await;
         index
     }

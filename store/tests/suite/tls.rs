@@ -33,11 +33,6 @@ fn make_tls(directory: &Path) -> Tls {
     }
 }
 
-/// A free port; another process may take it before it is used.
-fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
-
 // proves: ST-32
 #[tokio::test]
 async fn clients_need_a_certificate_of_the_trusted_authority() {
