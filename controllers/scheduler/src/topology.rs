@@ -35,8 +35,6 @@ impl Registry {
         // Cycles release their counts before the snapshot changes, so this does not copy.
         Arc::make_mut(&mut counts).update(snapshot);
         if counts.query.size() > KEPT_SIZE_MAX {
-            // Each spread constraint of a pod has its own copy of the node selectors, which `Counts::new` has already applied.
-            Arc::make_mut(&mut counts).query.nodes = Nodes::default();
             return counts;
         }
         self.0.push_front(Arc::clone(&counts));
@@ -62,6 +60,11 @@ pub struct Counts {
 }
 
 impl Counts {
+    #[cfg(test)]
+    pub(crate) fn nodes(&self) -> &Arc<Nodes> {
+        &self.query.nodes
+    }
+
     /// Number of the node's domain, which is less than the number of nodes.
     pub fn domain(&self, position: usize) -> Option<usize> {
         self.domains[position]

@@ -12,6 +12,7 @@ use crate::topology::{Counts, Nodes, Pods, Query, with_label_keys};
 use api_client::selector::{matches_labels, selects_all};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Values of `whenUnsatisfiable`.
@@ -167,6 +168,7 @@ impl PodTopologySpread {
         let requires_label = !uses_defaults || self.args.defaulting_type == Defaulting::List;
         let keys: Vec<String> =
             specs.clone().filter(|_| requires_label).map(|spec| spec.topology_key.clone()).collect();
+        let mut by_policies = BTreeMap::new();
         let constraint = |spec: &TopologySpreadConstraint| {
             let selector = default_selector.clone().or_else(|| spec.label_selector.clone());
             let selector = selector.map(|one| with_label_keys(one, &pod.pod, spec.match_label_keys.as_deref(), "In"));
@@ -174,7 +176,9 @@ impl PodTopologySpread {
             // kube-scheduler counts no pods for an empty selector.
             let selector = selector.filter(|selector| !selects_all(selector));
             let pods = Pods::Spread { namespace: pod.namespace().to_owned(), selector };
-            let nodes = counted_nodes(spec, pod, keys.clone());
+            let policies = Policies::of(spec);
+            let nodes = by_policies.entry(policies).or_insert_with(|| Arc::new(policies.nodes(pod, keys.clone())));
+            let nodes = Arc::clone(nodes);
             let counts = snapshot.counts(Query { nodes, ..Query::new(&spec.topology_key, pods) });
             let (skew_max, domains_min) = (spec.max_skew.into(), spec.min_domains.unwrap_or(1));
             Constraint { counts, skew_max, domains_min, matches_itself, requires_label }
@@ -183,16 +187,32 @@ impl PodTopologySpread {
     }
 }
 
-fn counted_nodes(spec: &TopologySpreadConstraint, pod: &PodInfo, keys: Vec<String>) -> Nodes {
-    let mut nodes = Nodes { keys, ..Nodes::default() };
-    if spec.node_affinity_policy.as_deref() != Some("Ignore") {
-        nodes.labels.clone_from(&pod.spec().node_selector);
-        nodes.selector = required(pod.node_affinity()).cloned();
+/// The properties of a pod that decide which nodes a constraint counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Policies {
+    honors_affinity: bool,
+    honors_taints: bool,
+}
+
+impl Policies {
+    fn of(spec: &TopologySpreadConstraint) -> Self {
+        Self {
+            honors_affinity: spec.node_affinity_policy.as_deref() != Some("Ignore"),
+            honors_taints: spec.node_taints_policy.as_deref() == Some("Honor"),
+        }
     }
-    if spec.node_taints_policy.as_deref() == Some("Honor") {
-        nodes.tolerations = Some(pod.tolerations().to_vec());
+
+    fn nodes(self, pod: &PodInfo, keys: Vec<String>) -> Nodes {
+        let mut nodes = Nodes { keys, ..Nodes::default() };
+        if self.honors_affinity {
+            nodes.labels.clone_from(&pod.spec().node_selector);
+            nodes.selector = required(pod.node_affinity()).cloned();
+        }
+        if self.honors_taints {
+            nodes.tolerations = Some(pod.tolerations().to_vec());
+        }
+        nodes
     }
-    nodes
 }
 
 impl Hard {
@@ -207,5 +227,27 @@ impl Hard {
         }
         // Domains that are missing for `minDomains` count as empty.
         Self { lowest: if domains < constraint.domains_min { [(0, None); 2] } else { lowest }, constraint }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pod;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn constraints_with_the_same_policies_share_one_copy_of_the_node_selector() {
+        let constraint = |number: usize| {
+            let policy = ["Ignore", "Honor"][number % 2];
+            json!({"topologyKey": format!("k{number}"), "whenUnsatisfiable": HARD, "nodeTaintsPolicy": policy})
+        };
+        let spec = json!({"topologySpreadConstraints": (0..100).map(constraint).collect::<Value>()});
+        let plugin = PodTopologySpread::new(Arc::new(Listers::detached()), Args::default());
+        let constraints = plugin.constraints(&pod(&format!("p select=zone:1 spec={spec}")), HARD, &Snapshot::default());
+        let copies: BTreeMap<_, _> =
+            constraints.iter().map(|one| one.counts.nodes()).map(|nodes| (Arc::as_ptr(nodes), nodes)).collect();
+        assert_eq!((constraints.len(), copies.len()), (100, 2));
+        assert_eq!(copies.values().filter(|nodes| nodes.tolerations.is_some()).count(), 1);
     }
 }

@@ -5,7 +5,7 @@ use crate::listers::Listers;
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
-use crate::topology::{Nodes, Pods, Query};
+use crate::topology::{Pods, Query};
 use api_client::Key;
 use api_client::volumes::{claims_of_pod, inline_disk};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl Plugin for VolumeRestrictions {
         }
         if !claims.is_empty() {
             let pods = Pods::UsingClaims { namespace: pod.namespace().to_owned(), claims };
-            state.claim_users = Some(snapshot.counts(Query { key: None, pods, nodes: Nodes::default() }));
+            state.claim_users = Some(snapshot.counts(Query { key: None, pods, nodes: Default::default() }));
         }
         Ok(())
     }

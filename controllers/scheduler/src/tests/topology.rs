@@ -189,10 +189,11 @@ fn large_queries_are_not_kept() {
     let counts = |size: usize| {
         let labels = Some((0..size).map(|number| (format!("wanted-{number}"), String::new())).collect());
         let pods = Pods::Spread { namespace: "a".to_owned(), selector: None };
-        bench.snapshot.counts(Query { nodes: Nodes { labels, ..Nodes::default() }, ..Query::new("zone", pods) })
+        bench
+            .snapshot
+            .counts(Query { nodes: Arc::new(Nodes { labels, ..Nodes::default() }), ..Query::new("zone", pods) })
     };
     let (small, large) = (counts(10), counts(20_000));
     assert_eq!((Arc::strong_count(&small), Arc::strong_count(&large)), (2, 1));
-    assert!(!format!("{large:?}").contains("wanted-"));
     assert_eq!((counts(0).by_domain().count(), large.by_domain().count()), (2, 0));
 }

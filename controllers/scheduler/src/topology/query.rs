@@ -16,7 +16,8 @@ pub struct Query {
     /// Label of nodes that defines the domains. Without one, the cluster is one domain.
     pub key: Option<String>,
     pub pods: Pods,
-    pub nodes: Nodes,
+    /// Shared by the spread constraints of a pod, whose node selectors can be large.
+    pub nodes: Arc<Nodes>,
 }
 
 /// The pods that count.
@@ -55,7 +56,7 @@ pub struct Nodes {
 
 impl Query {
     pub fn new(key: &str, pods: Pods) -> Self {
-        Self { key: Some(key.to_owned()), pods, nodes: Nodes::default() }
+        Self { key: Some(key.to_owned()), pods, nodes: Arc::default() }
     }
 
     /// Number of labels, requirements, values and other items, as a measure of the memory.
