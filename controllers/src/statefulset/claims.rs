@@ -11,6 +11,10 @@ use kube::{Api, Client};
 use std::fmt;
 use std::sync::Arc;
 
+/// Claims of one pod that may fail in one reconciliation; the others are tried in a later one. A set can have thousands of templates,
+/// and unlike kube-controller-manager this controller has no limit on its requests per second.
+const FAILURES_MAX: usize = 10;
+
 /// Message of a failed step, as in its event.
 #[derive(Debug)]
 pub(super) struct Failure(pub String);
@@ -48,7 +52,7 @@ impl Claims {
     /// Creates the missing claims of a pod.
     ///
     /// # Errors
-    /// A claim could not be created or is being deleted. The others were created nevertheless.
+    /// A claim could not be created or is being deleted. The others were created nevertheless, unless many have failed.
     pub(super) async fn create_missing(&self, set: &StatefulSet, pod: &Pod) -> Result<(), Failure> {
         let mut failures = Vec::new();
         for (key, template) in identity::claims(set, pod) {
@@ -65,6 +69,9 @@ impl Claims {
             };
             if existing.is_some_and(|existing| existing.metadata.deletion_timestamp.is_some()) {
                 failures.push(format!("pvc {} is being deleted", key.name));
+            }
+            if failures.len() >= FAILURES_MAX {
+                break;
             }
         }
         match failures.len() {

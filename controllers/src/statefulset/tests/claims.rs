@@ -78,3 +78,17 @@ async fn many_claims_of_a_set_with_many_labels_are_found_in_linear_time() {
     assert!(!claims.are_stale(&set, &pod("1 new")));
     claims.create_missing(&set, &pod("1 new")).await.unwrap();
 }
+
+#[tokio::test]
+async fn few_claims_are_tried_if_all_are_rejected() {
+    let templates: Vec<Value> = (0..100).map(|number| json!({"metadata": {"name": format!("d{number}")}})).collect();
+    let (set, server) = (set(json!({"volumeClaimTemplates": templates})), Server::default());
+    let context = testing::context(&server.client());
+    let claims = Claims::new(server.client(), &context.informers.claims, testing::recorder());
+    server.fail_requests(Some(403));
+    claims.create_missing(&set, &pod("1 new")).await.unwrap_err();
+    assert_eq!(server.writes().len(), 10);
+    server.fail_requests(None);
+    claims.create_missing(&set, &pod("1 new")).await.unwrap();
+    assert_eq!(server.writes().len(), 100);
+}
