@@ -3,6 +3,7 @@
 //! A process has one informer per kind ([`InformerFactory`]), which all controllers and the scheduler use: each event is
 //! decoded once, and each object is in memory once.
 
+mod decode;
 mod factory;
 mod watch;
 mod writes;

@@ -230,6 +230,47 @@ async fn an_object_that_cannot_be_decoded_does_not_stop_the_watch() {
     term.shut_down();
 }
 
+/// An event whose object is valid for kube-apiserver, but has a later time than the types of this program can hold.
+fn undecodable(type_: &str, name: &str, uid: &str, version: u64) -> Value {
+    let mut event = event(type_, name, uid, version);
+    event["object"]["metadata"]["managedFields"] = json!([{"time": "9999-12-31T23:59:59Z"}]);
+    event
+}
+
+/// The changes that an informer reports until it has seen this version.
+async fn changes_until(server: &Server, version: u64) -> Vec<String> {
+    let term = Supervisor::new();
+    let informer = Informer::start(Api::all(server.client()), WatchParams::default(), &term);
+    let log = log(&informer);
+    tokio::time::timeout(Duration::from_secs(60), seen(&informer, version)).await.unwrap();
+    term.shut_down();
+    log.lock().clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_cannot_be_decoded_keeps_its_last_state_until_it_is_deleted_or_replaced() {
+    let first = vec![event("ADDED", "x", "u", 1), event("ADDED", "y", "u", 2), event("ADDED", "z", "u", 3)];
+    let second = vec![
+        undecodable("ADDED", "x", "u", 6),
+        undecodable("ADDED", "y", "v", 7),
+        undecodable("ADDED", "z", "u", 8),
+        end_of_list(9),
+        undecodable("DELETED", "z", "u", 10),
+        undecodable("MODIFIED", "x", "u", 11),
+    ];
+    let server = Server::new([[first, vec![end_of_list(5), gone()]].concat(), second]);
+    assert_eq!(changes_until(&server, 11).await[3..], ["y u deleted", "z u deleted"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_cannot_be_decoded_does_not_fail_its_list() {
+    let mut rejection = gone();
+    rejection["object"]["code"] = json!(422);
+    let items = [undecodable("", "x", "u", 2), event("", "y", "u", 3)].map(|event| event["object"].clone());
+    let server = Server::new([vec![rejection], vec![json!({"metadata": {"resourceVersion": "5"}, "items": items})]]);
+    assert_eq!(changes_until(&server, 5).await, ["y u added"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn objects_are_listed_if_the_server_cannot_send_initial_events() {
     for code in [422, 500] {

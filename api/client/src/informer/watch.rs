@@ -1,10 +1,15 @@
 //! Lists and watches the objects of a kind, and resumes the watch after interruptions (client-go: `Reflector`).
 
+use super::decode::{self, Decoded};
 use super::{Shared, version};
 use crate::{Cached, Key};
-use futures::{StreamExt, pin_mut};
+use futures::{AsyncBufReadExt, StreamExt, pin_mut};
+use http::HeaderValue;
+use http::header::ACCEPT_ENCODING;
 use kube::api::{ListParams, WatchEvent, WatchParams};
-use kube::{Api, Error};
+use kube::core::{ObjectList, Request};
+use kube::{Api, Client, Error};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +27,8 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// A watch that several tasks share: one of them runs it, and when that task ends, the next one continues.
 pub(super) struct Watch<K> {
-    api: Api<K>,
+    client: Client,
+    request: Request,
     params: WatchParams,
     pub(super) shared: Arc<Shared<K>>,
     /// The resourceVersion after which the watch continues; `None` if the objects must be listed. Locked by the task that
@@ -32,7 +38,8 @@ pub(super) struct Watch<K> {
 
 impl<K: Cached> Watch<K> {
     pub(super) fn new(api: Api<K>, params: WatchParams) -> Self {
-        Self { api, params, shared: Arc::default(), position: tokio::sync::Mutex::default() }
+        let (request, client) = (Request::new(api.resource_url()), Client::from(api));
+        Self { client, request, params, shared: Arc::default(), position: tokio::sync::Mutex::default() }
     }
 
     /// Runs the watch as soon as no other task does. Never returns.
@@ -75,12 +82,12 @@ impl<K: Cached> Watch<K> {
         let mut params = ListParams { label_selector, field_selector, ..ListParams::default() }.limit(PAGE_OBJECTS);
         let mut listed = BTreeSet::new();
         loop {
-            let page =
-                timeout(IDLE_MAX, self.api.list(&params)).await.map_err(|error| Error::Service(error.into()))??;
-            for mut object in page.items {
-                object.trim();
-                listed.insert(Key::of(&object));
-                self.shared.apply(object, None);
+            let request =
+                if K::metadata_api() { self.request.list_metadata(&params) } else { self.request.list(&params) };
+            let page = self.client.request::<ObjectList<Value>>(request.map_err(Error::BuildRequest)?);
+            let page = timeout(IDLE_MAX, page).await.map_err(|error| Error::Service(error.into()))??;
+            for item in page.items {
+                self.apply_listed(decode::object(&item.to_string())?, &mut listed);
             }
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
@@ -99,25 +106,30 @@ impl<K: Cached> Watch<K> {
         let params = WatchParams { send_initial_events: position.is_none(), ..self.params.clone() };
         // An empty version requests the current state. A new leader must see all writes of the previous one.
         let start = position.map(|version| version.to_string()).unwrap_or_default();
-        let events = self.api.watch(&params, &start).await?;
-        pin_mut!(events);
-        while let Ok(Some(event)) = timeout(IDLE_MAX, events.next()).await {
-            let version = match event {
-                Ok(WatchEvent::Added(mut object) | WatchEvent::Modified(mut object)) => {
-                    object.trim();
+        let request = match K::metadata_api() {
+            true => self.request.watch_metadata(&params, &start),
+            false => self.request.watch(&params, &start),
+        };
+        let mut request = request.map_err(Error::BuildRequest)?;
+        // kube decompresses only the first event of a watch.
+        request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        let lines = self.client.request_stream(request).await?.lines();
+        pin_mut!(lines);
+        while let Ok(Some(line)) = timeout(IDLE_MAX, lines.next()).await {
+            let version = match decode::event(&line.map_err(Error::ReadEvents)?) {
+                Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
                     if let Some(listed) = &mut listed {
-                        // Initial events are not ordered by version.
-                        listed.insert(Key::of(&object));
-                        self.shared.apply(object, None);
+                        self.apply_listed(object, listed);
                         continue;
                     }
-                    let version = version(&object);
-                    self.shared.apply(object, version);
+                    let version = version_of(&object);
+                    self.apply(object, version);
                     version
                 }
                 Ok(WatchEvent::Deleted(object)) => {
-                    self.shared.delete(&Key::of(&object), version(&object));
-                    version(&object)
+                    let version = version_of(&object);
+                    self.shared.delete(&key_of(&object), version);
+                    version
                 }
                 Ok(WatchEvent::Bookmark(bookmark)) => {
                     if bookmark.metadata.annotations.contains_key(INITIAL_EVENTS_END)
@@ -131,10 +143,8 @@ impl<K: Cached> Watch<K> {
                     }
                     version
                 }
-                Ok(WatchEvent::Error(status)) => return Err(Error::Api(status)),
-                // kube reports an event that it cannot decode as an empty `Status`.
-                Err(Error::Api(status)) if status.code != 0 => return Err(Error::Api(status)),
-                // An object that cannot be decoded is skipped, since it would fail again. After other errors the stream ends.
+                Ok(WatchEvent::Error(status)) | Err(Error::Api(status)) => return Err(Error::Api(status)),
+                // A line that is no event is skipped, since it would fail again. The last line can also be incomplete.
                 Err(error) => {
                     tracing::warn!(kind = std::any::type_name::<K>(), %error, "failed to read an event of a watch");
                     continue;
@@ -146,4 +156,32 @@ impl<K: Cached> Watch<K> {
         }
         Ok(())
     }
+
+    /// Applies an item of a list or an initial event. These are not ordered by version.
+    fn apply_listed(&self, object: Decoded<K>, listed: &mut BTreeSet<Key>) {
+        listed.insert(key_of(&object));
+        self.apply(object, None);
+    }
+
+    /// An object that cannot be decoded keeps its last known state: controllers would otherwise take it for deleted.
+    fn apply(&self, object: Decoded<K>, seen: Option<u64>) {
+        match object {
+            Ok(mut object) => {
+                object.trim();
+                self.shared.apply(object, seen);
+            }
+            Err(identity) => match self.shared.index.get(&identity.key()) {
+                Some(replaced) if replaced.meta().uid != identity.uid => self.shared.delete(&identity.key(), seen),
+                _ => self.shared.advance(seen),
+            },
+        }
+    }
+}
+
+fn key_of<K: Cached>(object: &Decoded<K>) -> Key {
+    object.as_ref().map_or_else(decode::Identity::key, Key::of)
+}
+
+fn version_of<K: Cached>(object: &Decoded<K>) -> Option<u64> {
+    object.as_ref().map_or_else(|identity| identity.resource_version.parse().ok(), version)
 }
