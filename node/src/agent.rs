@@ -3,6 +3,7 @@
 //! A task that panics is restarted ([`crate::tasks`]). The heartbeat and the watch of pods never wait for the container
 //! runtime.
 
+mod decoded;
 mod managers;
 mod orphans;
 mod statics;
@@ -25,6 +26,7 @@ use crate::static_pods::{self, is_static, mirror};
 use crate::stats::Samples;
 use crate::tasks::{keep_running, spawn};
 use daemon::{OnError, Supervisor, TaskKind};
+use decoded::Decoded;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, pin_mut};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -212,7 +214,7 @@ struct Pods {
     /// By pod UID.
     workers: BTreeMap<String, Handle>,
     /// The pods in the initial list of the watch, while the list arrives.
-    listed: Vec<Pod>,
+    listed: Vec<Decoded>,
     /// `None` for simulated nodes, whose pods end with the agent.
     orphans: Option<Orphans>,
     statics: Statics,
@@ -246,7 +248,7 @@ impl Pods {
         let mut unknown_node = self.node.clone();
         let fields = format!("spec.nodeName={}", self.shared.options.node_name);
         let config = watcher::Config::default().fields(&fields);
-        let stream = watcher(Api::<Pod>::all(self.shared.client.clone()), config).default_backoff();
+        let stream = watcher(Api::<Decoded>::all(self.shared.client.clone()), config).default_backoff();
         pin_mut!(stream);
         let mut changes = self.shared.runtime.changes();
         loop {
@@ -267,14 +269,16 @@ impl Pods {
         }
     }
 
-    fn event(&mut self, event: watcher::Event<Pod>) {
+    fn event(&mut self, event: watcher::Event<Decoded>) {
         match event {
             watcher::Event::Init => self.listed.clear(),
             watcher::Event::InitApply(pod) => self.listed.push(pod),
             watcher::Event::InitDone => {
-                let mut listed = std::mem::take(&mut self.listed);
-                let uids: BTreeSet<&str> = listed.iter().map(uid).collect();
+                let listed = std::mem::take(&mut self.listed);
+                let uids: BTreeSet<&str> = listed.iter().map(|one| uid(&one.pod)).collect();
                 self.forget(|uid, handle| !uids.contains(uid) && !is_static(&handle.pod.borrow()));
+                let mut listed: Vec<Pod> =
+                    listed.into_iter().filter(|one| one.is_complete).map(|one| one.pod).collect();
                 let mirrors = listed.extract_if(.., |pod| mirror::original(pod).is_some()).map(Arc::new).collect();
                 self.change_mirrors(|all| *all = mirrors);
                 // A new pod is admitted only beside the older ones, as by the kubelet. The list is in order of names.
@@ -282,12 +286,15 @@ impl Pods {
                 listed.into_iter().for_each(|pod| self.apply(pod));
                 self.orphans.iter().for_each(Orphans::find);
             }
-            watcher::Event::Apply(pod) if mirror::original(&pod).is_some() => self.change_mirrors(|all| {
-                all.retain(|other| uid(other) != uid(&pod));
-                all.push(Arc::new(pod));
-            }),
-            watcher::Event::Apply(pod) => self.apply(pod),
-            watcher::Event::Delete(pod) => {
+            watcher::Event::Apply(Decoded { is_complete: false, .. }) => {}
+            watcher::Event::Apply(Decoded { pod, .. }) if mirror::original(&pod).is_some() => {
+                self.change_mirrors(|all| {
+                    all.retain(|other| uid(other) != uid(&pod));
+                    all.push(Arc::new(pod));
+                })
+            }
+            watcher::Event::Apply(Decoded { pod, .. }) => self.apply(pod),
+            watcher::Event::Delete(Decoded { pod, .. }) => {
                 self.change_mirrors(|all| all.retain(|other| uid(other) != uid(&pod)));
                 self.forget(|other, _| other == uid(&pod));
             }

@@ -437,6 +437,21 @@ async fn a_private_image_is_not_available_to_other_namespaces() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_that_cannot_be_decoded_does_not_keep_others_from_running() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    let [mut broken, mut managed] = ["broken", "managed"].map(pod);
+    // Valid for kube-apiserver, but later than the types of this program can hold.
+    let end = "9999-12-31T23:59:59Z";
+    broken["status"]["startTime"] = json!(end);
+    managed["metadata"]["managedFields"] = json!([{"time": end}]);
+    let (api, supervisor) = (FakeApi::new([("pods", broken), ("pods", managed)]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| has_container(&runtime, 0)).await;
+    assert_eq!(runtime.inner.list_containers(Some("managed")).await.unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_start_that_a_crash_of_the_agent_has_interrupted_is_repeated() {
     let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
     pod["spec"]["restartPolicy"] = json!("Never");
