@@ -3,62 +3,149 @@
 //! An image that was pulled with credentials is for the namespaces that have pulled it: users who can create a pod there can use
 //! all of its Secrets. Images that were pulled without credentials, or that the agent has not pulled, are for all.
 //!
+//! The runtime has an image before its pull is recorded, and the agent can crash or the pod be deleted in between. Therefore a pull
+//! with credentials first writes its intent. An image whose pull was not recorded is for no namespace, until it is pulled again.
+//!
 //! ```text
 //! ROOT/pulled-images/HASH_OF_IMAGE_ID/NAMESPACE       an empty file; `*` stands for all namespaces
+//! ROOT/pulled-images/intents/NUMBER                   an `Intent` as JSON
 //! ```
 
+use crate::tasks::blocking;
+use node_cri::Runtime;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const FOLDER: &str = "pulled-images";
+const INTENTS: &str = "intents";
 const ALL: &str = "*";
+/// Time in which the runtime may still complete a pull that was abandoned.
+const LATE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct PulledImages {
     folder: PathBuf,
-    pulls: Mutex<Vec<Weak<BTreeSet<String>>>>,
+    intents: Mutex<Vec<Arc<Intent>>>,
 }
 
-/// A pull in progress, with the IDs of the images that the node had before it.
-pub(crate) struct Pull(Arc<BTreeSet<String>>);
+/// A pull with credentials whose result is not recorded yet.
+#[derive(Deserialize, Serialize)]
+struct Intent {
+    /// Name of its file.
+    number: u64,
+    image: String,
+    /// IDs of the images that the node had before the pull.
+    before: BTreeSet<String>,
+    #[serde(skip)]
+    abandoned_at: OnceLock<Instant>,
+}
+
+/// A pull in progress. It is abandoned if it is dropped without [`PulledImages::finish`].
+pub(crate) struct Pull(Arc<Intent>);
+
+impl Drop for Pull {
+    fn drop(&mut self) {
+        self.0.abandoned_at.get_or_init(Instant::now);
+    }
+}
 
 impl PulledImages {
+    /// Reads the intents of an earlier run of the agent.
     pub(super) fn new(root: &Path) -> Self {
-        Self { folder: root.join(FOLDER), pulls: Mutex::default() }
+        let folder = root.join(FOLDER);
+        // If a file is incomplete, its pull has not begun.
+        let read = |file: fs::DirEntry| serde_json::from_slice::<Intent>(&fs::read(file.path()).ok()?).ok();
+        let intents = fs::read_dir(folder.join(INTENTS)).into_iter().flatten().flatten().filter_map(read);
+        let intents = intents.map(|intent| Arc::new(Intent { abandoned_at: Instant::now().into(), ..intent }));
+        Self { folder, intents: Mutex::new(intents.collect()) }
     }
 
     pub(crate) fn may_use(&self, image_id: &str, namespace: &str) -> bool {
-        // The runtime lists an image before its pull is recorded.
-        let may_be_new = self.pulls.lock().iter().filter_map(Weak::upgrade).any(|before| !before.contains(image_id));
+        let may_be_new = self.intents.lock().iter().any(|intent| !intent.before.contains(image_id));
         let folder = self.folder_of(image_id);
         if folder.exists() { [namespace, ALL].iter().any(|name| folder.join(name).exists()) } else { !may_be_new }
     }
 
-    pub(crate) fn begin(&self, image_ids: BTreeSet<String>) -> Pull {
-        let (pull, mut pulls) = (Pull(Arc::new(image_ids)), self.pulls.lock());
-        pulls.retain(|other| other.strong_count() > 0);
-        pulls.push(Arc::downgrade(&pull.0));
-        pull
+    /// Writes the intent of a pull with credentials. `before` has the IDs of the present images.
+    pub(crate) async fn begin(&self, image: &str, before: BTreeSet<String>) -> io::Result<Pull> {
+        let pull = {
+            let mut intents = self.intents.lock();
+            let number = intents.iter().map(|other| other.number + 1).max().unwrap_or(0);
+            let intent = Arc::new(Intent { number, image: image.to_owned(), before, abandoned_at: OnceLock::new() });
+            intents.push(Arc::clone(&intent));
+            Pull(intent)
+        };
+        let (folder, path, json) = (self.folder.join(INTENTS), self.file_of(&pull.0), serde_json::to_vec(&*pull.0)?);
+        let write = move || {
+            fs::create_dir_all(&folder)?;
+            let mut file = File::create(path)?;
+            file.write_all(&json)?;
+            file.sync_all()?;
+            File::open(folder)?.sync_all()
+        };
+        blocking(write).await.map(|()| pull)
     }
 
-    /// Records a successful pull. `namespace` is that of its credentials, if it had any.
-    pub(crate) fn record(&self, pull: Pull, image_id: &str, namespace: Option<&str>) -> io::Result<()> {
-        let folder = self.folder_of(image_id);
-        // A pull does not take an imported image away from other namespaces.
-        if pull.0.contains(image_id) && !folder.exists() {
-            return Ok(());
+    /// Records the result of a pull with credentials: the image that now has its name, and its namespace if it has succeeded.
+    pub(crate) fn finish(&self, pull: Pull, image_id: Option<&str>, namespace: Option<&str>) -> io::Result<()> {
+        self.close(&pull.0, image_id, namespace)
+    }
+
+    /// Records a successful pull without credentials.
+    pub(crate) fn record_public(&self, image_id: &str) -> io::Result<()> {
+        self.record(image_id, Some(ALL))
+    }
+
+    /// Records the images of abandoned pulls, and removes their intents.
+    pub(crate) async fn settle(&self, runtime: &dyn Runtime) -> io::Result<()> {
+        let intents = self.intents.lock().clone();
+        for intent in intents {
+            let Some(abandoned_at) = intent.abandoned_at.get() else { continue };
+            let is_over = abandoned_at.elapsed() >= LATE_MAX;
+            // After an error the intent stays, and is settled by a later call.
+            let Ok(found) = runtime.image_status(&intent.image).await else { continue };
+            let new = found.map(|image| image.id).filter(|id| !intent.before.contains(id));
+            if new.is_some() || is_over {
+                self.close(&intent, new.as_deref(), None)?;
+            }
         }
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(namespace.unwrap_or(ALL)), "")
+        Ok(())
     }
 
     pub(crate) fn forget(&self, image_id: &str) {
         // Fails for an image without a record.
         let _ = fs::remove_dir_all(self.folder_of(image_id));
+    }
+
+    fn close(&self, intent: &Arc<Intent>, image_id: Option<&str>, namespace: Option<&str>) -> io::Result<()> {
+        // A pull does not take an imported image away from other namespaces.
+        if let Some(id) = image_id.filter(|id| !intent.before.contains(*id) || self.folder_of(id).exists()) {
+            self.record(id, namespace)?;
+        }
+        let mut intents = self.intents.lock();
+        if let Some(position) = intents.iter().position(|other| Arc::ptr_eq(other, intent)) {
+            intents.swap_remove(position);
+            // A file that is left is settled after the next start.
+            let _ = fs::remove_file(self.file_of(intent));
+        }
+        Ok(())
+    }
+
+    fn record(&self, image_id: &str, namespace: Option<&str>) -> io::Result<()> {
+        let folder = self.folder_of(image_id);
+        fs::create_dir_all(&folder)?;
+        namespace.map_or(Ok(()), |namespace| fs::write(folder.join(namespace), ""))
+    }
+
+    fn file_of(&self, intent: &Intent) -> PathBuf {
+        self.folder.join(INTENTS).join(intent.number.to_string())
     }
 
     fn folder_of(&self, image_id: &str) -> PathBuf {
@@ -69,18 +156,41 @@ impl PulledImages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use node_cri::fake::{FakeRuntime, Options};
 
-    #[test]
-    fn imported_and_public_images_are_for_all_namespaces() {
+    #[tokio::test]
+    async fn imported_and_public_images_are_for_all_namespaces() {
         let root = tempfile::tempdir().unwrap();
         let images = PulledImages::new(root.path());
-        let begin = || images.begin(["imported".to_owned()].into());
-        let pull = begin();
+        let begin = || images.begin("web", ["imported".to_owned()].into());
+        let pull = begin().await.unwrap();
         assert!(images.may_use("imported", "b") && !images.may_use("new", "b"));
-        images.record(pull, "new", Some("a")).unwrap();
-        images.record(begin(), "imported", Some("a")).unwrap();
+        images.finish(pull, Some("new"), Some("a")).unwrap();
+        images.finish(begin().await.unwrap(), Some("imported"), Some("a")).unwrap();
         assert!(images.may_use("imported", "b") && images.may_use("new", "a") && !images.may_use("new", "b"));
-        images.record(begin(), "new", None).unwrap();
+        images.record_public("new").unwrap();
         assert!(images.may_use("new", "b"));
+        assert!(PulledImages::new(root.path()).may_use("imported later", "b"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_image_of_an_abandoned_pull_is_for_no_namespace() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FakeRuntime::new(Options::default()));
+        let images = PulledImages::new(root.path());
+        let imported = runtime.pull_image("imported", None).await.unwrap();
+        for image in ["imported", "late", "never"] {
+            drop(images.begin(image, [imported.clone()].into()).await.unwrap());
+        }
+        images.settle(&runtime).await.unwrap();
+        let late = runtime.pull_image("late", None).await.unwrap();
+        assert!(!images.may_use(&late, "a"));
+        tokio::time::advance(LATE_MAX).await;
+        images.settle(&runtime).await.unwrap();
+        for images in [images, PulledImages::new(root.path())] {
+            assert_eq!(
+                [late.as_str(), &imported, "imported later"].map(|id| images.may_use(id, "a")),
+                [false, true, true]
+            );
+        }
     }
 }

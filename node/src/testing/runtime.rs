@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use node_cri::fake::{FakeRuntime, Options};
 use node_cri::*;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,12 @@ pub(crate) enum Fault {
 pub(crate) struct FaultyRuntime {
     pub(crate) inner: FakeRuntime,
     faults: Arc<Mutex<HashMap<&'static str, Fault>>>,
+    called: Arc<Mutex<HashSet<&'static str>>>,
 }
 
 impl FaultyRuntime {
     pub(crate) fn new() -> Self {
-        Self { inner: FakeRuntime::new(Options::default()), faults: Arc::default() }
+        Self { inner: FakeRuntime::new(Options::default()), faults: Arc::default(), called: Arc::default() }
     }
 
     /// Injects a fault into the call of this name, or into all calls for `*`.
@@ -39,7 +40,12 @@ impl FaultyRuntime {
         self.faults.lock().insert(call, fault);
     }
 
+    pub(crate) fn was_called(&self, call: &str) -> bool {
+        self.called.lock().contains(call)
+    }
+
     async fn before(&self, call: &'static str) -> Result<()> {
+        self.called.lock().insert(call);
         let fault = {
             let mut faults = self.faults.lock();
             let found = [call, "*"].into_iter().find_map(|call| faults.get(call).map(|fault| (call, *fault)));

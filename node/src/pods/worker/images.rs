@@ -62,6 +62,9 @@ impl Worker {
             recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
             return Ok(self.waits_for_image(pod, name, "InvalidImageName", message));
         }
+        if let Some(setup) = &self.shared.setup {
+            setup.pulled.settle(self.shared.runtime.as_ref()).await?;
+        }
         let present = match self.shared.runtime.image_status(image).await {
             Ok(found) => found.is_some_and(|found| self.may_use(pod, &found.id)),
             Err(error) => {
@@ -137,21 +140,30 @@ impl Worker {
         let tries = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
         let runtime = &self.shared.runtime;
         let mut pull = None;
-        if let Some(setup) = &self.shared.setup {
+        if let Some(setup) = self.shared.setup.as_ref().filter(|_| !credentials.is_empty()) {
             let present = runtime.list_images().await?.into_iter().map(|image| image.id).collect();
-            pull = Some((&setup.pulled, setup.pulled.begin(present)));
+            pull = Some(setup.pulled.begin(image, present).await?);
         }
-        let mut errors = Vec::new();
+        let (mut errors, mut is_pulled) = (Vec::new(), false);
         for one in tries {
-            if let Err(error) = runtime.pull_image(image, one).await {
-                errors.push(pull_error_message(&error.message).to_owned());
-                continue;
+            match runtime.pull_image(image, one).await {
+                Err(error) => errors.push(pull_error_message(&error.message).to_owned()),
+                Ok(_) => {
+                    is_pulled = true;
+                    break;
+                }
             }
-            if let Some((pulled, pull)) = pull
-                && let Some(found) = runtime.image_status(image).await?
-            {
-                pulled.record(pull, &found.id, one.and(pod.metadata.namespace.as_deref()))?;
+        }
+        // The runtime can have the image also after an error.
+        if let Some(setup) = self.shared.setup.as_ref().filter(|_| is_pulled || pull.is_some()) {
+            let id = runtime.image_status(image).await?.map(|found| found.id);
+            let namespace = pod.metadata.namespace.as_deref().filter(|_| is_pulled);
+            match pull {
+                Some(pull) => setup.pulled.finish(pull, id.as_deref(), namespace)?,
+                None => id.iter().try_for_each(|id| setup.pulled.record_public(id))?,
             }
+        }
+        if is_pulled {
             return Ok(Ok(()));
         }
         errors.dedup();
