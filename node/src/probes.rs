@@ -100,7 +100,7 @@ impl Probes {
         let is_leaving = pod.metadata.deletion_timestamp.is_some();
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
             let Some(current) = observed.current(&container.name) else { continue };
-            if current.state != ContainerState::Running || is_leaving {
+            if current.state != ContainerState::Running {
                 continue;
             }
             alive.insert(current.id.clone());
@@ -117,7 +117,7 @@ impl Probes {
                 unready.insert(name.clone());
             }
             for (kind, text) in [(ProbeKind::Startup, "startup"), (ProbeKind::Liveness, "liveness")] {
-                if result(kind) == Some(false) {
+                if result(kind) == Some(false) && !is_leaving {
                     let own = kind.of(container).and_then(|probe| probe.termination_grace_period_seconds);
                     let failed = Failed { text: format!("failed {text} probe"), grace_seconds: own };
                     health.failed.insert(name.clone(), failed);
@@ -126,6 +126,11 @@ impl Probes {
             for kind in ProbeKind::ALL {
                 let Some(probe) = kind.of(container).cloned() else { continue };
                 let key = (current.id.clone(), kind);
+                // A pod that is being deleted only has readiness probes, as in the kubelet.
+                if is_leaving && kind != ProbeKind::Readiness {
+                    self.tasks.remove(&key).iter().for_each(AbortHandle::abort);
+                    continue;
+                }
                 // Readiness and liveness wait for the startup probe, which ends with its first success.
                 if self.tasks.contains_key(&key) || has_started == (kind == ProbeKind::Startup) {
                     continue;
@@ -157,6 +162,11 @@ impl Probes {
         });
         self.results.lock().retain(|(id, _), _| alive.contains(id));
         self.known = alive;
+    }
+
+    /// The current result of a container's readiness probe; `None` if there is none.
+    pub fn readiness(&self, container_id: &str) -> Option<bool> {
+        self.results.lock().get(&(container_id.to_owned(), ProbeKind::Readiness)).copied().flatten()
     }
 
     /// Restores the probe results of a running container from its status after a restart of the agent: it stays ready, and

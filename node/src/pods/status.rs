@@ -245,7 +245,6 @@ impl StatusBuilder<'_> {
         current.state == ContainerState::Running
             && !self.context.unready.contains(name)
             && !self.health.starting.contains(name)
-            && self.pod.metadata.deletion_timestamp.is_none()
     }
 
     /// Reason of a waiting container if no other one is known.

@@ -4,6 +4,7 @@
 mod environments;
 mod image_volumes;
 mod images;
+mod readiness;
 mod resizing;
 mod starting;
 mod stopping;
@@ -32,6 +33,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
+use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -393,9 +395,13 @@ impl Worker {
         }
         self.backing_off.clone_from(&plan.backing_off);
         let status = status::status(pod, observed, plan, &self.health, &self.context, now);
+        self.write_status(pod, &status).await
+    }
+
+    async fn write_status(&self, pod: &Pod, status: &Value) -> Result<(), Failure> {
         let patch = match is_static(pod) {
-            true => self.shared.roster.set_status(uid(pod), &status).and_then(|mirror| status::patch(&mirror, &status)),
-            false => status::patch(pod, &status),
+            true => self.shared.roster.set_status(uid(pod), status).and_then(|mirror| status::patch(&mirror, status)),
+            false => status::patch(pod, status),
         };
         let Some(patch) = patch else { return Ok(()) };
         let name = pod.metadata.name.as_deref().unwrap_or_default();

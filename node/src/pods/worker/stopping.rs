@@ -40,17 +40,25 @@ impl Worker {
             .iter()
             .zip(first)
             .map(|((one, grace), is_first)| self.stop_one(pod, observed, one, *grace, is_first, &order));
-        tokio::select! {
-            // If one fails, the hooks and grace periods of the others continue.
-            stopped = futures::future::join_all(stops) => stopped.into_iter().collect::<Result<(), Error>>()?,
-            () = outdated(&mut changes, longest, runs_others) => {
-                if runs_others {
-                    // All containers are stopped together now, each with its hook.
-                    for (one, _) in stopping {
-                        self.stopping.remove(&one.id);
-                    }
+        let stopped = CancellationToken::new();
+        let stop_all = async {
+            let _ends_reports = stopped.drop_guard_ref();
+            tokio::select! {
+                // If one fails, the hooks and grace periods of the others continue.
+                results = futures::future::join_all(stops) => Some(results),
+                () = outdated(&mut changes, longest, runs_others) => None,
+            }
+        };
+        let (results, ()) = tokio::join!(stop_all, self.report_readiness(pod, observed, &stopped));
+        match results {
+            Some(results) => results.into_iter().collect::<Result<(), Error>>()?,
+            // All containers are stopped together now, each with its hook.
+            None if runs_others => {
+                for (one, _) in stopping {
+                    self.stopping.remove(&one.id);
                 }
             }
+            None => {}
         }
         Ok(true)
     }

@@ -1,0 +1,62 @@
+//! Reports the readiness of a pod while its containers are stopped, which can take its whole grace period.
+//!
+//! Services use terminating pods only while they are ready, so a container can end its traffic by failing its probe.
+
+use super::{RETRY, Worker};
+use crate::pods::observed::Observed;
+use crate::pods::plan::Plan;
+use crate::pods::status;
+use crate::static_pods::is_static;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use tokio_util::sync::CancellationToken;
+
+/// Fields of the status that show readiness. The others, such as the phase, change when the containers have stopped.
+const FIELDS: [&str; 3] = ["conditions", "containerStatuses", "initContainerStatuses"];
+
+impl Worker {
+    /// Reports the results of readiness probes until `stopped` is cancelled. A request that was sent is awaited, so that it cannot
+    /// overwrite a later status.
+    pub(super) async fn report_readiness(&self, pod: &Pod, observed: &Observed, stopped: &CancellationToken) {
+        if pod.metadata.deletion_timestamp.is_none() || is_static(pod) || self.shared.setup.is_none() {
+            return;
+        }
+        let mut changes = self.pod.clone();
+        while !stopped.is_cancelled() {
+            let status = changes.borrow_and_update().status.clone();
+            let has_failed = !self.report_if_changed(&Pod { status, ..pod.clone() }, observed).await;
+            tokio::select! {
+                () = stopped.cancelled() => {}
+                () = self.wake.notified() => {}
+                Ok(()) = changes.changed() => {}
+                () = tokio::time::sleep(RETRY), if has_failed => {}
+            }
+        }
+    }
+
+    /// Writes the status if it differs from the result of a probe. Returns false if that has failed.
+    async fn report_if_changed(&self, pod: &Pod, observed: &Observed) -> bool {
+        let (mut context, mut is_changed) = (self.context.clone(), false);
+        let reported =
+            pod.status.iter().flat_map(|all| all.container_statuses.iter().chain(&all.init_container_statuses));
+        for one in reported.flatten() {
+            let result = observed.current(&one.name).and_then(|current| self.probes.readiness(&current.id));
+            let Some(is_ready) = result else { continue };
+            is_changed |= is_ready != one.ready;
+            match is_ready {
+                true => context.unready.remove(&one.name),
+                false => context.unready.insert(one.name.clone()),
+            };
+        }
+        if !is_changed {
+            return true;
+        }
+        let mut status = status::status(pod, observed, &Plan::default(), &self.health, &context, Timestamp::now());
+        if let Some(fields) = status.as_object_mut() {
+            fields.retain(|key, _| FIELDS.contains(&key.as_str()));
+        }
+        let written = self.write_status(pod, &status).await;
+        let name = pod.metadata.name.as_deref();
+        written.inspect_err(|error| tracing::debug!(pod = name, %error, "failed to report readiness; retrying")).is_ok()
+    }
+}
