@@ -29,6 +29,12 @@ pub(crate) fn one() -> Result<Runtime> {
     start(&mut Builder::new_multi_thread())
 }
 
+/// A runtime for the Leases of leaders. Its tasks do not wait behind those of requests and controllers, of which an overloaded
+/// server has more than it can run before a Lease ends. Consensus must not run them, since a renewal passes admission.
+pub(crate) fn elections() -> Result<Runtime> {
+    start(Builder::new_multi_thread().worker_threads(1).thread_name("elections"))
+}
+
 fn start(builder: &mut Builder) -> Result<Runtime> {
     builder.enable_all().build().context("cannot start the runtime")
 }

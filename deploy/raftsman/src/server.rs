@@ -7,6 +7,7 @@ pub(crate) mod authorities;
 mod certificates;
 pub(crate) mod clients;
 mod control;
+mod elections;
 mod encryption;
 pub(crate) mod etcd;
 mod expiry;
@@ -26,7 +27,7 @@ mod volumes;
 use crate::config::{Config, Settings};
 use crate::join::server::Admission;
 use crate::pki::Pki;
-use crate::runtimes::Runtimes;
+use crate::runtimes::{self, Runtimes};
 use crate::{backup, files, join, kubeconfig, member, open_files, reencrypt, restore};
 use anyhow::{Result, ensure};
 use api::server::Handle;
@@ -72,7 +73,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     }
     open_files::raise_limit();
     let runtimes = Runtimes::start()?;
-    runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle())))
+    let elections = runtimes::elections()?;
+    runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), elections.handle())))
 }
 
 /// Reads the configuration file. An interrupted restore of the directory that it is in is completed first, since the file is moved
@@ -111,7 +113,7 @@ async fn run_clients(
     stages: &Stages,
 ) -> Result<()> {
     pod_range::assign(config, api).await;
-    control::start(config, pki, root_ca, api, &stages.clients).await?;
+    control::start(config, pki, root_ca, api, stages).await?;
     nodes::start(config, pki, api, &stages.clients).await?;
     tracing::info!(kubeconfig = %kubeconfig::path(&config.data_dir).display(), "ready");
     systemd::report_ready();

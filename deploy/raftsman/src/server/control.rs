@@ -1,31 +1,25 @@
 //! Controllers and scheduler: each runs on the server that holds its lease, and writes only while it does.
 
-use super::{clients, virtual_address};
+use super::elections::Elections;
+use super::{Stages, clients, virtual_address};
 use crate::config::{Component, Config};
 use crate::pki::Pki;
 use anyhow::{Context as _, Result};
 use api::auth::authority::Authority;
 use api::auth::keys::SigningKey;
 use api::server::Handle;
-use api_client::leader::{self, Election, Fence, Term};
+use api_client::leader::Fence;
 use api_client::{InformerFactory, Recorder};
 use controllers::certificates::Order;
 use controllers::{Context, Informers, Options};
-use daemon::{OnError, Supervisor, TaskKind};
-use k8s_openapi::api::coordination::v1::Lease;
-use kube::{Api, Client};
-use std::convert::Infallible;
-use std::future::Future;
+use daemon::Supervisor;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Components with a role in the bootstrap RBAC policy.
-const CONTROLLER_MANAGER: &str = "kube-controller-manager";
+pub(super) const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
-const CANDIDATE: TaskKind = TaskKind { name: "leader election", on_error: OnError::ShutDown };
-/// How long the tasks of a lost term may take to end before the next term may begin.
-const TERM_END_MAX: Duration = Duration::from_secs(5);
 /// Default of kube-controller-manager's `--node-monitor-grace-period`.
 const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
@@ -35,7 +29,7 @@ pub(super) async fn start(
     pki: &Pki,
     root_ca_pem: watch::Receiver<String>,
     api: &Handle,
-    supervisor: &Supervisor,
+    stages: &Stages,
 ) -> Result<()> {
     let key = SigningKey::from_pem(pki.service_account_key()?.as_bytes())?;
     let authority = pki.clone();
@@ -48,30 +42,31 @@ pub(super) async fn start(
         service_ranges: vec![config.service_cidr],
         node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
     });
+    let handle = api.clone();
     // Leases are written without a fence, because renewing them opens it.
-    let manager = clients::component(api, CONTROLLER_MANAGER, &Fence::open());
+    let connect = move |component| clients::component(&handle, component, &Fence::open());
+    let elections = Elections::new(identity(config), connect, &stages.candidates);
     if let Some(address) = config.virtual_address {
         let own = config.advertise_address;
-        compete(&manager, virtual_address::LEASE, &identity(config), supervisor, move |term, fence| async move {
+        elections.compete(CONTROLLER_MANAGER, virtual_address::LEASE, move |term, fence| async move {
             virtual_address::hold(address, own, &term, fence);
         });
     }
     // Controllers and scheduler share informers, which read as the controller manager, as in kube-controller-manager.
-    let informers = InformerFactory::new(manager.clone());
+    let informers = InformerFactory::new(clients::component(api, CONTROLLER_MANAGER, &Fence::open()));
     let (handle, shared) = (api.clone(), informers.clone());
     if !config.disabled.contains(&Component::Controllers) {
-        compete(&manager, "kube-controller-manager", &identity(config), supervisor, move |term, fence| {
+        elections.compete(CONTROLLER_MANAGER, "kube-controller-manager", move |term, fence| {
             let (handle, shared, options) = (handle.clone(), shared.clone(), Arc::clone(&options));
             async move { run_controllers(&handle, &shared, options, &term, &fence).await }
         });
     }
-    super::network::start_controllers(config, api, informers.clone(), supervisor);
+    super::network::start_controllers(config, api, informers.clone(), &elections);
     if config.disabled.contains(&Component::Scheduler) {
         return Ok(());
     }
     let (handle, settings) = (api.clone(), scheduler_config(config).await?);
-    let scheduler = clients::component(api, SCHEDULER, &Fence::open());
-    compete(&scheduler, "kube-scheduler", &identity(config), supervisor, move |term, fence| {
+    elections.compete(SCHEDULER, "kube-scheduler", move |term, fence| {
         let (client, informers) = (clients::component(&handle, SCHEDULER, &fence), informers.clone());
         let settings = settings.clone();
         async move { scheduler::start(client, &informers, settings, &term).await }
@@ -80,7 +75,7 @@ pub(super) async fn start(
 }
 
 /// The name of this server in Leases. Without a store of their own, nothing keeps servers from having the same name.
-pub(super) fn identity(config: &Config) -> String {
+fn identity(config: &Config) -> String {
     match config.etcd {
         None => config.name.clone(),
         Some(_) => format!("{}_{:016x}", config.hostname, rand::random::<u64>()),
@@ -120,39 +115,4 @@ async fn run_controllers(
         options,
     };
     controllers::start(&context);
-}
-
-/// Runs `start` in a supervisor of its own for each term of leadership.
-pub(super) fn compete<F, R>(client: &Client, lease: &'static str, identity: &str, supervisor: &Supervisor, start: F)
-where
-    F: Fn(Supervisor, Fence) -> R + Send + Sync + 'static,
-    R: Future<Output = ()> + Send + 'static,
-{
-    // A member's name is its own as long as its data directory is locked, so a restarted server takes its lease back at once.
-    let election = Election { lease, identity: identity.to_owned() };
-    let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
-    let (token, start) = (supervisor.token().clone(), Arc::new(start));
-    let body = move |Term { token: term_token, fence }| {
-        let start = Arc::clone(&start);
-        async move {
-            let term = Supervisor::new();
-            tokio::select! {
-                () = async { start(term.clone(), fence).await; term.token().cancelled().await } => {}
-                () = term_token.cancelled() => {}
-            }
-            if let Some(failure) = term.failure() {
-                tracing::error!(lease, failure, "a vital task failed; releasing the lease");
-            }
-            term.shut_down();
-            term_token.cancel();
-            let late = term.wait(TERM_END_MAX).await;
-            if !late.is_empty() {
-                tracing::warn!(lease, ?late, "tasks of the term did not end in time");
-            }
-        }
-    };
-    supervisor.spawn(CANDIDATE, async move {
-        leader::run(leases, election, token, body).await;
-        Ok::<(), Infallible>(())
-    });
 }

@@ -1,6 +1,8 @@
 //! The network components that run on servers only, because they write to the API or read Secrets.
 
-use super::{clients, control};
+use super::clients;
+use super::control::CONTROLLER_MANAGER;
+use super::elections::Elections;
 use crate::config::{Component, Config};
 use api::server::Handle;
 use api_client::leader::Fence;
@@ -14,7 +16,7 @@ use std::net::SocketAddr;
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// Competes for the lease of the network controllers, unless all are disabled.
-pub(super) fn start_controllers(config: &Config, api: &Handle, informers: InformerFactory, supervisor: &Supervisor) {
+pub(super) fn start_controllers(config: &Config, api: &Handle, informers: InformerFactory, elections: &Elections) {
     let components = [Component::LoadBalancer, Component::Ingress, Component::NetworkPolicy];
     let [has_load_balancer, has_ingress, has_policies] = components.map(|one| !config.disabled.contains(&one));
     if !(has_load_balancer || has_ingress || has_policies) {
@@ -26,8 +28,9 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
         is_served: if has_ingress { node_ingress::is_served } else { |_, _| false },
         ingress_ports: INGRESS_PORTS,
     };
-    let (candidate, api) = (clients::component(api, NAME, &Fence::open()), api.clone());
-    control::compete(&candidate, NAME, &super::control::identity(config), supervisor, move |term, fence| {
+    let api = api.clone();
+    // The flow schema of leader elections matches the controller manager. As `NAME`, renewals would wait behind all users.
+    elections.compete(CONTROLLER_MANAGER, NAME, move |term, fence| {
         let client = clients::component(&api, NAME, &fence);
         let recorder = Recorder::start(client.clone(), NAME, &term);
         let context = Context { client, informers: informers.clone(), recorder, term };

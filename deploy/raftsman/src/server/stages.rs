@@ -13,14 +13,17 @@ const STAGE_MAX: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Stages {
     pub(super) clients: Supervisor,
+    /// The stage of the clients, on the thread of elections.
+    pub(super) candidates: Supervisor,
     pub(super) api: Supervisor,
     pub(super) store: Supervisor,
 }
 
 impl Stages {
-    /// Supervisors of a server whose consensus runs on this runtime.
-    pub(super) fn new(consensus: &tokio::runtime::Handle) -> Self {
-        Self { store: Supervisor::new().on(consensus.clone()), ..Self::default() }
+    /// Supervisors of a server whose consensus and leader elections run on these runtimes.
+    pub(super) fn new(consensus: &tokio::runtime::Handle, elections: &tokio::runtime::Handle) -> Self {
+        let (clients, store) = (Supervisor::new(), Supervisor::new().on(consensus.clone()));
+        Self { candidates: clients.on(elections.clone()), clients, api: Supervisor::new(), store }
     }
 
     /// Waits until a vital task of the store has failed, and returns why.
