@@ -179,7 +179,7 @@ impl Port {
         let (network, to) = (&self.network, target.id);
         deliver(network.draw_delay(from, to, method, request.len())).await;
         network.trace.add("request", [from, to, method as u64, request.len() as u64]);
-        let refused = || CallError::Unreachable("connection refused".into());
+        let refused = || CallError::NotConnected("connection refused".into());
         let endpoint = network.endpoint(to, &target.urls).ok_or_else(refused)?;
         let handler = endpoint.handler.upgrade().ok_or_else(refused)?;
         if let Some((recorded, requests)) = &mut network.inner.lock().recorded
