@@ -32,7 +32,9 @@ impl Audited {
     /// The events of requests to a path, without their times and ids.
     fn events(&self, path: &str) -> Vec<Value> {
         let text = std::fs::read_to_string(log(self.folder.path())).expect("a log");
-        let events = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("an event"));
+        // The last line can still be incomplete.
+        let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        let events = lines.map(|line| serde_json::from_str::<Value>(line).expect("an event"));
         let of_path = |event: &Value| event["requestURI"].as_str().is_some_and(|uri| uri.starts_with(path));
         let mut events: Vec<Value> = events.filter(of_path).collect();
         for event in &mut events {

@@ -10,6 +10,7 @@ fn the_node_follows_its_configuration_file() -> Result<()> {
     if e2e::containers_are_skipped() {
         return Ok(());
     }
+    let _alone = crate::ONE_CLUSTER.lock();
     let memory_kib: u64 =
         fs::read_to_string("/proc/meminfo")?.split_whitespace().nth(1).context("no MemTotal")?.parse()?;
     // Pods get 192 MiB, so a small pod causes memory pressure on any machine.
