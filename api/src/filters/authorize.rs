@@ -2,6 +2,7 @@
 
 use crate::auth::UserInfo;
 use crate::auth::authz::{Attributes, Authorizer};
+use crate::auth::user::ANONYMOUS;
 use crate::filters::request_info::RequestInfo;
 use crate::http::RequestContext;
 use crate::metrics;
@@ -38,12 +39,19 @@ pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), S
         }
         return Ok(());
     }
+    // Clients without credentials take no capacity, so they could fill the queue and the cache of a webhook with random paths.
+    // Webhooks see only those of their requests that a role allows.
+    let is_anonymous_check = cx.user.name == ANONYMOUS && !info.is_resource() && is_health_or_version(info.path());
+    let denial = is_anonymous_check.then(|| authorizer.authorize(&attributes)).filter(|decision| !decision.allowed);
     // Only the audit log needs the reason of a permission, which costs more than the decision.
-    if cx.audit.is_none() && authorizer.permits(&attributes).await {
+    if denial.is_none() && cx.audit.is_none() && authorizer.permits(&attributes).await {
         metrics::authorization(true);
         return Ok(());
     }
-    let decision = authorizer.decide(&attributes).await;
+    let decision = match denial {
+        Some(denial) => denial,
+        None => authorizer.decide(&attributes).await,
+    };
     metrics::authorization(decision.allowed);
     annotate(cx, decision.allowed, &decision.reason);
     if decision.allowed {

@@ -4,6 +4,9 @@ use crate::auth::authz::Attributes;
 use crate::auth::authz::escalation::check_role;
 use crate::auth::keys::SigningKey;
 use crate::auth::objects::LiveObjects;
+use crate::filters::authorize;
+use crate::filters::request_info::RequestInfo;
+use crate::http::RequestContext;
 use crate::outbound::testing::Server;
 use crate::registry::Kinds;
 use api_storage::{ContinueKey, Storage};
@@ -204,4 +207,18 @@ async fn the_first_authorizer_with_an_opinion_decides() {
     assert!(!permits("dev", "get", "any").await);
     write(&folder, "AuthorizationConfiguration", json!({"authorizers": []}));
     assert!(external.reload().is_err() && !permits("dev", "get", "any").await);
+}
+
+#[tokio::test]
+async fn clients_without_credentials_cause_no_calls_of_the_authorization_webhook() {
+    let server = Server::start(|_, _| json!({"status": {"allowed": false}})).await;
+    let folder = TempDir::new().unwrap();
+    let external =
+        load(Settings { authorization_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap();
+    for (user, calls) in [(UserInfo::anonymous(), 0), (UserInfo::new("u", ["dev"]), 1)] {
+        let info = RequestInfo::new(&::http::Method::GET, &::http::Uri::from_static("/livez/random")).unwrap();
+        let cx = RequestContext::new(info, Arc::new(user));
+        assert_eq!(authorize::check(&external.authorizer, &cx).await.unwrap_err().code, 403);
+        assert_eq!(server.take().len(), calls, "{}", cx.user.name);
+    }
 }
