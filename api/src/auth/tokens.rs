@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,6 +24,9 @@ pub(crate) mod legacy;
 
 /// Number of tokens whose verified signature is cached. When the cache is full it is cleared.
 pub const TOKENS_REMEMBERED_MAX: usize = 4096;
+/// Longer tokens are verified for each request and not cached. Clients choose the audiences, and a list of short ones takes ten
+/// times its length in memory.
+const REMEMBERED_TOKEN_BYTES_MAX: usize = 2 * 1024;
 /// Longer tokens are rejected without parsing them. Real ones are much shorter.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// Allowed difference between clocks (kube-apiserver's leeway). Tokens are accepted for this long after they expire, and
@@ -259,7 +262,7 @@ impl Tokens {
         };
         let claims = &known.claims;
         let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
-        let matching: Vec<String> = wanted.iter().filter(|wanted| claims.aud.contains(wanted)).cloned().collect();
+        let matching = common_audiences(wanted, &claims.aud);
         if matching.is_empty() {
             return Err(TokenError::Audience { actual: claims.aud.clone(), wanted: wanted.to_vec() });
         }
@@ -277,7 +280,7 @@ impl Tokens {
     /// The audiences of these that a token without audiences is valid for: those of the server.
     fn matching_audiences(&self, audiences: &[String]) -> Result<Vec<String>, TokenError> {
         let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
-        let matching: Vec<String> = wanted.iter().filter(|wanted| self.audiences.contains(wanted)).cloned().collect();
+        let matching = common_audiences(wanted, &self.audiences);
         if matching.is_empty() {
             return Err(TokenError::Audience { actual: self.audiences.clone(), wanted: wanted.to_vec() });
         }
@@ -314,6 +317,9 @@ impl Tokens {
         let user = user(&claims)
             .ok_or_else(|| TokenError::Invalid("the claim sub does not match the service account".into()))?;
         let known = Arc::new(Remembered { claims, user: Arc::new(user) });
+        if token.len() > REMEMBERED_TOKEN_BYTES_MAX {
+            return Ok(known);
+        }
         let mut remembered = self.remembered.lock();
         if remembered.len() >= TOKENS_REMEMBERED_MAX {
             remembered.clear();
@@ -332,6 +338,15 @@ impl Tokens {
             Err(error) => Err(TokenError::Unavailable(error)),
         }
     }
+}
+
+/// The `wanted` audiences that a token has. In a TokenReview both lists can be long.
+pub(crate) fn common_audiences(wanted: &[String], actual: &[String]) -> Vec<String> {
+    if let [only] = actual {
+        return wanted.iter().filter(|one| *one == only).cloned().collect();
+    }
+    let actual: HashSet<&String> = actual.iter().collect();
+    wanted.iter().filter(|one| actual.contains(one)).cloned().collect()
 }
 
 fn now_seconds() -> u64 {

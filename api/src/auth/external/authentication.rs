@@ -5,7 +5,7 @@ use super::jwt::{self, Issuer, Token};
 use super::remote::Remote;
 use super::{Files, Settings};
 use crate::auth::UserInfo;
-use crate::auth::tokens::{TokenError, Verified};
+use crate::auth::tokens::{TokenError, Verified, common_audiences};
 use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
@@ -101,7 +101,7 @@ impl Authentication {
         }
         let Verified { user, audiences } = outcome?;
         let actual = if audiences.is_empty() { own } else { &audiences };
-        let audiences: Vec<String> = wanted.iter().filter(|one| actual.contains(one)).cloned().collect();
+        let audiences = common_audiences(wanted, actual);
         if audiences.is_empty() {
             return Err(TokenError::Audience { actual: actual.to_vec(), wanted: wanted.to_vec() });
         }

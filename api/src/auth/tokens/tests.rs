@@ -161,3 +161,20 @@ async fn a_token_from_a_secret_is_valid_while_the_secret_contains_it() {
     assert!(matches!(tokens.verify(&forged, &[]).await, Err(TokenError::Invalid(_))));
     assert_eq!(world.0.lock().get("used a/bot-token"), None, "a rejected token was not used");
 }
+
+#[tokio::test]
+async fn tokens_with_many_audiences_are_valid_but_not_cached() {
+    let tokens = tokens(&Arc::default());
+    for (count, cached) in [(2000, 0), (2, 1)] {
+        let token = tokens.issue(bound(Some("2")), vec!["a".to_owned(); count], now(), 3600).expect("signs");
+        assert_eq!(tokens.verify(&token, &["b".to_owned(), "a".to_owned()]).await.expect("valid").audiences, ["a"]);
+        assert_eq!(tokens.remembered.lock().len(), cached);
+    }
+}
+
+/// Takes minutes if each audience is compared with all others.
+#[test]
+fn long_lists_of_audiences_are_compared_in_linear_time() {
+    let numbers = |first: u32| (first..first + 100_000).map(|number| number.to_string()).collect::<Vec<_>>();
+    assert_eq!(common_audiences(&numbers(0), &numbers(99_999)), ["99999"]);
+}
