@@ -95,6 +95,7 @@ pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut 
             }
         }
         ("", "persistentvolumeclaims") => {
+            node_restriction::create(registry, kind, cx, object).await?;
             if has(Plugin::DefaultStorageClass) {
                 default_class::set(registry, &default_class::CLAIM, object).await?;
             }
@@ -121,9 +122,10 @@ pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut 
         ("certificates.k8s.io", "clustertrustbundles") => {
             certificates::trust_bundle(registry, kind, cx, object, None).await?;
         }
-        ("coordination.k8s.io", "leases") | ("storage.k8s.io", "csinodes") => {
-            node_restriction::create(registry, kind, cx, object).await?
-        }
+        ("coordination.k8s.io", "leases")
+        | ("storage.k8s.io", "csinodes")
+        | ("certificates.k8s.io", "podcertificaterequests")
+        | ("resource.k8s.io", "resourceslices") => node_restriction::create(registry, kind, cx, object).await?,
         ("scheduling.k8s.io", "priorityclasses") if has(Plugin::Priority) => {
             priority::check_class(registry, kind, object).await?
         }

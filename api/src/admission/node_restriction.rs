@@ -2,12 +2,13 @@
 //! `plugin/pkg/admission/noderestriction`).
 //!
 //! The Node authorizer checks the names of objects; this plugin checks their content. Other users are not restricted.
-//! kube-apiserver also restricts ResourceSlice and PodCertificateRequest, which kubelets cannot write here.
+//! Kubelets can write ResourceSlices and PodCertificateRequests only if a role allows it; the restrictions still apply then.
 
 mod certificate;
 mod claim;
 mod labels;
 mod mirror_pod;
+mod pod_certificate;
 mod token;
 
 use super::Operation;
@@ -29,7 +30,11 @@ const LEASES: GroupResource<'static> = GroupResource { group: "coordination.k8s.
 const CSI_NODES: GroupResource<'static> = GroupResource { group: "storage.k8s.io", resource: "csinodes" };
 const CERTIFICATES: GroupResource<'static> =
     GroupResource { group: "certificates.k8s.io", resource: "certificatesigningrequests" };
+const POD_CERTIFICATES: GroupResource<'static> =
+    GroupResource { group: "certificates.k8s.io", resource: "podcertificaterequests" };
+const SLICES: GroupResource<'static> = GroupResource { group: "resource.k8s.io", resource: "resourceslices" };
 
+const ONLY_CLAIM_STATUS: &str = "may only update PVC status";
 const FOREIGN_CSI_NODE: &str = "can only access CSINode with the same name as the requesting node";
 
 /// The node whose kubelet sends the request; `None` for other users.
@@ -60,6 +65,9 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object
         NODES => check_new_node(node, object).or_else(forbid),
         CSI_NODES if name != node => forbid(FOREIGN_CSI_NODE.to_owned()),
         CERTIFICATES => certificate::check(node, object).or_else(forbid),
+        POD_CERTIFICATES => pod_certificate::check(registry, kind, cx, node, object).await,
+        SLICES => check_slice(node, "create", object).or_else(forbid),
+        CLAIMS => forbid(ONLY_CLAIM_STATUS.to_owned()),
         _ => Ok(()),
     }
 }
@@ -73,6 +81,8 @@ pub(super) fn touch(kind: &Kind, cx: &Cx<'_>, operation: Operation, object: &Val
         LEASES => check_lease(node, cx.namespace, name),
         NODES if name != node => Err(foreign_node(node, name)),
         CSI_NODES if name != node => Err(FOREIGN_CSI_NODE.to_owned()),
+        SLICES if operation == Operation::Delete => check_slice(node, "delete", object),
+        CLAIMS if operation == Operation::Delete => Err(ONLY_CLAIM_STATUS.to_owned()),
         _ => Ok(()),
     };
     checked.map_err(|reason| Status::forbidden(kind.resource(), name, reason))
@@ -103,6 +113,13 @@ fn check_lease(node: &str, namespace: &str, name: &str) -> Result<(), String> {
         return Err("can only access node lease with the same name as the requesting node".to_owned());
     }
     Ok(())
+}
+
+fn check_slice(node: &str, verb: &str, slice: &Value) -> Result<(), String> {
+    if value::str_or_empty(slice, &["spec", "nodeName"]) == node {
+        return Ok(());
+    }
+    Err(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
 }
 
 fn check_pod(node: &str, subresource: Option<&str>, operation: Operation, pod: &Value) -> Result<(), String> {

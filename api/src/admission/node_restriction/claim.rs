@@ -10,7 +10,7 @@ const REPORTED: [&str; 4] = ["allocatedResourceStatuses", "allocatedResources", 
 
 pub(super) fn check(node: &str, subresource: Option<&str>, new: &Value, old: &Value) -> Result<(), String> {
     if subresource != Some("status") {
-        return Err("may only update PVC status".to_owned());
+        return Err(super::ONLY_CLAIM_STATUS.to_owned());
     }
     let rest = |claim: &Value| {
         let mut claim = claim.clone();

@@ -1,6 +1,6 @@
 //! Permissions that a write needs besides that of its request.
 
-use super::{Server, UserInfo, Value, json};
+use super::{Server, UserInfo, Value, json, pod};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, KeyPair};
@@ -93,4 +93,69 @@ async fn the_verb_escalate_for_one_name_does_not_apply_to_a_post() {
     let aggregated = json!({"metadata": {"name": "a"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
     server.post(roles, &aggregated).await.expect(403);
     server.put(&format!("{roles}/a"), &role).await.expect(201);
+}
+
+/// Sends the following requests as the kubelet of the node `a`. These tests run without authorization, as if a role allowed all.
+fn act_as_node(server: &mut Server) {
+    server.user = Arc::new(UserInfo::new("system:node:a", ["system:nodes"]));
+}
+
+// proves: EX-24
+#[tokio::test]
+async fn a_node_creates_and_deletes_only_its_own_slices_and_no_claims() {
+    let mut server = Server::start().await;
+    let (slices, claims) =
+        ("/apis/resource.k8s.io/v1/resourceslices", "/api/v1/namespaces/default/persistentvolumeclaims");
+    let slice = |name: &str, node: &str| {
+        let pool = json!({"name": node, "resourceSliceCount": 1});
+        json!({"metadata": {"name": name}, "spec": {"driver": "d.io", "nodeName": node, "pool": pool}})
+    };
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
+    let claim = |name: &str| json!({"metadata": {"name": name}, "spec": spec});
+    server.post(slices, &slice("other", "b")).await.expect(201);
+    server.post(claims, &claim("old")).await.expect(201);
+
+    act_as_node(&mut server);
+    server.post(slices, &slice("forged", "b")).await.expect(403);
+    server.delete(&format!("{slices}/other")).await.expect(403);
+    server.delete(slices).await.expect(403);
+    server.post(slices, &slice("own", "a")).await.expect(201);
+    server.delete(&format!("{slices}/own")).await.expect(200);
+    server.post(claims, &claim("new")).await.expect(403);
+    server.delete(&format!("{claims}/old")).await.expect(403);
+}
+
+// proves: EX-24
+#[tokio::test]
+async fn a_node_requests_certificates_only_for_its_own_pods() {
+    let mut server = Server::start().await;
+    let uid = |object: Value| object["metadata"]["uid"].clone();
+    let account = uid(server.get("/api/v1/namespaces/default/serviceaccounts/default").await.expect(200));
+    let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+    let mut specs = Vec::new();
+    for name in ["a", "b"] {
+        let node = uid(server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201));
+        let mut bound = pod(name);
+        bound["spec"]["nodeName"] = json!(name);
+        let bound = uid(server.post("/api/v1/namespaces/default/pods", &bound).await.expect(201));
+        specs.push(json!({"signerName": "x.io/s", "podName": name, "podUID": bound, "nodeName": name, "nodeUID": node,
+            "serviceAccountName": "default", "serviceAccountUID": account, "stubPKCS10Request": STANDARD.encode(stub.der())}));
+    }
+    let (own, other) = (&specs[0], &specs[1]);
+
+    act_as_node(&mut server);
+    for (changes, code) in [
+        (other.clone(), 403),
+        (json!({"podName": "b", "podUID": other["podUID"]}), 403),
+        (json!({"serviceAccountName": "admin"}), 403),
+        (json!({"nodeUID": other["nodeUID"]}), 500),
+        (json!({"podUID": other["podUID"]}), 500),
+        (json!({"serviceAccountUID": "1"}), 500),
+        (json!({}), 201),
+    ] {
+        let mut spec = own.as_object().unwrap().clone();
+        spec.extend(changes.as_object().unwrap().clone());
+        let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
+        server.post(requests, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(code);
+    }
 }

@@ -1,0 +1,63 @@
+//! A kubelet may request certificates only for its own pods, with their own service accounts. Signers trust these fields.
+
+use crate::registry::{Cx, Kind, Registry};
+use api_machinery::gotext::quote;
+use api_machinery::status::Status;
+use api_machinery::value;
+use api_storage::{ReadRevision, Stored};
+use serde_json::Value;
+use std::sync::Arc;
+
+pub(super) async fn check(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    node: &str,
+    request: &Value,
+) -> Result<(), Status> {
+    let forbid = |reason: String| Err(Status::forbidden(kind.resource(), super::super::name_of(request), reason));
+    let [named_node, pod_name, account] =
+        ["nodeName", "podName", "serviceAccountName"].map(|key| value::str_or_empty(request, &["spec", key]));
+    if named_node != node {
+        let (named, own) = (quote(named_node), quote(node));
+        return forbid(format!("PodCertificateRequest.Spec.NodeName={named}, which is not the requesting node {own}"));
+    }
+    named(registry, cx, "nodes", "node", request).await?;
+    let pod = named(registry, cx, "pods", "pod", request).await?;
+    let place = format!("{}/{pod_name}", cx.namespace);
+    if pod.field("spec.nodeName") != Some(node) {
+        let (place, node) = (quote(&place), quote(node));
+        return forbid(format!("pod {place} is not running on node {node} named in the PodCertificateRequest"));
+    }
+    // This also excludes mirror pods, which have no service account.
+    let own_account = pod.field("spec.serviceAccountName").unwrap_or_default();
+    if account != own_account {
+        return forbid(format!(
+            "PodCertificateRequest for pod {} contains serviceAccountName ({}) that differs from running pod ({})",
+            quote(&place),
+            quote(account),
+            quote(own_account)
+        ));
+    }
+    named(registry, cx, "serviceaccounts", "serviceAccount", request).await.map(drop)
+}
+
+/// The object that the fields `PREFIXName` and `PREFIXUID` of the request name.
+async fn named(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    resource: &str,
+    prefix: &str,
+    request: &Value,
+) -> Result<Arc<Stored>, Status> {
+    let (name_key, uid_key) = (format!("{prefix}Name"), format!("{prefix}UID"));
+    let name = value::str_or_empty(request, &["spec", &name_key]);
+    let kind = registry.kinds().stored("", resource).ok_or_else(Status::unknown_resource)?;
+    let found = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;
+    let found = found.map_err(|error| kind.status(&error, name))?;
+    if found.uid() != value::str_or_empty(request, &["spec", &uid_key]) {
+        // kube-apiserver returns this as a server error.
+        return Err(Status::failure(500, "", format!("spec.{uid_key} is not the UID of {}", quote(name))));
+    }
+    Ok(found)
+}
