@@ -37,6 +37,7 @@ use api_storage::{ListOptions, ListRevision, ReadRevision, StorageError, Stored}
 use serde_json::Value;
 use std::sync::Arc;
 
+pub(crate) use namespace_lifecycle::create as check_namespace;
 pub(crate) use node_restriction::check_token;
 pub(crate) use plugins::Plugin;
 pub use plugins::Plugins;
@@ -63,7 +64,7 @@ fn name_of(object: &Value) -> &str {
 /// The error of the first plugin that rejects the object.
 pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<(), Status> {
     let has = |plugin| registry.plugins().has(plugin);
-    namespace_lifecycle::create(registry, kind, cx, object).await?;
+    namespace_lifecycle::create(registry, kind, cx, name_of(object)).await?;
     match kind.key() {
         ("", "pods") => {
             if has(Plugin::LimitRanger) {

@@ -3,13 +3,14 @@
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::{Cause, Status};
-use serde_json::Value;
 
 const PROTECTED: &[&str] = &["default", "kube-system", "kube-public"];
 const NAMESPACES: GroupResource<'static> = GroupResource { group: "", resource: "namespaces" };
 
-pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &Value) -> Result<(), Status> {
-    if !kind.info.namespaced || !kind.info.stored || cx.namespace.is_empty() {
+/// Checks a new object, or a token, binding or eviction for the object with this name. Access reviews are exempt, because the
+/// response would reveal the state of the namespace.
+pub(crate) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, name: &str) -> Result<(), Status> {
+    if !kind.info.namespaced || kind.info.group == "authorization.k8s.io" || cx.namespace.is_empty() {
         return Ok(());
     }
     let namespace = super::cluster_object(registry, "namespaces", cx.namespace).await?;
@@ -22,7 +23,7 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object
         message: format!("namespace {} is being terminated", cx.namespace),
         field: "metadata.namespace".to_owned(),
     };
-    Err(Status::forbidden(kind.resource(), super::name_of(object), why).with_cause(cause))
+    Err(Status::forbidden(kind.resource(), name, why).with_cause(cause))
 }
 
 pub(super) fn delete(kind: &Kind, name: &str) -> Result<(), Status> {

@@ -1,7 +1,7 @@
 //! Step 3 of the path of a write: POST. Reads the object, calls the registry and returns the stored object.
 
 use super::Call;
-use crate::admission::dynamic;
+use crate::admission::{self, dynamic};
 use crate::http::{Body, RequestBody};
 use crate::registry::create::set_scope;
 use crate::registry::options::WriteOptions;
@@ -50,10 +50,11 @@ impl Call<'_> {
         self.bound(pods, &name, binding, options.dry_run).await
     }
 
-    /// Passes a body that is not stored, such as a Binding, through webhooks and policies. Returns the context for the writes
-    /// that it causes, which they do not see.
+    /// Passes a body that is not stored, such as a Binding, through admission. Returns the context for the writes that it
+    /// causes, which webhooks and policies do not see.
     pub(super) async fn admit_body(&self, body: &mut Value, dry_run: bool) -> Result<Cx<'_>, Status> {
         let cx = self.registry_cx(dry_run);
+        admission::check_namespace(self.registry(), self.kind, &cx, self.name()).await?;
         dynamic::admit_body(self.registry(), self.kind, &cx, body).await?;
         Ok(Cx { request: None, ..cx })
     }

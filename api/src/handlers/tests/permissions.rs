@@ -159,3 +159,26 @@ async fn a_node_requests_certificates_only_for_its_own_pods() {
         server.post(requests, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(code);
     }
 }
+
+#[tokio::test]
+async fn a_terminating_namespace_allows_no_tokens_bindings_or_evictions() {
+    let (server, namespace) = (Server::start().await, "/api/v1/namespaces/old");
+    server.post("/api/v1/namespaces", &json!({"metadata": {"name": "old"}})).await.expect(201);
+    server.post(&format!("{namespace}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await.expect(201);
+    server.post(&format!("{namespace}/pods"), &pod("p")).await.expect(201);
+    server.delete(namespace).await.expect(200);
+    // Admission reads the namespace from the watch cache.
+    let namespaces = server.handlers.registry().kinds().stored("", "namespaces").unwrap();
+    namespaces.store().unwrap().catch_up().await.unwrap();
+
+    let binding = json!({"metadata": {"name": "p"}, "target": {"name": "a"}});
+    for (path, body) in [
+        ("serviceaccounts/default/token", json!({"spec": {}})),
+        ("pods/p/binding", binding.clone()),
+        ("bindings", binding),
+        ("pods/p/eviction", json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}})),
+    ] {
+        let (code, _, message) = server.post(&format!("{namespace}/{path}"), &body).await.rejection();
+        assert!(code == 403 && message.ends_with("because it is being terminated"), "{path}: {message}");
+    }
+}
