@@ -3,21 +3,15 @@
 //! A running member gets a small put every few milliseconds, whether or not earlier ones have completed. Writes have
 //! resumed with the first success of a put that was sent after the kill.
 
-mod member;
 mod probe;
 
-use crate::kv::process::Kind;
+use crate::kv::member::{Kind, Member, READY_SECONDS_MAX, Stores, until_one_leads};
 use crate::report::Latencies;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
-use member::Member;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// Maximum time to elect a leader, or for a member to catch up after its start.
-const READY_SECONDS_MAX: u64 = 60;
-const POLL_MILLISECONDS: u64 = 20;
 /// Time between the start of a member and the next kill, in which clients and members connect again.
 const REST_SECONDS: u64 = 3;
 /// Goals for the time without writes.
@@ -27,12 +21,8 @@ const MAX_GOAL_MILLISECONDS: f64 = 2000.0;
 /// Flags of `load failover`.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Program of the store
-    #[arg(long, default_value = "target/release/raftsman")]
-    server: PathBuf,
-    /// Program of etcd; without it there is no comparison
-    #[arg(long, default_value = "/usr/bin/etcd")]
-    etcd: PathBuf,
+    #[command(flatten)]
+    stores: Stores,
     /// Number of members
     #[arg(long, default_value_t = 3)]
     members: u16,
@@ -45,30 +35,18 @@ pub(crate) struct Arguments {
     /// Threads that use a processor all the time while there are no kills
     #[arg(long, default_value_t = 0)]
     busy_threads: usize,
-    /// First of the ports that are used, two for each member
-    #[arg(long, default_value_t = 27579)]
-    port: u16,
-    /// Directory for the temporary data
-    #[arg(long, default_value = "/tmp")]
-    scratch: PathBuf,
 }
 
 /// Returns false if the leader changed although nothing failed.
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
-    let mut kinds = vec![Kind::Raftsman(arguments.server.clone())];
-    match arguments.etcd.exists() {
-        true => kinds.push(Kind::Etcd(arguments.etcd.clone())),
-        false => println!("{} does not exist: measuring without comparison", arguments.etcd.display()),
-    }
+    let kinds = arguments.stores.kinds();
     println!(
         "{} members, fsync on, http, {} kills of the leader, {} s without kills beside {} busy threads",
         arguments.members, arguments.kills, arguments.quiet_seconds, arguments.busy_threads
     );
     let mut stable = true;
     for kind in &kinds {
-        let folder = tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(&arguments.scratch)?;
-        let mut members = Member::start_all(kind, arguments.members, arguments.port, folder.path())?;
-        until_one_leads(&members).await.with_context(|| format!("{kind}"))?;
+        let (_folder, mut members) = arguments.stores.start(kind, arguments.members).await?;
         if arguments.quiet_seconds > 0 {
             let changes = changes_without_a_reason(&members, arguments).await?;
             println!("{kind}: {changes} changes of the leader in {} s without a failure", arguments.quiet_seconds);
@@ -84,29 +62,6 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         }
     }
     Ok(stable)
-}
-
-/// Waits until one member leads and all of them know it, and returns its index.
-async fn until_one_leads(members: &[Member]) -> Result<usize> {
-    let deadline = Instant::now() + Duration::from_secs(READY_SECONDS_MAX);
-    loop {
-        let mut leaders = Vec::new();
-        let mut followers = 0;
-        for (index, member) in members.iter().enumerate() {
-            match member.role().await {
-                Ok(role) if role.leads => leaders.push(index),
-                Ok(role) if role.has_leader => followers += 1,
-                Ok(_) | Err(_) => {}
-            }
-        }
-        if let [leader] = leaders[..]
-            && followers + 1 == members.len()
-        {
-            return Ok(leader);
-        }
-        ensure!(Instant::now() < deadline, "no leader within {READY_SECONDS_MAX} s");
-        sleep(Duration::from_millis(POLL_MILLISECONDS)).await;
-    }
 }
 
 /// Counts changes of the leader during the quiet time, while all members get writes.

@@ -1,44 +1,43 @@
-//! `load kv`: compares durable puts in the store with those in etcd, over the etcd v3 protocol in a closed loop.
+//! `load kv`: compares durable puts and linearizable ranges in the store with those in etcd, over the etcd v3 protocol in a closed loop.
 //!
 //! Each round starts each server on an empty directory with default settings, so with fsync. The servers run
 //! alternately, so that changes in the speed of the machine affect both. The client implements gRPC itself and sends
 //! messages that are encoded in advance, because it shares the CPU cores with the server.
 
 pub(crate) mod connection;
+pub(crate) mod fill;
+pub(crate) mod member;
 pub(crate) mod message;
-pub(crate) mod process;
 mod run;
 
 use crate::report::Latencies;
 use anyhow::Result;
 use clap::Args;
-use process::{Kind, Process};
-use run::Outcome;
-use std::path::PathBuf;
+use member::{Kind, Stores};
+use run::{Operation, Outcome};
 
-/// Goal for the rate with the highest number of clients, relative to etcd.
+/// Goal for the rate of puts with the highest number of clients, relative to etcd.
 const RATE_GOAL: f64 = 2.0;
-/// Goal for the CPU time per put with the highest number of clients, relative to etcd.
-const CPU_GOAL: f64 = 0.5;
-/// Goal for the median latency with the lowest number of clients, relative to etcd.
+/// Goal for the CPU time per operation with the highest number of clients, relative to etcd.
+const CPU_GOAL: f64 = 0.25;
+/// Goal for the median latency of puts with the lowest number of clients, relative to etcd.
 const LATENCY_GOAL: f64 = 1.0;
 
 /// Flags of `load kv`.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Program of the store
-    #[arg(long, default_value = "target/release/raftsman")]
-    server: PathBuf,
-    /// Program of etcd; without it there is no comparison
-    #[arg(long, default_value = "/usr/bin/etcd")]
-    etcd: PathBuf,
+    #[command(flatten)]
+    stores: Stores,
+    /// Number of members; the connections are spread over all of them
+    #[arg(long, default_value_t = 1)]
+    members: u16,
     /// Number of rounds; each starts and measures every server
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// Duration of each phase in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Numbers of clients, with one phase each; each client has one put in flight
+    /// Numbers of clients, with a phase of puts and one of ranges each; each client has one call in flight
     #[arg(long, value_delimiter = ',', default_value = "1,256")]
     clients: Vec<usize>,
     /// Clients per connection
@@ -47,48 +46,46 @@ pub(crate) struct Arguments {
     /// Size of a value in bytes
     #[arg(long, default_value_t = 1024)]
     value_bytes: usize,
-    /// First of the four ports that are used
-    #[arg(long, default_value_t = 27379)]
-    port: u16,
-    /// Directory for the temporary data, on the disk whose fsync is to be measured
-    #[arg(long, default_value = "/tmp")]
-    scratch: PathBuf,
 }
 
-/// Combined results of all rounds of one server with one number of clients.
+/// Combined results of all rounds of one server with one operation and number of clients.
 struct Total {
     kind: Kind,
+    operation: Operation,
     clients: usize,
     latencies: Latencies,
     rates: Vec<f64>,
     cpu_seconds: f64,
 }
 
-/// Runs all rounds. Returns false if a put failed.
+/// Runs all rounds. Returns false if a call failed.
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
-    let mut kinds = vec![Kind::Raftsman(arguments.server.clone())];
-    match arguments.etcd.exists() {
-        true => kinds.push(Kind::Etcd(arguments.etcd.clone())),
-        false => println!("{} does not exist: measuring without comparison", arguments.etcd.display()),
-    }
+    let kinds = arguments.stores.kinds();
     println!(
-        "1 member, fsync on, http, values of {} bytes, {} clients per connection, {} rounds with {} s per phase",
-        arguments.value_bytes, arguments.clients_per_connection, arguments.rounds, arguments.seconds
+        "members: {}, fsync on, http, values of {} bytes, {} clients per connection, {} rounds with {} s per phase",
+        arguments.members, arguments.value_bytes, arguments.clients_per_connection, arguments.rounds, arguments.seconds
     );
     let mut totals: Vec<Total> = Vec::new();
     let mut whole = true;
     for round in 1..=arguments.rounds {
-        for (at, kind) in kinds.iter().enumerate() {
-            let port = arguments.port + 2 * at as u16;
-            let server = Process::start(kind, port, &arguments.scratch).await?;
+        for kind in &kinds {
+            let (_folder, mut members) = arguments.stores.start(kind, arguments.members).await?;
             for clients in &arguments.clients {
-                let outcome = run::puts(&server, arguments, *clients).await?;
-                println!("round {round}, {kind}, {clients} clients: {outcome}");
-                whole &= outcome.failures == 0;
-                add(&mut totals, kind, *clients, outcome);
+                for operation in Operation::ALL {
+                    let outcome = run::phase(&members, arguments, operation, *clients).await?;
+                    println!("round {round}, {kind}, {operation}, {clients} clients: {outcome}");
+                    whole &= outcome.failures == 0;
+                    add(&mut totals, kind, operation, *clients, outcome);
+                }
             }
-            println!("round {round}, {kind}: {} MiB resident at the end", server.rss_bytes()? >> 20);
-            server.stop().await?;
+            for member in &mut members {
+                println!(
+                    "round {round}, {kind}, {}: {} MiB resident at the end",
+                    member.name,
+                    member.rss_bytes()? >> 20
+                );
+                member.kill().await?;
+            }
         }
     }
     for total in &totals {
@@ -98,9 +95,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     Ok(whole)
 }
 
-fn add(totals: &mut Vec<Total>, kind: &Kind, clients: usize, outcome: Outcome) {
+fn add(totals: &mut Vec<Total>, kind: &Kind, operation: Operation, clients: usize, outcome: Outcome) {
     let rate = outcome.rate();
-    match totals.iter_mut().find(|total| total.kind == *kind && total.clients == clients) {
+    match totals.iter_mut().find(|total| (&total.kind, total.operation, total.clients) == (kind, operation, clients)) {
         Some(total) => {
             total.latencies.merge(&outcome.latencies);
             total.rates.push(rate);
@@ -108,6 +105,7 @@ fn add(totals: &mut Vec<Total>, kind: &Kind, clients: usize, outcome: Outcome) {
         }
         None => totals.push(Total {
             kind: kind.clone(),
+            operation,
             clients,
             latencies: outcome.latencies,
             rates: vec![rate],
@@ -118,26 +116,32 @@ fn add(totals: &mut Vec<Total>, kind: &Kind, clients: usize, outcome: Outcome) {
 
 /// Prints the ratios for the goals: latency with the lowest number of clients, rate and CPU time with the highest.
 fn compare(totals: &[Total]) {
-    let of = |ours: bool| totals.iter().filter(move |total| matches!(total.kind, Kind::Raftsman(_)) == ours);
-    let fewest = |ours| of(ours).min_by_key(|total| total.clients);
-    let most = |ours| of(ours).max_by_key(|total| total.clients);
-    if let (Some(ours), Some(etcd)) = (most(true), most(false)) {
+    let of = |ours: bool, operation: Operation| {
+        totals
+            .iter()
+            .filter(move |total| matches!(total.kind, Kind::Raftsman(_)) == ours && total.operation == operation)
+    };
+    let fewest = |ours| of(ours, Operation::Put).min_by_key(|total| total.clients);
+    for operation in Operation::ALL {
+        let most = |ours| of(ours, operation).max_by_key(|total| total.clients);
+        let (Some(ours), Some(etcd)) = (most(true), most(false)) else { continue };
         let (rate, cpu) = (ours.rate() / etcd.rate(), ours.cpu_microseconds() / etcd.cpu_microseconds());
+        let clients = ours.clients;
+        if operation == Operation::Put {
+            println!(
+                "{clients} clients: rate of puts {rate:.2} times etcd's (goal {RATE_GOAL}, {})",
+                met(rate >= RATE_GOAL)
+            );
+        }
         println!(
-            "{} clients: rate {rate:.2} times etcd's (goal {RATE_GOAL}, {})",
-            ours.clients,
-            met(rate >= RATE_GOAL)
-        );
-        println!(
-            "{} clients: CPU per put {cpu:.2} of etcd's (goal {CPU_GOAL}, {})",
-            ours.clients,
+            "{clients} clients: CPU per {operation} {cpu:.2} of etcd's (goal {CPU_GOAL}, {})",
             met(cpu <= CPU_GOAL)
         );
     }
     if let (Some(ours), Some(etcd)) = (fewest(true), fewest(false)) {
         let share = ours.latencies.milliseconds(0.5) / etcd.latencies.milliseconds(0.5);
         let met = met(share <= LATENCY_GOAL);
-        println!("{} clients: p50 {share:.2} of etcd's (goal {LATENCY_GOAL}, {met})", ours.clients);
+        println!("{} clients: p50 of puts {share:.2} of etcd's (goal {LATENCY_GOAL}, {met})", ours.clients);
     }
 }
 
@@ -162,8 +166,9 @@ impl std::fmt::Display for Total {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "all rounds, {}, {} clients: median {:.0} puts/s, {}, CPU us per put: {:.1}",
+            "all rounds, {}, {}, {} clients: median {:.0}/s, {}, CPU us each: {:.1}",
             self.kind,
+            self.operation,
             self.clients,
             self.rate(),
             self.latencies.summary(),
@@ -187,9 +192,9 @@ mod tests {
     fn rounds_of_one_server_add_up_and_the_median_is_kept() {
         let mut totals = Vec::new();
         for puts in [10, 30, 20] {
-            add(&mut totals, &Kind::Etcd("etcd".into()), 1, outcome(puts));
+            add(&mut totals, &Kind::Etcd("etcd".into()), Operation::Put, 1, outcome(puts));
         }
-        add(&mut totals, &Kind::Etcd("etcd".into()), 256, outcome(1));
+        add(&mut totals, &Kind::Etcd("etcd".into()), Operation::Put, 256, outcome(1));
         assert_eq!(totals.len(), 2);
         assert_eq!((totals[0].rate(), totals[0].latencies.len()), (20.0, 60));
         assert!((totals[0].cpu_microseconds() - 50_000.0).abs() < 1e-6);

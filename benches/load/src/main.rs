@@ -1,6 +1,7 @@
 //! Load generators that start the server they measure: requests (`load api`), watches (`load fanout`), informers that
-//! start at once (`load sync`), pods to schedule (`load schedule`), one busy user among others (`load fairness`), durable puts
-//! (`load kv`) and the loss of leaders (`load failover`) compared with etcd.
+//! start at once (`load sync`), pods to schedule (`load schedule`), one busy user among others (`load fairness`), puts and ranges
+//! (`load kv`), the loss of leaders (`load failover`) and starts with many keys (`load restart`) compared with etcd, and the loss
+//! of a member with its disk (`load replace`).
 //!
 //! Each prints the conditions of the measurement: members, fsync, sizes, clients, connections. In an open loop,
 //! latencies count from when a write was due, not from when it was sent.
@@ -15,7 +16,9 @@ mod kv;
 mod lines;
 mod objects;
 mod phase;
+mod replace;
 mod report;
+mod restart;
 mod schedule;
 mod server;
 mod services;
@@ -43,8 +46,12 @@ enum Command {
     Fairness(fairness::Arguments),
     /// Many watchers of one stream of writes: latency, order, CPU time per event and memory per watch
     Fanout(fanout::Arguments),
-    /// Durable puts compared with etcd: rate, latencies, CPU time per put
+    /// Durable puts and linearizable ranges compared with etcd: rate, latencies, CPU time per operation
     Kv(kv::Arguments),
+    /// A member that is lost with its disk under load: time until it is replaced, lost writes
+    Replace(replace::Arguments),
+    /// A store with many keys: time of a start, memory, time of compactions under load
+    Restart(restart::Arguments),
     /// Pods for many nodes without agents: scheduled pods per second, CPU time per pod
     Schedule(schedule::Arguments),
     /// A real node with many Services: time until a changed endpoint gets connections
@@ -74,6 +81,8 @@ fn run(command: Command) -> Result<bool> {
             Command::Fairness(arguments) => fairness::run(&arguments).await,
             Command::Fanout(arguments) => fanout::run(&arguments).await,
             Command::Kv(arguments) => kv::run(&arguments).await,
+            Command::Replace(arguments) => replace::run(&arguments).await,
+            Command::Restart(arguments) => restart::run(&arguments).await,
             Command::Schedule(arguments) => schedule::run(&arguments).await,
             Command::Services(arguments) => services::run(&arguments).await,
             Command::Sync(arguments) => sync::run(&arguments).await,

@@ -169,7 +169,7 @@ pub(crate) fn rss_bytes(status: &str) -> Result<u64> {
 }
 
 /// Parses a line of `/proc/PID/status` in kibibytes and returns bytes.
-fn kibibytes(status: &str, name: &str) -> Result<u64> {
+pub(crate) fn kibibytes(status: &str, name: &str) -> Result<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let line = line.with_context(|| format!("/proc/PID/status has no {name}"))?;
     let kibibytes: u64 =

@@ -1,6 +1,6 @@
 //! Puts that are sent at fixed times, and threads that take processor time away.
 
-use crate::kv::connection::Connection;
+use crate::kv::connection::{Connection, PUT};
 use crate::kv::message;
 use anyhow::{Context, Result};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ async fn write(authority: String, latest: Arc<watch::Sender<Success>>) {
         let (body, latest) = (body.clone(), Arc::clone(&latest));
         puts.spawn(async move {
             let sent = Instant::now();
-            if let Ok(Ok(())) = tokio::time::timeout(PUT_TIMEOUT, connection.put(body)).await {
+            if let Ok(Ok(_)) = tokio::time::timeout(PUT_TIMEOUT, connection.call(PUT, body)).await {
                 let replied = Instant::now();
                 latest.send_if_modified(|success| {
                     let is_newer = sent > success.sent;

@@ -1,7 +1,8 @@
-//! Minimal gRPC client for puts, over HTTP/2 without TLS.
+//! Minimal gRPC client for unary calls, over HTTP/2 without TLS.
 
 use anyhow::{Context, Result, bail};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
@@ -9,7 +10,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 /// Flow control window. Responses are small.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Trailer with the status code of a gRPC call, and its value for success.
@@ -20,7 +24,7 @@ const OK: &str = "0";
 #[derive(Clone)]
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    uri: Uri,
+    authority: Authority,
     headers: HeaderMap,
 }
 
@@ -38,14 +42,15 @@ impl Connection {
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        Ok(Self { sender, uri: format!("http://{authority}{PUT}").parse()?, headers })
+        Ok(Self { sender, authority: authority.parse()?, headers })
     }
 
-    /// Sends a put and waits for the response.
-    pub(crate) async fn put(&mut self, body: Bytes) -> Result<()> {
+    /// Calls the method at `path` and returns its response, a gRPC message.
+    pub(crate) async fn call(&mut self, path: &'static str, body: Bytes) -> Result<BytesMut> {
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = self.uri.clone();
+        *request.uri_mut() = uri.path_and_query(PathAndQuery::from_static(path)).build()?;
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = self.headers.clone();
         self.sender.ready().await?;
@@ -53,14 +58,17 @@ impl Connection {
         if !response.status().is_success() {
             bail!("HTTP status {}", response.status());
         }
+        let mut message = BytesMut::new();
         if response.headers().contains_key(STATUS) {
-            return check(response.headers());
+            return check(response.headers()).map(|()| message);
         }
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
-            if let Some(trailers) = frame.context("the response is incomplete")?.trailers_ref() {
-                return check(trailers);
+            let frame = frame.context("the response is incomplete")?;
+            if let Some(trailers) = frame.trailers_ref() {
+                return check(trailers).map(|()| message);
             }
+            message.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
         }
         bail!("the response has no trailers")
     }

@@ -1,18 +1,25 @@
-//! Runs one phase: each client sends its next put after the response to the last one.
+//! Runs one phase: each client sends its next request after the response to the last one.
 
-use super::connection::Connection;
-use super::process::Process;
+use super::connection::{Connection, PUT, RANGE};
+use super::member::Member;
 use super::{Arguments, message};
 use crate::report::{Latencies, microseconds_each};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Number of keys per client. Their values are encoded in advance, and the keys are written in turn.
+/// Number of keys per client. The requests are encoded in advance and sent in turn.
 const KEYS_PER_CLIENT: usize = 50;
 /// Number of failures after which a client stops.
 const FAILURES_MAX: u64 = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operation {
+    Put,
+    /// A linearizable read of one key that was put before.
+    Range,
+}
 
 /// Result of a phase.
 pub(super) struct Outcome {
@@ -22,15 +29,21 @@ pub(super) struct Outcome {
     pub(super) cpu_seconds: f64,
 }
 
-/// Sends puts until the time is over.
-pub(super) async fn puts(server: &Process, arguments: &Arguments, clients: usize) -> Result<Outcome> {
+/// Sends requests until the time is over. The CPU time is that of all members.
+pub(super) async fn phase(
+    members: &[Member],
+    arguments: &Arguments,
+    operation: Operation,
+    clients: usize,
+) -> Result<Outcome> {
     let mut drivers = JoinSet::new();
     let mut connections = Vec::new();
-    for _ in 0..clients.div_ceil(arguments.clients_per_connection.max(1)) {
-        connections.push(Connection::open(&server.authority, &mut drivers).await?);
+    for member in members.iter().cycle().take(clients.div_ceil(arguments.clients_per_connection.max(1))) {
+        connections.push(Connection::open(&member.authority, &mut drivers).await?);
     }
-    let bodies: Vec<Vec<Bytes>> = (0..clients).map(|client| bodies(client, arguments.value_bytes)).collect();
-    let cpu_before = server.cpu_seconds()?;
+    let bodies: Vec<Vec<Bytes>> = (0..clients).map(|client| operation.bodies(client, arguments.value_bytes)).collect();
+    let cpu_seconds = || members.iter().map(Member::cpu_seconds).sum::<Result<f64>>();
+    let cpu_before = cpu_seconds()?;
     let started = Instant::now();
     let limit = Duration::from_secs(arguments.seconds);
     let mut tasks = JoinSet::new();
@@ -43,7 +56,7 @@ pub(super) async fn puts(server: &Process, arguments: &Arguments, clients: usize
                 if sent - started >= limit || failures == FAILURES_MAX {
                     break;
                 }
-                match connection.put(body.clone()).await {
+                match operation.call(&mut connection, body.clone()).await {
                     Ok(()) => latencies.record(sent.elapsed()),
                     Err(error) => {
                         failures += 1;
@@ -60,30 +73,43 @@ pub(super) async fn puts(server: &Process, arguments: &Arguments, clients: usize
         latencies.merge(&of_client);
         failures += failed;
     }
-    let cpu_seconds = server.cpu_seconds()? - cpu_before;
+    let cpu_seconds = cpu_seconds()? - cpu_before;
     Ok(Outcome { latencies, failures, elapsed: started.elapsed(), cpu_seconds })
 }
 
-/// Encodes the puts of a client. Their values are random, so that compression in the store has no effect.
-fn bodies(client: usize, value_bytes: usize) -> Vec<Bytes> {
-    let mut random = 0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(client as u64 + 1);
-    let body = |number: usize| {
-        let key = format!("load/{client:04}/{number:08}");
-        let value: Vec<u8> = std::iter::repeat_with(|| {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            random as u8
+impl Operation {
+    pub(super) const ALL: [Self; 2] = [Self::Put, Self::Range];
+
+    /// Encodes the requests of a client. Ranges read its first key, which exists also after few puts.
+    fn bodies(self, client: usize, value_bytes: usize) -> Vec<Bytes> {
+        let key = |number: usize| format!("load/{client:04}/{number:08}").into_bytes();
+        let value = |number: usize| message::value((client * KEYS_PER_CLIENT + number) as u64, value_bytes);
+        match self {
+            Self::Put => (0..KEYS_PER_CLIENT).map(|number| message::put(&key(number), &value(number))).collect(),
+            Self::Range => vec![message::get(&key(0))],
+        }
+    }
+
+    async fn call(self, connection: &mut Connection, body: Bytes) -> Result<()> {
+        match self {
+            Self::Put => drop(connection.call(PUT, body).await?),
+            Self::Range => ensure!(message::counted(&connection.call(RANGE, body).await?)? == 1, "the key is missing"),
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Display for Operation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Put => "put",
+            Self::Range => "range",
         })
-        .take(value_bytes)
-        .collect();
-        message::put(key.as_bytes(), &value)
-    };
-    (0..KEYS_PER_CLIENT).map(body).collect()
+    }
 }
 
 impl Outcome {
-    /// Puts per second.
+    /// Operations per second.
     pub(super) fn rate(&self) -> f64 {
         self.latencies.len() as f64 / self.elapsed.as_secs_f64()
     }
@@ -93,7 +119,7 @@ impl std::fmt::Display for Outcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{:.0} puts/s, {}, CPU us per put: {:.1}, {} failures",
+            "{:.0}/s, {}, CPU us each: {:.1}, {} failures",
             self.rate(),
             self.latencies.summary(),
             microseconds_each(self.cpu_seconds, self.latencies.len()),
