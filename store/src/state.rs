@@ -31,8 +31,10 @@ use crate::raft::types::{LogId, Outcome, SnapshotMeta, StoredMembership};
 use crate::watch::Hub;
 use crate::watch_channel as watch;
 
-/// Keys that one step of a compaction visits before it releases the lock.
-const SWEEP_KEYS_MAX: usize = 1_000;
+/// A step of a compaction releases the lock when it has deleted this many rows, or visited [`SWEEP_KEYS_MAX`] keys. Both take
+/// about a millisecond.
+const SWEEP_ROWS: usize = 1_000;
+const SWEEP_KEYS_MAX: usize = 30_000;
 /// Upper bound of the bytes that a row adds to a write, besides key and value.
 const ROW_BYTES: usize = 96;
 
@@ -409,15 +411,21 @@ impl State {
     pub(crate) fn sweep(&self) -> io::Result<bool> {
         let mut mvcc = self.mvcc.write();
         let generation = self.backend.generation();
-        let step = mvcc.sweep(SWEEP_KEYS_MAX);
-        if !step.forgotten.is_empty() {
-            let mut batch = generation.batch(step.forgotten.len() * ROW_BYTES)?;
-            for revision in &step.forgotten {
-                batch.delete_change(*revision);
+        let mut forgotten = Vec::new();
+        for _ in 0..SWEEP_KEYS_MAX / SWEEP_ROWS {
+            forgotten.extend(mvcc.sweep(SWEEP_ROWS).forgotten);
+            if forgotten.len() >= SWEEP_ROWS {
+                break;
+            }
+        }
+        if !forgotten.is_empty() {
+            let mut batch = generation.batch(forgotten.len() * ROW_BYTES)?;
+            for revision in forgotten {
+                batch.delete_change(revision);
             }
             batch.commit()?;
         }
-        Ok(step.done)
+        Ok(mvcc.is_swept())
     }
 }
 

@@ -6,6 +6,7 @@ use crate::index::Index;
 use crate::lease::{LeaseRecord, Leases};
 use crate::revision::Revision;
 use bytes::Bytes;
+use std::collections::VecDeque;
 use store_types::version;
 
 /// Current and compacted revision. They must be stored in the same batch as the changes.
@@ -56,6 +57,8 @@ pub struct Mvcc {
     pub(crate) cluster_version: u8,
     pub(crate) meta: Meta,
     pub(crate) sweep: Option<Sweep>,
+    /// Changes that were removed from the index and whose rows must still be deleted; those of a key are in order.
+    pub(crate) forgotten: VecDeque<Revision>,
     pub(crate) load_previous: bool,
 }
 
@@ -71,7 +74,7 @@ pub(crate) struct Sweep {
 /// Rows that the backend must delete after one step of [`Mvcc::sweep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SweepStep {
-    /// Revisions of the rows. Store all deletions of a step in one atomic batch: if a tombstone were deleted without
+    /// Revisions of the rows. Store each step in one atomic batch, and the steps in order: if a tombstone were deleted without
     /// the put before it, the key would exist again after a restart.
     pub forgotten: Vec<Revision>,
     /// True if the compaction is complete.
@@ -87,6 +90,7 @@ impl Default for Mvcc {
             cluster_version: version::OLDEST,
             meta: Meta::default(),
             sweep: None,
+            forgotten: VecDeque::new(),
             load_previous: true,
         }
     }
@@ -164,25 +168,27 @@ impl Mvcc {
 
     /// True if all compacted changes were removed.
     pub fn is_swept(&self) -> bool {
-        self.sweep.is_none()
+        self.sweep.is_none() && self.forgotten.is_empty()
     }
 
-    /// Removes compacted changes of at most `keys_max` keys from the index. The caller must delete the returned rows,
-    /// and call this until it is done. The progress does not affect reads and watches.
-    pub fn sweep(&mut self, keys_max: usize) -> SweepStep {
-        let mut step = SweepStep::default();
-        let Some(sweep) = self.sweep.take() else {
-            step.done = true;
-            return step;
-        };
-        let forgotten = &mut step.forgotten;
-        let next = self.index.compact(sweep.next, sweep.target, keys_max.max(1), |revision| forgotten.push(revision));
-        self.sweep = match next {
-            Some(next) => Some(Sweep { target: sweep.target, next }),
-            None => Sweep::begin(self.meta.compacted).filter(|again| again.target > sweep.target),
-        };
-        step.done = self.sweep.is_none();
-        step
+    /// Removes compacted changes from the index. A step visits at most `count_max` keys and returns at most as many rows. The
+    /// caller must delete the rows, and call this until it is done. The progress does not affect reads and watches.
+    pub fn sweep(&mut self, count_max: usize) -> SweepStep {
+        let count_max = count_max.max(1);
+        if self.forgotten.is_empty()
+            && let Some(sweep) = self.sweep.take()
+        {
+            // Replaces the queue, so that the memory of a long one is released.
+            let mut forgotten = Vec::new();
+            let next = self.index.compact(sweep.next, sweep.target, count_max, |revision| forgotten.push(revision));
+            self.forgotten = forgotten.into();
+            self.sweep = match next {
+                Some(next) => Some(Sweep { target: sweep.target, next }),
+                None => Sweep::begin(self.meta.compacted).filter(|again| again.target > sweep.target),
+            };
+        }
+        let forgotten = self.forgotten.drain(..count_max.min(self.forgotten.len())).collect();
+        SweepStep { forgotten, done: self.is_swept() }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::lease::{LeaseRecord, Leases};
 use crate::mvcc::{Meta, Mvcc, Sweep};
 use crate::record::{DecodeError, Head};
 use crate::revision::Revision;
+use std::collections::VecDeque;
 use store_types::{KeyRange, version};
 
 /// Builder of the state.
@@ -87,6 +88,7 @@ impl Restore {
             alarms: self.alarms,
             cluster_version: self.cluster_version,
             sweep: Sweep::begin(self.meta.compacted),
+            forgotten: VecDeque::new(),
             meta: self.meta,
             load_previous: true,
         }

@@ -1,4 +1,46 @@
+use super::State;
 use super::recorded_bugs::{apply, open};
+use crate::raft::types::LogId;
+use store_types::etcdserverpb::{CompactionRequest, PutRequest};
+use store_types::{Command, Operation};
+
+/// Puts these keys one by one, and compacts the whole history.
+fn put_and_compact(state: &State, keys: impl Iterator<Item = String>) {
+    let mut operations: Vec<_> =
+        keys.map(|key| Operation::Put(PutRequest { key: key.into(), ..Default::default() })).collect();
+    operations.push(Operation::Compact(CompactionRequest { revision: operations.len() as i64 + 1, physical: false }));
+    let commands: Vec<_> = operations.into_iter().map(|operation| Command { time_unix_ms: 0, operation }).collect();
+    for (index, entry) in (1..).zip(commands.chunks(100)) {
+        state.apply(LogId::new_term_index(1, index), entry).unwrap();
+    }
+}
+
+fn rows(state: &State) -> usize {
+    let mut rows = 0;
+    let scanned = state.generation().scan(0, |_, _| {
+        rows += 1;
+        Ok(true)
+    });
+    scanned.unwrap();
+    rows
+}
+
+#[test]
+fn a_step_of_a_compaction_deletes_a_limited_number_of_revisions_of_one_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = open(folder.path());
+    put_and_compact(&state, std::iter::repeat_n("k".into(), 2_500));
+    let steps = [(); 3].map(|()| (state.sweep().unwrap(), state.mvcc().is_swept(), rows(&state)));
+    assert_eq!(steps, [(false, false, 1_500), (false, false, 500), (true, true, 1)]);
+}
+
+#[test]
+fn a_compaction_does_not_pause_for_every_thousand_unchanged_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = open(folder.path());
+    put_and_compact(&state, (0..5_000).map(|number| number.to_string()));
+    assert!(state.sweep().unwrap());
+}
 
 #[test]
 fn a_flush_does_not_count_for_a_snapshot_that_replaced_the_state() {
