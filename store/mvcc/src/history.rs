@@ -43,6 +43,10 @@ pub struct KeyHistory {
 }
 
 impl KeyHistory {
+    pub fn new(first: Mark) -> Self {
+        Self { marks: SmallVec::from_buf([first]) }
+    }
+
     /// Appends a change; it must be newer than all others.
     pub fn push(&mut self, mark: Mark) {
         debug_assert!(self.newest().is_none_or(|newest| newest.revision < mark.revision));

@@ -1,5 +1,9 @@
 //! Index of all keys in order, each with its [`KeyHistory`]. It alone determines which rows a read returns.
 
+mod load;
+
+pub(crate) use load::Loader;
+
 use crate::history::{KeyHistory, Mark};
 use crate::revision::Revision;
 use bytes::Bytes;
@@ -9,7 +13,7 @@ use store_types::KeyRange;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
-    keys: BTreeMap<Bytes, KeyHistory>,
+    keys: BTreeMap<Box<[u8]>, KeyHistory>,
 }
 
 impl Index {
@@ -36,7 +40,7 @@ impl Index {
             return (mark, previous);
         }
         let mark = Mark::put(None, revision, lease);
-        self.push_new(key, mark);
+        self.keys.insert(key.as_ref().into(), KeyHistory::new(mark));
         (mark, None)
     }
 
@@ -48,20 +52,12 @@ impl Index {
         Some(live)
     }
 
-    /// Adds a stored change. Changes must be added in revision order.
-    pub(crate) fn restore(&mut self, key: &[u8], mark: Mark) {
-        match self.keys.get_mut(key) {
-            Some(history) => history.push(mark),
-            None => self.push_new(key, mark),
-        }
-    }
-
     /// Returns the keys of `range` that exist at revision `main`, in order.
     pub(crate) fn live<'a>(
         &'a self,
         range: &KeyRange,
         main: i64,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Mark)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a Mark)> + use<'a> {
         self.histories(range, None).filter_map(move |(key, history)| Some((key, history.at(main)?)))
     }
 
@@ -70,7 +66,7 @@ impl Index {
         &'a self,
         range: &KeyRange,
         from: Option<&Bytes>,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a KeyHistory)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a KeyHistory)> + use<'a> {
         let start = from.unwrap_or(range.start()).as_ref();
         let (one, many) = match range {
             KeyRange::One(key) => (from.is_none().then(|| self.keys.get_key_value(key.as_ref())).flatten(), None),
@@ -81,7 +77,7 @@ impl Index {
             KeyRange::HalfOpen { .. } => (None, None),
         };
         let many = many.map(|bounds| self.keys.range::<[u8], _>(bounds));
-        one.into_iter().chain(many.into_iter().flatten())
+        one.into_iter().chain(many.into_iter().flatten()).map(|(key, history)| (&**key, history))
     }
 
     /// Compacts at most `keys_max` histories, starting at `from`. Returns the next key, or `None` at the end.
@@ -99,17 +95,10 @@ impl Index {
                 emptied.push(key.clone());
             }
         }
-        let next = rest.next().map(|(key, _)| key.clone());
+        let next = rest.next().map(|(key, _)| Bytes::copy_from_slice(key));
         for key in emptied {
             self.keys.remove(&key);
         }
         next
-    }
-
-    fn push_new(&mut self, key: &[u8], mark: Mark) {
-        let mut history = KeyHistory::default();
-        history.push(mark);
-        // Copy the key: it is a slice of the much larger request buffer, which would otherwise stay in memory.
-        self.keys.insert(Bytes::copy_from_slice(key), history);
     }
 }

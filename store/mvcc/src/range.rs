@@ -122,10 +122,13 @@ impl RangePlan {
             let Some(mark) = history.at(self.at) else { continue };
             self.count += 1;
             if !self.count_only && self.chosen.len() < self.choose_max && self.passes(mark) {
-                self.chosen.push(Chosen { mark: *mark, key: if with_key { key.clone() } else { Bytes::new() } });
+                self.chosen.push(Chosen {
+                    mark: *mark,
+                    key: if with_key { Bytes::copy_from_slice(key) } else { Bytes::new() },
+                });
             }
         }
-        self.next = histories.next().map(|(key, _)| key.clone());
+        self.next = histories.next().map(|(key, _)| Bytes::copy_from_slice(key));
         Ok(self.next.is_none())
     }
 

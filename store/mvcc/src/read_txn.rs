@@ -128,7 +128,7 @@ impl<S: Shared> Reader<'_, S> {
             let mut histories = mvcc.index.histories(range, from);
             let marks = histories.by_ref().take(STEP_KEYS_MAX).filter_map(|(_, history)| history.at(self.at).copied());
             let marks = marks.collect();
-            Ok((marks, histories.next().map(|(key, _)| key.clone())))
+            Ok((marks, histories.next().map(|(key, _)| Bytes::copy_from_slice(key))))
         })
     }
 

@@ -2,7 +2,7 @@
 
 use crate::alarm::Alarms;
 use crate::history::Mark;
-use crate::index::Index;
+use crate::index::Loader;
 use crate::lease::{LeaseRecord, Leases};
 use crate::mvcc::{Meta, Mvcc, Sweep};
 use crate::record::{DecodeError, Head};
@@ -14,7 +14,7 @@ use store_types::{KeyRange, version};
 #[derive(Debug)]
 pub struct Restore {
     meta: Meta,
-    index: Index,
+    index: Loader,
     leases: Leases,
     alarms: Alarms,
     cluster_version: u8,
@@ -40,7 +40,7 @@ impl Restore {
     pub fn new(meta: Meta) -> Self {
         Self {
             meta,
-            index: Index::default(),
+            index: Loader::default(),
             leases: Leases::default(),
             alarms: Alarms::default(),
             cluster_version: version::OLDEST,
@@ -71,19 +71,20 @@ impl Restore {
         }
         self.last = revision;
         let mark = Mark { revision, create: head.create, version: head.version, lease: head.lease };
-        self.index.restore(head.key, mark);
+        self.index.add(head.key, mark);
         Ok(())
     }
 
     /// Returns the state. An interrupted compaction must be continued with [`Mvcc::sweep`].
     pub fn finish(mut self) -> Mvcc {
-        for (key, mark) in self.index.live(&KeyRange::From(bytes::Bytes::new()), self.meta.revision) {
+        let index = self.index.finish();
+        for (key, mark) in index.live(&KeyRange::From(bytes::Bytes::new()), self.meta.revision) {
             if mark.lease != 0 {
                 self.leases.attach(mark.lease, key);
             }
         }
         Mvcc {
-            index: self.index,
+            index,
             leases: self.leases,
             alarms: self.alarms,
             cluster_version: self.cluster_version,

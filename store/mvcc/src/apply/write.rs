@@ -97,7 +97,8 @@ impl<'a, V: Values> Write<'a, V> {
         if let KeyRange::One(key) = &range {
             deleted += i64::from(self.delete(key.clone(), request.prev_kv.then_some(&mut prev_kvs))?);
         } else {
-            let keys: Vec<Bytes> = self.mvcc.index.live(&range, i64::MAX).map(|(key, _)| key.clone()).collect();
+            let keys: Vec<Bytes> =
+                self.mvcc.index.live(&range, i64::MAX).map(|(key, _)| Bytes::copy_from_slice(key)).collect();
             self.changes.reserve(keys.len());
             for key in keys {
                 deleted += i64::from(self.delete(key, request.prev_kv.then_some(&mut prev_kvs))?);
