@@ -1,16 +1,18 @@
-//! `load api`: measures GET, create and LIST requests in a closed loop: each client sends its next request after the
+//! `load api`: measures GET, create, apply and LIST requests in a closed loop: each client sends its next request after the
 //! response to the last one. CPU times are those of the whole server process, including work of its controllers that a
-//! request causes.
+//! request causes. With `--kube-apiserver`, each phase runs against both servers, one after the other.
 
-use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON};
-use crate::objects;
-use crate::phase::{Phase, Request};
+use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON, PROTOBUF};
+use crate::objects::{self, GROUP, name};
+use crate::phase::{NAME, Outcome, Phase, Request};
+use crate::report::compared_with_goal;
 use crate::server::{NAMESPACE, Server, ServerArguments};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// Goal for the CPU time of a GET, in microseconds.
@@ -19,6 +21,17 @@ const GET_GOAL: f64 = 60.0;
 const CREATE_GOAL: f64 = 200.0;
 /// Goal for the CPU time per listed object, in microseconds.
 const LISTED_OBJECT_GOAL: f64 = 5.0;
+/// Goal for the growth of resident memory per created pod, in kilobytes.
+const POD_KILOBYTES_GOAL: f64 = 25.0;
+/// Maximum time until a custom resource is served after the creation of its definition.
+const SERVED_WITHIN: Duration = Duration::from_secs(30);
+const SERVED_POLL: Duration = Duration::from_millis(100);
+/// The components that kube-apiserver does not have, and that run on a server without a node.
+const CONTROLLERS: [&str; 5] = ["controllers", "scheduler", "load-balancer", "ingress", "network-policy"];
+/// Resources that admission reads, and that controllers usually watch.
+const ADMISSION_PATHS: [&str; 2] = ["/api/v1/namespaces", "/api/v1/serviceaccounts"];
+/// The phase whose memory is measured.
+const CREATE_POD: &str = "create Pod";
 /// Time for which the CPU use of the idle server is measured.
 const IDLE_SECONDS: u64 = 3;
 
@@ -27,22 +40,34 @@ const IDLE_SECONDS: u64 = 3;
 pub(crate) struct Arguments {
     #[command(flatten)]
     server: ServerArguments,
+    /// Run the server without controllers and scheduler
+    #[arg(long)]
+    no_controllers: bool,
+    /// Program of kube-apiserver, against which each phase is repeated; implies --no-controllers
+    #[arg(long)]
+    kube_apiserver: Option<PathBuf>,
+    /// Program of etcd, for kube-apiserver
+    #[arg(long, default_value = "/usr/bin/etcd")]
+    etcd: PathBuf,
     /// Concurrent clients; each waits for the response to its last request
     #[arg(long, default_value_t = 16)]
     clients: usize,
     /// HTTP/2 connections that the clients share
     #[arg(long, default_value_t = 4)]
     connections: usize,
-    /// GETs of one ConfigMap
+    /// GETs of one ConfigMap, and of one custom object
     #[arg(long, default_value_t = 40_000)]
     gets: u64,
-    /// ConfigMaps to create
+    /// ConfigMaps to create, and objects of each custom kind
     #[arg(long, default_value_t = 5000)]
     creates: u64,
     /// Pods to create, which are then listed
     #[arg(long, default_value_t = 5000)]
     pods: u64,
-    /// LISTs of all pods
+    /// Deployments to create by server-side apply, and then to change by it
+    #[arg(long, default_value_t = 2000)]
+    applies: u64,
+    /// LISTs of all pods, in each encoding
     #[arg(long, default_value_t = 40)]
     lists: u64,
     /// Concurrent clients for LISTs
@@ -53,60 +78,161 @@ pub(crate) struct Arguments {
     value_bytes: usize,
 }
 
+/// A server with the connections to it.
+struct Subject {
+    /// Prefix of its results.
+    label: &'static str,
+    server: Server,
+    connections: Vec<Connection>,
+    drivers: JoinSet<()>,
+}
+
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
-    let server = Server::start(&arguments.server).await?;
+    let has_controllers = !arguments.no_controllers && arguments.kube_apiserver.is_none();
+    let disabled = CONTROLLERS.map(|name| format!("--disable={name}"));
+    let server = Server::start_with(&arguments.server, if has_controllers { &[] } else { &disabled }).await?;
     println!(
-        "api: 1 member, fsync on, TLS, HTTP/2, client certificate; values of {} bytes, {} clients on {} connections",
-        arguments.value_bytes, arguments.clients, arguments.connections
+        "api: 1 member, fsync on, TLS, HTTP/2, client certificate, {} controllers; values of {} bytes, {} clients on {} connections",
+        if has_controllers { "with" } else { "without" },
+        arguments.value_bytes,
+        arguments.clients,
+        arguments.connections
     );
     println!("server pid {}", server.pid().unwrap_or_default());
-    let mut drivers = JoinSet::new();
-    let connections =
-        Connection::open_many(&server.target, arguments.connections, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
+    let own = Subject::new("", server, arguments).await?;
+    let other = match &arguments.kube_apiserver {
+        Some(program) => {
+            let server = own.server.start_kube_apiserver(&arguments.server, program, &arguments.etcd).await?;
+            Some(Subject::new("  kube-apiserver and etcd: ", server, arguments).await?)
+        }
+        None => None,
+    };
 
-    let before = server.cpu_seconds()?;
-    tokio::time::sleep(Duration::from_secs(IDLE_SECONDS)).await;
-    let idle = (server.cpu_seconds()? - before) / IDLE_SECONDS as f64;
-    println!("idle: {:.1} ms of CPU a second", idle * 1000.0);
-
-    let config_maps = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
-    let pods = format!("/api/v1/namespaces/{NAMESPACE}/pods");
-    let object = objects::config_map("one", arguments.value_bytes);
-    connections[0].clone().count(Method::POST, &config_maps, JSON, object).await?;
-
-    let value_bytes = arguments.value_bytes;
-    let clients = arguments.clients;
-    let get = Request { method: Method::GET, path: format!("{config_maps}/one"), accept: JSON, body: no_body };
-    let create_config_map = Request { method: Method::POST, path: config_maps, accept: JSON, body: config_map };
-    let create_pod = Request { method: Method::POST, path: pods.clone(), accept: JSON, body: pod };
-    let list = Request { method: Method::GET, path: pods, accept: JSON, body: no_body };
-    let phases = [
-        Phase::new("GET ConfigMap", arguments.gets, clients, get).with_goal(GET_GOAL),
-        Phase::new("create ConfigMap", arguments.creates, clients, create_config_map).with_goal(CREATE_GOAL),
-        Phase::new("create Pod", arguments.pods, clients, create_pod).with_goal(CREATE_GOAL),
-        Phase::new("LIST pods", arguments.lists, arguments.list_clients, list)
-            .of_objects(arguments.pods)
-            .with_goal(LISTED_OBJECT_GOAL),
-    ];
     let mut whole = true;
-    for phase in phases {
-        let outcome = phase.run(&server, &connections, value_bytes).await?;
-        println!("{outcome}");
+    for (phase, ratio_goal) in phases(arguments) {
+        let outcome = own.run(&phase, arguments).await?;
         whole &= outcome.is_whole();
+        let Some(other) = &other else { continue };
+        let others = other.run(&phase.without_goal(), arguments).await?;
+        whole &= others.is_whole();
+        let ratio = others.cpu_microseconds() / outcome.cpu_microseconds();
+        let verdict = |goal| if ratio.is_finite() && ratio >= goal { "met" } else { "MISSED" };
+        let goal = ratio_goal.map(|goal| format!(" (goal 1/{goal:.0}, {})", verdict(goal)));
+        println!("  CPU time compared with kube-apiserver and etcd: 1/{ratio:.1}{}", goal.unwrap_or_default());
     }
-    drop(connections);
-    server.stop().await?;
+    for Subject { server, connections, drivers, .. } in other.into_iter().chain([own]) {
+        drop((connections, drivers));
+        server.stop().await?;
+    }
     Ok(whole)
+}
+
+/// The phases, each with the goal for the CPU time of kube-apiserver and etcd divided by that of the server.
+fn phases(arguments: &Arguments) -> Vec<(Phase, Option<f64>)> {
+    let Arguments { clients, gets, creates, pods, applies, lists, list_clients, .. } = *arguments;
+    let [config_maps, plain, checked, pods_path, deployments] = collections();
+    let get = |title, path: &str| {
+        let request = Request { method: Method::GET, path: format!("{path}/one"), accept: JSON, body: no_body };
+        Phase::new(title, gets, clients, request).with_goal(GET_GOAL)
+    };
+    let create = |title, count, path: &str, body: fn(u64, usize) -> Bytes| {
+        let request = Request { method: Method::POST, path: path.to_owned(), accept: JSON, body };
+        Phase::new(title, count, clients, request).with_goal(CREATE_GOAL)
+    };
+    let list = |title, count, accept| {
+        let request = Request { method: Method::GET, path: pods_path.clone(), accept, body: no_body };
+        Phase::new(title, count, list_clients, request).of_objects(pods)
+    };
+    let apply = |title, body: fn(u64, usize) -> Bytes| {
+        let path = format!("{deployments}/{NAME}?fieldManager=load");
+        Phase::new(title, applies, clients, Request { method: Method::PATCH, path, accept: JSON, body })
+    };
+    vec![
+        (get("GET ConfigMap", &config_maps), Some(25.0)),
+        (get("GET custom object", &plain), None),
+        (
+            create("create ConfigMap", creates, &config_maps, |at, bytes| objects::config_map(&name(at), bytes)),
+            Some(15.0),
+        ),
+        (create("create custom object", creates, &plain, |at, bytes| objects::custom("Plain", &name(at), bytes)), None),
+        (
+            create("create with CEL rule", creates, &checked, |at, bytes| objects::custom("Check", &name(at), bytes)),
+            None,
+        ),
+        (create(CREATE_POD, pods, &pods_path, |at, _| objects::pod(&name(at))), Some(12.0)),
+        (list("LIST pods", lists, JSON).with_goal(LISTED_OBJECT_GOAL), Some(25.0)),
+        // Raftsman converts each object once, and keeps the result.
+        (list("first LIST in protobuf", 1, PROTOBUF), None),
+        (list("LIST pods in protobuf", lists, PROTOBUF).with_goal(LISTED_OBJECT_GOAL), Some(25.0)),
+        (apply("apply new Deployment", |at, _| objects::deployment(&name(at), "1.42.0")), Some(10.0)),
+        (apply("apply changed Deployment", |at, _| objects::deployment(&name(at), "1.43.0")), Some(10.0)),
+    ]
+}
+
+/// The paths of ConfigMaps, of the custom kinds without and with a rule, of pods and of Deployments.
+fn collections() -> [String; 5] {
+    let custom = format!("apis/{GROUP}/v1");
+    let custom = custom.as_str();
+    [
+        ("api/v1", "configmaps"),
+        (custom, "plains"),
+        (custom, "checks"),
+        ("api/v1", "pods"),
+        ("apis/apps/v1", "deployments"),
+    ]
+    .map(|(version, resource)| format!("/{version}/namespaces/{NAMESPACE}/{resource}"))
 }
 
 fn no_body(_at: u64, _value_bytes: usize) -> Bytes {
     Bytes::new()
 }
 
-fn config_map(at: u64, value_bytes: usize) -> Bytes {
-    objects::config_map(&format!("load-{at:08}"), value_bytes)
-}
+impl Subject {
+    /// Connects, creates the objects that the phases need, and measures the idle server.
+    async fn new(label: &'static str, server: Server, arguments: &Arguments) -> Result<Self> {
+        let mut drivers = JoinSet::new();
+        let connections =
+            Connection::open_many(&server.target, arguments.connections, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
+        let mut connection = connections[0].clone();
+        for definition in
+            [objects::definition("Plain", &[]), objects::definition("Check", &["self.value.size() < 1000000"])]
+        {
+            connection
+                .count(Method::POST, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", JSON, definition)
+                .await?;
+        }
+        // The lists also start the watch caches of Raftsman; those of kube-apiserver always run.
+        let deadline = Instant::now() + SERVED_WITHIN;
+        for path in collections().into_iter().chain(ADMISSION_PATHS.map(String::from)) {
+            while let Err(error) =
+                connection.count(Method::GET, &format!("{path}?resourceVersion=0"), JSON, Bytes::new()).await
+            {
+                if Instant::now() > deadline {
+                    return Err(error);
+                }
+                tokio::time::sleep(SERVED_POLL).await;
+            }
+        }
+        let [config_maps, plain, ..] = collections();
+        connection.count(Method::POST, &config_maps, JSON, objects::config_map("one", arguments.value_bytes)).await?;
+        connection.count(Method::POST, &plain, JSON, objects::custom("Plain", "one", arguments.value_bytes)).await?;
 
-fn pod(at: u64, _value_bytes: usize) -> Bytes {
-    objects::pod(&format!("load-{at:08}"))
+        let before = server.cpu_seconds()?;
+        tokio::time::sleep(Duration::from_secs(IDLE_SECONDS)).await;
+        let idle = (server.cpu_seconds()? - before) / IDLE_SECONDS as f64;
+        println!("{label}idle: {:.1} ms of CPU a second", idle * 1000.0);
+        Ok(Self { label, server, connections, drivers })
+    }
+
+    /// Runs a phase and prints its result.
+    async fn run(&self, phase: &Phase, arguments: &Arguments) -> Result<Outcome> {
+        let rss_before = self.server.rss_bytes()?;
+        let outcome = phase.run(&self.server, &self.connections, arguments.value_bytes).await?;
+        println!("{}{outcome}", self.label);
+        if outcome.name == CREATE_POD {
+            let kilobytes = self.server.rss_bytes()?.saturating_sub(rss_before) as f64 / 1000.0 / arguments.pods as f64;
+            println!("{}resident KB per pod: {}", self.label, compared_with_goal(kilobytes, POD_KILOBYTES_GOAL));
+        }
+        Ok(outcome)
+    }
 }

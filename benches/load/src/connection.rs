@@ -18,6 +18,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 64 * 1024 * 1024;
 /// Flow control window of a stream in Go's HTTP/2 client.
 pub(crate) const GO_STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub(crate) const JSON: &str = "application/json";
+pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+const APPLY: &str = "application/apply-patch+yaml";
 
 /// A connection to the API server. Its background task runs in the set that was passed to `open`.
 #[derive(Clone)]
@@ -57,7 +59,7 @@ impl Connection {
         Ok(connections)
     }
 
-    /// Sends a request and returns the response, whose body is still to be read.
+    /// Sends a request and returns the response, whose body is still to be read. A PATCH is a server-side apply.
     pub(crate) async fn send(
         &mut self,
         method: Method,
@@ -65,6 +67,7 @@ impl Connection {
         accept: &str,
         body: Bytes,
     ) -> Result<Response<Incoming>> {
+        let content_type = if method == Method::PATCH { APPLY } else { JSON };
         let mut request = Request::builder()
             .method(method)
             .uri(format!("https://{}{path}", self.authority))
@@ -74,7 +77,7 @@ impl Connection {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         if !body.is_empty() {
-            request = request.header("content-type", JSON);
+            request = request.header("content-type", content_type);
         }
         self.sender.ready().await?;
         Ok(self.sender.send_request(request.body(Full::new(body))?).await?)

@@ -174,5 +174,5 @@ async fn list(mut connection: Connection, path: String, lists: Arc<Lists>) -> Re
 }
 
 fn pod(at: u64, _value_bytes: usize) -> Bytes {
-    objects::pod(&format!("load-{at:08}"))
+    objects::pod(&objects::name(at))
 }

@@ -38,7 +38,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// GET, create and LIST requests in a closed loop: rate, latencies, CPU time per operation
+    /// GET, create, apply and LIST in a closed loop: rate, latencies, CPU time; optionally compared with kube-apiserver
     Api(api::Arguments),
     /// Members of which the leader is killed again and again: time without writes, changes of the leader without a reason
     Failover(failover::Arguments),

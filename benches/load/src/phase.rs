@@ -1,6 +1,7 @@
 //! Sends one kind of request from several clients until a total number is reached.
 
 use crate::connection::Connection;
+use crate::objects;
 use crate::report::{Latencies, compared_with_goal, microseconds_each};
 use crate::server::Server;
 use anyhow::Result;
@@ -14,10 +15,14 @@ use tokio::task::JoinSet;
 /// Number of failures after which a client stops. The other clients send the remaining requests.
 const FAILURES_MAX: u64 = 10;
 
+/// Stands in a path for the name of the object with the number of the request.
+pub(crate) const NAME: &str = "{name}";
+
 /// A request to repeat.
+#[derive(Clone)]
 pub(crate) struct Request {
     pub(crate) method: Method,
-    /// Path and query.
+    /// Path and query; see [`NAME`].
     pub(crate) path: String,
     /// Value of the Accept header.
     pub(crate) accept: &'static str,
@@ -38,7 +43,7 @@ pub(crate) struct Phase {
 
 /// Result of a phase.
 pub(crate) struct Outcome {
-    name: &'static str,
+    pub(crate) name: &'static str,
     latencies: Latencies,
     objects: u64,
     goal: Option<f64>,
@@ -72,10 +77,14 @@ impl Phase {
         Self { goal: Some(goal), ..self }
     }
 
+    pub(crate) fn without_goal(self) -> Self {
+        Self { goal: None, ..self }
+    }
+
     /// Sends all requests.
-    pub(crate) async fn run(self, server: &Server, connections: &[Connection], value_bytes: usize) -> Result<Outcome> {
+    pub(crate) async fn run(&self, server: &Server, connections: &[Connection], value_bytes: usize) -> Result<Outcome> {
         let shared = Arc::new(Shared::default());
-        let (count, request) = (self.count, Arc::new(self.request));
+        let (count, request) = (self.count, Arc::new(self.request.clone()));
         let cpu_before = server.cpu_seconds()?;
         let started = Instant::now();
         let mut clients = JoinSet::new();
@@ -89,8 +98,9 @@ impl Phase {
                         break;
                     }
                     let body = (request.body)(at, value_bytes);
+                    let path = request.path.replace(NAME, &objects::name(at));
                     let sent = Instant::now();
-                    match connection.count(request.method.clone(), &request.path, request.accept, body).await {
+                    match connection.count(request.method.clone(), &path, request.accept, body).await {
                         Ok(bytes) => {
                             latencies.record(sent.elapsed());
                             shared.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -129,6 +139,11 @@ impl Outcome {
     pub(crate) fn is_whole(&self) -> bool {
         self.failures == 0 && self.latencies.len() > 0
     }
+
+    /// CPU time per operation or object.
+    pub(crate) fn cpu_microseconds(&self) -> f64 {
+        microseconds_each(self.cpu_seconds, self.latencies.len() * self.objects)
+    }
 }
 
 impl std::fmt::Display for Outcome {
@@ -136,7 +151,7 @@ impl std::fmt::Display for Outcome {
         let responses = self.latencies.len();
         let objects = responses * self.objects;
         let each = if self.objects > 1 { "object" } else { "operation" };
-        let cpu = microseconds_each(self.cpu_seconds, objects);
+        let cpu = self.cpu_microseconds();
         let cpu = self.goal.map_or_else(|| format!("{cpu:.2}"), |goal| compared_with_goal(cpu, goal));
         write!(
             f,

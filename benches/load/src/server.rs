@@ -1,14 +1,15 @@
 //! Starts and stops the API server under test on an empty data directory, and reads its CPU and memory use from
-//! `/proc`.
+//! `/proc`. The server is Raftsman, or kube-apiserver with etcd.
 
 use crate::connection::Connection;
 use crate::kubeconfig::Target;
+use crate::kv::member::{Kind, Member, start_cluster};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use http::{Method, StatusCode};
 use rustix::process::{Pid, Signal, kill_process};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -27,6 +28,21 @@ const POLL_MILLISECONDS: u64 = 50;
 /// Time for the server to exit after SIGTERM. Then it is killed and the benchmark fails.
 const STOP_SECONDS_MAX: u64 = 60;
 const WINDOW_BYTES: u32 = 1024 * 1024;
+/// Flags of kube-apiserver, with the files in `DATA_DIR/pki` of a Raftsman server.
+/// No tokens are used, so any key pair serves for them.
+const KUBE_APISERVER_FLAGS: [&str; 11] = [
+    "--bind-address=127.0.0.1",
+    "--advertise-address=127.0.0.1",
+    "--endpoint-reconciler-type=none",
+    "--service-cluster-ip-range=10.96.0.0/16",
+    "--authorization-mode=Node,RBAC",
+    "--client-ca-file=ca.crt",
+    "--tls-cert-file=default.apiserver.crt",
+    "--tls-private-key-file=default.apiserver.key",
+    "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
+    "--service-account-key-file=default.apiserver.crt",
+    "--service-account-signing-key-file=default.apiserver.key",
+];
 
 /// Flags for the server under test.
 #[derive(Args)]
@@ -42,12 +58,21 @@ pub(crate) struct ServerArguments {
     scratch: PathBuf,
 }
 
+impl ServerArguments {
+    fn data_directory(&self) -> Result<TempDir> {
+        std::fs::create_dir_all(&self.scratch)?;
+        Ok(tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(&self.scratch)?)
+    }
+}
+
 /// A running server. It is killed if this is dropped without [`Self::stop`].
 pub(crate) struct Server {
     /// Address and TLS settings.
     pub(crate) target: Target,
     child: Child,
     data: TempDir,
+    /// The store of kube-apiserver. Its CPU time and resident memory count as the server's.
+    etcd: Option<(Member, TempDir)>,
 }
 
 impl Server {
@@ -63,29 +88,53 @@ impl Server {
 
     /// Like [`Self::start_with`], with a real node unless the flags turn it off.
     pub(crate) async fn start_with_node(arguments: &ServerArguments, flags: &[String]) -> Result<Self> {
-        std::fs::create_dir_all(&arguments.scratch)?;
-        let data = tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(&arguments.scratch)?;
+        let data = arguments.data_directory()?;
+        let mut command = Command::new(&arguments.server);
+        command.arg("server").arg("--data-dir").arg(data.path().join("data"));
+        command.args(["--secure-port", &arguments.secure_port.to_string()]).args(flags);
+        let kubeconfig = data.path().join("data/admin.kubeconfig");
+        Self::run(command, data, || Target::read(&kubeconfig)).await
+    }
+
+    /// Starts kube-apiserver and etcd on the three ports after that of this server. kube-apiserver uses the certificates of
+    /// this server, RBAC, and its defaults otherwise.
+    pub(crate) async fn start_kube_apiserver(
+        &self,
+        arguments: &ServerArguments,
+        program: &Path,
+        etcd: &Path,
+    ) -> Result<Self> {
+        let port = arguments.secure_port + 1;
+        let (folder, mut members) =
+            start_cluster(&Kind::Etcd(etcd.to_owned()), 1, port + 1, &arguments.scratch).await?;
+        let etcd = members.pop().context("etcd has no member")?;
+        let mut command = Command::new(std::path::absolute(program)?);
+        command.current_dir(self.data.path().join("data/pki")).args(KUBE_APISERVER_FLAGS);
+        command.args([format!("--secure-port={port}"), format!("--etcd-servers=http://{}", etcd.authority)]);
+        let mut target = self.target.clone();
+        target.authority = format!("127.0.0.1:{port}");
+        let server = Self::run(command, arguments.data_directory()?, || Ok(target.clone())).await?;
+        Ok(Self { etcd: Some((etcd, folder)), ..server })
+    }
+
+    /// Runs a command and waits until its server is ready.
+    async fn run(mut command: Command, data: TempDir, target: impl Fn() -> Result<Target>) -> Result<Self> {
         let log = std::fs::File::create(data.path().join("log"))?;
-        let mut child = Command::new(&arguments.server)
-            .arg("server")
-            .arg("--data-dir")
-            .arg(data.path().join("data"))
-            .args(["--secure-port", &arguments.secure_port.to_string()])
-            .args(flags)
+        let mut child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .kill_on_drop(true)
             .spawn()
-            .with_context(|| format!("failed to start {}", arguments.server.display()))?;
+            .with_context(|| format!("failed to start {}", command.as_std().get_program().display()))?;
         let deadline = Instant::now() + Duration::from_secs(START_SECONDS_MAX);
         loop {
             if let Some(status) = child.try_wait()? {
                 let log = std::fs::read_to_string(data.path().join("log")).unwrap_or_default();
                 bail!("the server ended with {status}:\n{log}");
             }
-            match is_ready(&data.path().join("data/admin.kubeconfig")).await {
-                Ok(target) => return Ok(Self { target, child, data }),
+            match async { prepare(target()?).await }.await {
+                Ok(target) => return Ok(Self { target, child, data, etcd: None }),
                 Err(error) if Instant::now() > deadline => return Err(error.context("the server is not ready")),
                 Err(_) => tokio::time::sleep(Duration::from_millis(POLL_MILLISECONDS)).await,
             }
@@ -98,12 +147,12 @@ impl Server {
 
     /// CPU time (user and system) of all its threads since its start.
     pub(crate) fn cpu_seconds(&self) -> Result<f64> {
-        cpu_seconds(&self.proc("stat")?)
+        Ok(cpu_seconds(&self.proc("stat")?)? + self.etcd.as_ref().map_or(Ok(0.0), |(etcd, _)| etcd.cpu_seconds())?)
     }
 
     /// Resident memory.
     pub(crate) fn rss_bytes(&self) -> Result<u64> {
-        rss_bytes(&self.proc("status")?)
+        Ok(rss_bytes(&self.proc("status")?)? + self.etcd.as_ref().map_or(Ok(0), |(etcd, _)| etcd.rss_bytes())?)
     }
 
     /// Maximum resident memory so far.
@@ -132,23 +181,26 @@ impl Server {
             }
         };
         ensure!(status.success(), "the server exited with {status} after SIGTERM");
+        if let Some((mut etcd, _folder)) = self.etcd {
+            etcd.stop().await?;
+        }
         self.data.close().context("failed to remove the data directory")
     }
 }
 
-/// Checks that the server is ready, and creates the namespace. Waits for its default service account, which pods need.
-async fn is_ready(kubeconfig: &std::path::Path) -> Result<Target> {
-    let target = Target::read(kubeconfig)?;
+/// Checks that the server is ready. Creates the namespace and its default service account, which pods need.
+async fn prepare(target: Target) -> Result<Target> {
     let mut drivers = JoinSet::new();
     let mut connection = Connection::open(&target, WINDOW_BYTES, &mut drivers).await?;
     connection.count(Method::GET, "/readyz", "*/*", Bytes::new()).await?;
-    let namespace = format!(r#"{{"apiVersion":"v1","kind":"Namespace","metadata":{{"name":"{NAMESPACE}"}}}}"#);
-    let (status, body) = connection.fetch(Method::POST, "/api/v1/namespaces", namespace.into()).await?;
-    if !status.is_success() && status != StatusCode::CONFLICT {
-        bail!("namespace: {status}: {}", String::from_utf8_lossy(&body));
+    let accounts = format!("/api/v1/namespaces/{NAMESPACE}/serviceaccounts");
+    for (path, name) in [("/api/v1/namespaces", NAMESPACE), (accounts.as_str(), "default")] {
+        let object = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
+        let (status, body) = connection.fetch(Method::POST, path, object.into()).await?;
+        if !status.is_success() && status != StatusCode::CONFLICT {
+            bail!("{path}: {status}: {}", String::from_utf8_lossy(&body));
+        }
     }
-    let account = format!("/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default");
-    connection.count(Method::GET, &account, "application/json", Bytes::new()).await?;
     Ok(target)
 }
 

@@ -90,5 +90,5 @@ async fn listed(connection: &mut Connection, path: &str) -> Result<u64> {
 }
 
 fn pod(at: u64, _value_bytes: usize) -> Bytes {
-    objects::pod(&format!("load-{at:08}"))
+    objects::pod(&objects::name(at))
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fmt;
 use std::fs::OpenOptions;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -82,27 +82,37 @@ impl Stores {
         kinds
     }
 
-    /// Starts a new cluster and waits for its leader. Data and logs are in the returned directory.
+    /// See [`start_cluster`].
     pub(crate) async fn start(&self, kind: &Kind, count: u16) -> Result<(TempDir, Vec<Member>)> {
-        std::fs::create_dir_all(&self.scratch)?;
-        let folder = tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(&self.scratch)?;
-        let peer_url = |index: u16| format!("http://127.0.0.1:{}", self.port + 2 * index + 1);
-        let pairs: Vec<String> = (0..count).map(|index| format!("m{index}={}", peer_url(index))).collect();
-        let member = |index: u16| Member {
-            authority: format!("127.0.0.1:{}", self.port + 2 * index),
-            name: format!("m{index}"),
-            peer_url: peer_url(index),
-            data: folder.path().join(format!("m{index}")),
-            kind: kind.clone(),
-            initial_cluster: pairs.join(","),
-            initial_cluster_state: "new",
-            process: None,
-        };
-        let mut members: Vec<Member> = (0..count).map(member).collect();
-        members.iter_mut().try_for_each(Member::start)?;
-        until_one_leads(&mut members).await?;
-        Ok((folder, members))
+        start_cluster(kind, count, self.port, &self.scratch).await
     }
+}
+
+/// Starts a new cluster and waits for its leader. Data and logs are in the returned directory.
+pub(crate) async fn start_cluster(
+    kind: &Kind,
+    count: u16,
+    port: u16,
+    scratch: &Path,
+) -> Result<(TempDir, Vec<Member>)> {
+    std::fs::create_dir_all(scratch)?;
+    let folder = tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(scratch)?;
+    let peer_url = |index: u16| format!("http://127.0.0.1:{}", port + 2 * index + 1);
+    let pairs: Vec<String> = (0..count).map(|index| format!("m{index}={}", peer_url(index))).collect();
+    let member = |index: u16| Member {
+        authority: format!("127.0.0.1:{}", port + 2 * index),
+        name: format!("m{index}"),
+        peer_url: peer_url(index),
+        data: folder.path().join(format!("m{index}")),
+        kind: kind.clone(),
+        initial_cluster: pairs.join(","),
+        initial_cluster_state: "new",
+        process: None,
+    };
+    let mut members: Vec<Member> = (0..count).map(member).collect();
+    members.iter_mut().try_for_each(Member::start)?;
+    until_one_leads(&mut members).await?;
+    Ok((folder, members))
 }
 
 /// Waits until one member leads and all of them know it, and returns its index.
