@@ -93,22 +93,22 @@ fn check_struct(schema: &Schema, definition: &Definition, value: &Value, at: &At
 }
 
 fn check(schema: &Schema, field: &Field, value: &Value, at: &At<'_>, errors: &mut Errors) {
-    let scalar = |is_valid: bool, expected: &str, found: String| {
-        (!is_valid && !value.is_null()).then(|| format!("expected {expected}, got {found}"))
+    let scalar = |is_valid: bool, expected: &str, found: fn(&Value) -> String| {
+        (!is_valid && !value.is_null()).then(|| format!("expected {expected}, got {}", found(value)))
     };
     let wrong = match &field.shape {
-        Shape::String | Shape::Bytes => scalar(value.is_string(), "string", go_syntax(value)),
-        Shape::Boolean => scalar(value.is_boolean(), "boolean", plain(value)),
+        Shape::String | Shape::Bytes => scalar(value.is_string(), "string", go_syntax),
+        Shape::Boolean => scalar(value.is_boolean(), "boolean", plain),
         Shape::Int32 | Shape::Int64 | Shape::Double => {
-            scalar(value.is_number(), "numeric (int or float)", go_type(value).into())
+            scalar(value.is_number(), "numeric (int or float)", |value| go_type(value).into())
         }
         Shape::Any => None,
         Shape::Ref(index) => {
             let definition = schema.at(*index);
             match definition.scalar {
                 Some(Scalar::Any | Scalar::SchemaOrArray | Scalar::SchemaOrBoolean | Scalar::SchemaOrStrings) => None,
-                Some(Scalar::Time | Scalar::MicroTime) => scalar(value.is_string(), "string", go_syntax(value)),
-                Some(_) => scalar(!value.is_array() && !value.is_object(), "any scalar", plain(value)),
+                Some(Scalar::Time | Scalar::MicroTime) => scalar(value.is_string(), "string", go_syntax),
+                Some(_) => scalar(!value.is_array() && !value.is_object(), "any scalar", plain),
                 None => return check_struct(schema, definition, value, at, errors),
             }
         }
@@ -119,11 +119,11 @@ fn check(schema: &Schema, field: &Field, value: &Value, at: &At<'_>, errors: &mu
                 }
                 None
             }
-            _ => scalar(false, "map", plain(value)),
+            _ => scalar(false, "map", plain),
         },
         Shape::List(item) => match value {
             Value::Array(items) => return check_items(schema, field, item, items, at, errors),
-            _ => scalar(false, "list", plain(value)),
+            _ => scalar(false, "list", plain),
         },
     };
     if let Some(text) = wrong {

@@ -5,7 +5,7 @@ use super::conflict::Conflicts;
 use super::fields::FieldSet;
 use super::managers::{Manager, Managers, Operation};
 use super::merge::merge;
-use super::update::{LIST, set};
+use super::update::{LIST, is_equal_without_owners, set};
 use super::{Author, Kind, last_applied};
 use crate::status::Status;
 use serde_json::{Map, Value};
@@ -47,31 +47,35 @@ pub fn apply(
 ) -> Result<Value, Rejection> {
     check(kind, config)?;
     let is_new = live.is_none();
-    let mut live = live.cloned().unwrap_or_else(|| Value::Object(Map::new()));
-    let list = live.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(LIST));
+    let none = Value::Object(Map::new());
+    let live = live.unwrap_or(&none);
+    let mut object = live.clone();
+    let list = object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(LIST));
     let mut managers = Managers::read(kind, list).unwrap_or_default();
     if managers.0.is_empty() && !is_new {
-        let fields = kind.compare(Old::Empty, &live).changed;
+        let fields = kind.compare(Old::Empty, live).changed;
         let author = Author { manager: BEFORE_FIRST_APPLY, ..*author };
         managers.add(kind, Manager::new(&author, Operation::Update, fields));
     }
 
-    let mut object = live.clone();
     merge(kind.schema, kind.root(), &mut object, config);
     let mut own = Manager::new(author, Operation::Apply, kind.fields_of(config));
     let mut last = managers.0.iter().position(|manager| manager.is_same(&own)).map(|at| managers.0.remove(at));
-    if let Some(last) = &mut last {
+    // A manager that applies the same fields again abandons none.
+    if let Some(last) = &mut last
+        && last.fields(kind) != own.fields(kind)
+    {
         let others = managers.0.iter_mut().map(|manager| manager.fields(kind).clone());
         let owned = FieldSet::union(others.chain([own.fields(kind).clone()]));
         kind.prune(&mut object, last.fields(kind), owned);
     }
 
-    let difference = kind.compare(if is_new { Old::Empty } else { Old::Value(&live) }, &object);
+    let difference = kind.compare(if is_new { Old::Empty } else { Old::Value(live) }, &object);
     if !force {
         let mut conflicts = Conflicts::default();
         managers.0.iter_mut().for_each(|manager| conflicts.add(kind, manager, &difference.changed));
         if !conflicts.is_empty() && author.manager == last_applied::MANAGER {
-            conflicts.allow(&kind.last_applied(&live));
+            conflicts.allow(&kind.last_applied(live));
         }
         if !conflicts.is_empty() {
             return Err(Rejection::Conflict(Box::new(conflicts.status(kind))));
@@ -81,7 +85,7 @@ pub fn apply(
         manager.lose(kind, &difference.changed);
         manager.lose(kind, &difference.removed);
     }
-    if !is_new && object == live {
+    if !is_new && is_equal_without_owners(&object, live) {
         // As in kube-apiserver, the time is that of the last apply that changed something.
         own.set_time(last.as_ref());
     }

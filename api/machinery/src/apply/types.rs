@@ -75,7 +75,10 @@ impl<'s> Type<'s> {
             text.push('"');
             text.push_str(key);
             text.push_str("\":");
-            text.push_str(&json(&found));
+            match found.as_str().filter(|name| name.bytes().all(needs_no_escape)) {
+                Some(name) => text.extend(["\"", name, "\""]),
+                None => text.push_str(&json(&found)),
+            }
         };
         if keys.is_sorted() {
             keys.iter().for_each(|key| add(key));
@@ -90,6 +93,10 @@ impl<'s> Type<'s> {
         text.push('}');
         Some(text.into())
     }
+}
+
+fn needs_no_escape(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'/')
 }
 
 /// Default of a key that an applied configuration may omit: that of the API, else the zero value of a required field.

@@ -4,6 +4,7 @@ use super::compare::Old;
 use super::managers::{Manager, Managers, Operation};
 use super::{Author, Kind};
 use crate::meta;
+use crate::value::items_at;
 use serde_json::{Map, Value};
 
 /// Sets `metadata.managedFields` of an object that is about to be created (`old` is `None`) or updated. The author becomes
@@ -60,8 +61,8 @@ fn is_reset(list: Option<&Value>) -> bool {
 
 /// Restores the times of the entries if nothing else has changed, so that the object is not written.
 pub fn keep_times(new: &mut Value, old: &Value) {
-    let list = |object: &Value| meta::metadata(object).and_then(|metadata| metadata.get(LIST)).cloned();
-    let (Some(Value::Array(ours)), Some(Value::Array(stored))) = (list(new), list(old)) else { return };
+    let path = ["metadata", LIST];
+    let (ours, stored) = (items_at(new, &path), items_at(old, &path));
     let is_same = |a: &Value, b: &Value| match (a.as_object(), b.as_object()) {
         (Some(a), Some(b)) => {
             let all = |a: &Map<String, Value>, b: &Map<String, Value>| {
@@ -71,11 +72,22 @@ pub fn keep_times(new: &mut Value, old: &Value) {
         }
         _ => false,
     };
-    if ours == stored || ours.len() != stored.len() || !ours.iter().zip(&stored).all(|(a, b)| is_same(a, b)) {
-        return;
+    if is_equal_without_owners(new, old)
+        && ours != stored
+        && ours.len() == stored.len()
+        && ours.iter().zip(stored).all(|(a, b)| is_same(a, b))
+    {
+        set(new, Some(stored.into()));
     }
-    set(new, Some(Value::Array(stored)));
-    if new != old {
-        set(new, Some(Value::Array(ours)));
+}
+
+/// True if two objects differ at most in `metadata.managedFields`.
+pub(super) fn is_equal_without_owners(a: &Value, b: &Value) -> bool {
+    fn others<'v>(value: &'v Value, except: &'v str) -> impl Iterator<Item = (&'v String, &'v Value)> {
+        value.as_object().into_iter().flatten().filter(move |(name, _)| *name != except)
     }
+    let (ours, theirs) = (&a["metadata"], &b["metadata"]);
+    ours.is_object() == theirs.is_object()
+        && others(ours, LIST).eq(others(theirs, LIST))
+        && others(a, "metadata").eq(others(b, "metadata"))
 }
