@@ -59,8 +59,8 @@ struct At<'a> {
 
 #[derive(Clone, Copy)]
 enum Step<'a> {
-    /// A field of a struct, the struct's Go name, and the embedded structs that declare the field.
-    Field(&'a str, &'a str, &'a [Embedded]),
+    /// A field of a struct, the struct, and the embedded structs that declare the field.
+    Field(&'a str, &'a Definition, &'a [Embedded]),
     Key(&'a str),
     Index(usize),
 }
@@ -91,7 +91,7 @@ impl At<'_> {
             at = here.parent;
         }
         names.reverse();
-        format!("{}.{}", innermost.unwrap_or_default(), names.join("."))
+        format!("{}.{}", innermost.map_or("", Definition::short_name), names.join("."))
     }
 }
 
@@ -112,7 +112,7 @@ impl Walk<'_> {
         for (name, value) in fields.iter_mut() {
             let field = definition.field(name);
             let within = field.map_or(&[][..], |field| &field.within);
-            let at = At { parent, step: Step::Field(name, definition.short_name(), within) };
+            let at = At { parent, step: Step::Field(name, definition, within) };
             let Some(field) = field else {
                 if self.unknown.len() < PROBLEMS_MAX {
                     self.unknown.push(format!("unknown field \"{}\"", at.path()));

@@ -22,6 +22,8 @@ pub struct Definition {
     pub kinds: Vec<GroupVersionKind>,
     /// By name.
     fields: Vec<(Box<str>, Field)>,
+    /// The [`prefix`] of each name in `fields`. Searching these numbers is several times faster than comparing names.
+    prefixes: Box<[u64]>,
     /// Positions in `fields`, by the path of protobuf numbers.
     numbers: Box<[u16]>,
 }
@@ -32,18 +34,30 @@ impl Definition {
         fields.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         let mut numbers: Box<[u16]> = (0..fields.len() as u16).collect();
         numbers.sort_by(|a, b| fields[usize::from(*a)].1.path().cmp(fields[usize::from(*b)].1.path()));
-        Definition { name: name.into(), scalar: None, atomic: false, open: false, kinds: Vec::new(), fields, numbers }
+        let prefixes = fields.iter().map(|(name, _)| prefix(name)).collect();
+        Definition {
+            name: name.into(),
+            scalar: None,
+            atomic: false,
+            open: false,
+            kinds: Vec::new(),
+            fields,
+            prefixes,
+            numbers,
+        }
     }
 
     /// A field by its JSON name.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        let index = self.fields.binary_search_by(|(field, _)| (**field).cmp(name)).ok()?;
-        Some(&self.fields[index].1)
+        self.field_position(name).map(|(_, field)| field)
     }
 
     /// Position of a field in [`Self::fields`], and the field.
     pub fn field_position(&self, name: &str) -> Option<(u16, &Field)> {
-        let index = self.fields.binary_search_by(|(field, _)| (**field).cmp(name)).ok()?;
+        let own = prefix(name);
+        let start = self.prefixes.partition_point(|other| *other < own);
+        let end = self.prefixes.partition_point(|other| *other <= own);
+        let index = start + self.fields[start..end].binary_search_by(|(field, _)| (**field).cmp(name)).ok()?;
         Some((index as u16, &self.fields[index].1))
     }
 
@@ -75,6 +89,14 @@ impl Definition {
     /// True if the field must be present, according to OpenAPI.
     pub fn requires(&self, name: &str) -> bool {
         self.field(name).is_some_and(|field| field.required)
+    }
+}
+
+/// The first eight bytes of a name as a number. Sorted names have sorted prefixes.
+fn prefix(name: &str) -> u64 {
+    match name.as_bytes().first_chunk() {
+        Some(bytes) => u64::from_be_bytes(*bytes),
+        None => name.bytes().zip((0..8).rev()).map(|(byte, at)| u64::from(byte) << (8 * at)).sum(),
     }
 }
 

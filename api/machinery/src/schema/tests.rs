@@ -364,3 +364,13 @@ fn documents_name_the_values_of_fields() {
     assert_eq!(of("io.k8s.api.core.v1.ServiceSpec", "ipFamilies")["items"]["enum"], json!(["", "IPv4", "IPv6"]));
     assert_eq!(of("io.k8s.api.core.v1.Container", "image").get("enum"), None);
 }
+
+#[test]
+fn every_field_is_found_by_its_whole_name_only() {
+    for definition in Schema::built_in().definitions() {
+        for (position, (name, _)) in definition.fields().enumerate() {
+            assert_eq!(definition.field_position(name).map(|(found, _)| usize::from(found)), Some(position), "{name}");
+            assert!(definition.field(&format!("{name}\0")).is_none(), "{name}");
+        }
+    }
+}
