@@ -182,18 +182,18 @@ impl std::fmt::Debug for Handlers {
 }
 
 impl Call<'_> {
+    /// Calls the handler. Large ones are boxed: each filter copies this future, for every request.
     async fn dispatch(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let (info, verbs) = (&self.cx.info, self.kind.info.verbs);
         let verb = info.verb();
         if self.is_in_scope() && self.kind.info.subresource(info.subresource()).is_some_and(|sub| sub.connects()) {
-            // Boxed, so that its size is not added to all other requests.
             return Box::pin(self.connect(body)).await;
         }
         if !self.is_in_scope() || info.part_count() > 3 {
             return Err(Status::unknown_resource());
         }
         if !info.subresource().is_empty() {
-            return self.subresource(body).await;
+            return Box::pin(self.subresource(body)).await;
         }
         let on_collection = info.name().is_empty();
         let misplaced = match verb {
@@ -213,26 +213,26 @@ impl Call<'_> {
         negotiate::admit_object(&self.head.headers, on_collection && verb.is_read())?;
         self.check_accept_header()?;
         if let Some(computed) = computed {
-            return self.computed(computed).await;
+            return Box::pin(self.computed(computed)).await;
         }
         match verb {
             _ if self.kind.info.is_metrics() => self.resource_metrics().boxed().await,
             Verb::Get => self.get().await,
-            Verb::List => self.list().await,
-            Verb::Watch => self.watch().await,
-            Verb::Create if self.kind.key() == ("", "bindings") => self.bind_named(body).await,
-            Verb::Create if !self.kind.info.stored => self.review(body).await,
+            Verb::List => Box::pin(self.list()).await,
+            Verb::Watch => Box::pin(self.watch()).await,
+            Verb::Create if self.kind.key() == ("", "bindings") => Box::pin(self.bind_named(body)).await,
+            Verb::Create if !self.kind.info.stored => Box::pin(self.review(body)).await,
             Verb::Create if self.kind.info.namespaced && info.namespace().is_empty() => {
                 Err(Status::method_not_allowed())
             }
-            Verb::Create => self.create(body).await,
-            Verb::Update => self.update(body).await,
-            Verb::Patch => self.patch(body).await,
-            Verb::Delete => self.delete(body).await,
+            Verb::Create => Box::pin(self.create(body)).await,
+            Verb::Update => Box::pin(self.update(body)).await,
+            Verb::Patch => Box::pin(self.patch(body)).await,
+            Verb::Delete => Box::pin(self.delete(body)).await,
             Verb::DeleteCollection if self.kind.info.namespaced && info.namespace().is_empty() => {
                 Err(Status::method_not_allowed())
             }
-            Verb::DeleteCollection => self.delete_collection(body).await,
+            Verb::DeleteCollection => Box::pin(self.delete_collection(body)).await,
             _ => Err(Status::method_not_allowed()),
         }
     }

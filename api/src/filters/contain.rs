@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 #[derive(Clone, Debug)]
 pub struct Panicked(pub String);
 
-/// Runs a read for at most `limit`.
+/// Runs a read for at most `limit`. Pass a large future pinned: the result has the size of its argument twice.
 pub async fn read(limit: Option<Duration>, handler: impl Future<Output = Response<Body>>) -> Response<Body> {
     let caught = AssertUnwindSafe(handler).catch_unwind();
     match limit {

@@ -29,6 +29,7 @@ use ::http::{Method, Request, Response, StatusCode, Uri, Version};
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -254,7 +255,7 @@ impl App {
     ) -> Result<Response<Body>, Rejected> {
         let mut slot = claim.enter(limit).await?;
         let left = limit.map(|limit| limit.saturating_sub(slot.waited()));
-        let response = contain::read(left, self.authorized(cx, request)).await;
+        let response = contain::read(left, pin!(self.authorized(cx, request))).await;
         slot.begin_stream();
         Ok(response.map(|body| if limit.is_none() { body.long_running(slot) } else { body.ready(slot) }))
     }
@@ -286,7 +287,7 @@ impl App {
         cx.audit.iter().for_each(|audit| audit.leave_to_task());
         let write = async move {
             // Catches panics, which are audited, too.
-            let mut response = contain::read(None, app.authorized(&cx, request)).await;
+            let mut response = contain::read(None, pin!(app.authorized(&cx, request))).await;
             if let Some(audit) = &cx.audit {
                 response = Arc::clone(audit).complete(false, response).await;
             }
@@ -294,7 +295,7 @@ impl App {
             drop(slot);
             response
         };
-        Ok(contain::write(end, &self.writes, write.in_current_span()).await)
+        Ok(contain::write(end, &self.writes, Box::pin(write.in_current_span())).await)
     }
 
     /// Authorizes the request and runs its handler.
