@@ -14,7 +14,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 /// Size of a frame. A smaller list is sent as a whole with its length.
-const FRAME_BYTES: usize = 64 * 1024;
+pub(super) const FRAME_BYTES: usize = 64 * 1024;
+/// Capacity of the buffer for a frame. It grows, and is copied, only if its last item is larger than the excess.
+pub(super) const FRAME_CAPACITY_BYTES: usize = FRAME_BYTES + 16 * 1024;
 
 /// Bytes by which an item can be shorter than its `json_bytes_max`: kind and apiVersion are omitted.
 const ITEM_DIFFERENCE_BYTES_MAX: usize = 256;
@@ -30,7 +32,7 @@ pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
         out.put_u8(b'\n');
         return Body::full(out.freeze());
     }
-    let mut out = BytesMut::with_capacity(FRAME_BYTES + 4096);
+    let mut out = BytesMut::with_capacity(FRAME_CAPACITY_BYTES);
     head(kind, &page, &mut out);
     let form = kind.strategy.form();
     let spliced = page.items.len() * ITEM_DIFFERENCE_BYTES_MAX;
@@ -132,12 +134,13 @@ impl http_body::Body for Frames {
         }
         let this = &mut *self;
         let mut items = this.items.0.lock();
+        this.out.reserve(FRAME_CAPACITY_BYTES.saturating_sub(this.out.len()));
         while this.out.len() < FRAME_BYTES {
             let Some(item) = items.next() else {
                 list::write_tail(&mut this.out);
                 this.out.put_u8(b'\n');
                 (this.done, this.bytes_min) = (true, 0);
-                return Poll::Ready(Some(Ok(Frame::data(this.out.split().freeze()))));
+                return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.out).freeze()))));
             };
             if !std::mem::take(&mut this.first) {
                 this.out.put_u8(b',');
@@ -145,7 +148,7 @@ impl http_body::Body for Frames {
             write_item(this.form, &item, &mut this.out);
         }
         this.bytes_min = 0;
-        Poll::Ready(Some(Ok(Frame::data(this.out.split().freeze()))))
+        Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.out).freeze()))))
     }
 
     fn is_end_stream(&self) -> bool {

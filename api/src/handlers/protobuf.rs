@@ -18,11 +18,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use tokio::task::coop::consume_budget;
 
-use super::list_body::kept_bytes;
+use super::list_body::{FRAME_BYTES, FRAME_CAPACITY_BYTES, kept_bytes};
 use super::negotiate::Encoding;
-
-/// Size of a frame of a list; items are copied into it.
-const FRAME_BYTES: usize = 64 * 1024;
 
 const MESSAGE: EncodingKey = EncodingKey("protobuf");
 
@@ -80,7 +77,8 @@ fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
         form.write(&json, &shown.api_version, &mut out);
         json = out.freeze();
     }
-    protobuf::message(&shown.schema, definition, &json).ok().map(Bytes::from)
+    // Copied, because the result stays in the cache and the buffer has grown by doubling.
+    protobuf::message(&shown.schema, definition, &json).ok().map(|message| Bytes::copy_from_slice(&message))
 }
 
 /// A list. Its length comes first in protobuf, so all items are encoded before the first byte is sent; they are copied
@@ -131,6 +129,7 @@ struct Frames {
 impl Frames {
     fn next_frame(&mut self) -> Bytes {
         let mut items = self.items.0.lock();
+        self.out.reserve(self.bytes.min(FRAME_CAPACITY_BYTES));
         while self.out.len() < FRAME_BYTES {
             let (Some(item), _) = (items.0.next(), items.1.next()) else { break };
             protobuf::write_item(&item, &mut self.out);
