@@ -77,7 +77,7 @@ pub async fn serve<S: Service>(
     stop: CancellationToken,
 ) {
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2));
+    let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), is_http2);
     let io = TokioIo::new(output.clone());
     let upgraded = Arc::new(Mutex::new(None));
     let handler = {
@@ -87,8 +87,9 @@ pub async fn serve<S: Service>(
             let headers = peer.usage.hold_headers(request.headers());
             let request = request.map(|body| RequestBody::incoming(body, Arc::clone(&peer.usage)));
             // Boxed, because hyper keeps the memory of this future until the body ends, which for a watch takes an hour.
+            let served = Box::pin(service.serve(peer, request));
             async move {
-                let mut response = Box::pin(service.serve(peer, request)).await;
+                let mut response = served.await;
                 drop(headers);
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     *upgraded.lock() = Some(Upgraded(std::mem::replace(response.body_mut(), Body::empty())));
@@ -266,7 +267,7 @@ fn poll_turn(
         cx.waker().wake_by_ref();
         return Poll::Pending;
     }
-    output.begin_turn(is_shared);
+    output.begin_turn();
     let outcome = connection.poll(cx);
     match output.poll_send(cx) {
         Poll::Ready(Err(error)) if outcome.is_pending() => Poll::Ready(Err(error.into())),

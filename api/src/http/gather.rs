@@ -43,18 +43,15 @@ impl<I> Clone for Gathered<I> {
 }
 
 impl<I: AsyncWrite + Unpin> Gathered<I> {
-    pub fn new(io: I) -> Self {
+    /// With `gathers`, writes wait for the end of their turn. HTTP/1.1 needs no buffer: hyper has one.
+    pub fn new(io: I, gathers: bool) -> Self {
         let input_bytes_left = INPUT_BYTES_MAX;
-        let output = Output { io, bytes: Vec::new(), sent: 0, is_dirty: false, gathers: true, input_bytes_left };
+        let output = Output { io, bytes: Vec::new(), sent: 0, is_dirty: false, gathers, input_bytes_left };
         Self(Arc::new(Mutex::new(output)))
     }
 
-    /// Begins a turn. With `gathers`, writes wait for its end. A connection with a single request writes directly, which
-    /// saves a copy.
-    pub fn begin_turn(&self, gathers: bool) {
-        let mut output = self.0.lock();
-        output.gathers = gathers;
-        output.input_bytes_left = INPUT_BYTES_MAX;
+    pub fn begin_turn(&self) {
+        self.0.lock().input_bytes_left = INPUT_BYTES_MAX;
     }
 
     /// Sends the bytes that were written since the last call. Pending while the peer does not read.
@@ -90,7 +87,7 @@ impl<I: AsyncWrite + Unpin> Output<I> {
         if self.bytes.len() >= GATHERED_BYTES_MAX {
             ready!(self.poll_drain(cx))?;
         }
-        if !self.gathers && self.bytes.is_empty() {
+        if !self.gathers {
             self.is_dirty = true;
             return Pin::new(&mut self.io).poll_write_vectored(cx, pieces);
         }
@@ -186,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_of_one_turn_reach_the_socket_as_one_write_and_the_buffer_is_freed() {
-        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() });
+        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() }, true);
         for piece in ["one ", "two ", "three"] {
             gathered.write_all(piece.as_bytes()).await.expect("the buffer has space");
             gathered.flush().await.expect("nothing to do");
@@ -200,7 +197,7 @@ mod tests {
 
     #[tokio::test]
     async fn if_the_peer_does_not_read_the_writer_waits_at_the_limit_and_no_bytes_are_lost() {
-        let mut gathered = Gathered::new(Socket { capacity: 10, ..Socket::default() });
+        let mut gathered = Gathered::new(Socket { capacity: 10, ..Socket::default() }, true);
         let wanted: Vec<u8> = (0..GATHERED_BYTES_MAX + 100).map(|at| at as u8).collect();
         assert_eq!(gathered.write(&wanted).await.expect("there is room"), GATHERED_BYTES_MAX);
         assert!(gathered.write(&wanted[GATHERED_BYTES_MAX..]).now_or_never().is_none());
@@ -212,36 +209,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn direct_writes_go_straight_to_the_socket_but_not_before_buffered_bytes() {
-        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() });
-        gathered.write_all(b"one ").await.expect("the buffer has space");
-        gathered.begin_turn(false);
-        gathered.write_all(b"two ").await.expect("the buffer has space");
-        assert_eq!(gathered.0.lock().io.writes, 0);
-        poll_fn(|cx| gathered.poll_send(cx)).await.expect("the socket accepts it");
-        gathered.write_all(b"three").await.expect("the buffer has space");
+    async fn direct_writes_go_straight_to_the_socket() {
+        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() }, false);
+        gathered.write_all(b"one ").await.expect("the socket accepts it");
+        gathered.write_all(b"two").await.expect("the socket accepts it");
         let output = gathered.0.lock();
-        assert_eq!((output.io.writes, &output.io.bytes[..]), (2, &b"one two three"[..]));
+        assert_eq!((output.io.writes, &output.io.bytes[..]), (2, &b"one two"[..]));
     }
 
     #[tokio::test]
     async fn a_turn_reads_a_limited_amount_and_the_next_one_continues() {
         let (mut far, near) = tokio::io::duplex(4 * INPUT_BYTES_MAX);
-        let mut gathered = Gathered::new(near);
+        let mut gathered = Gathered::new(near, true);
         far.write_all(&vec![0; 3 * INPUT_BYTES_MAX]).await.expect("the buffer has space");
         let mut piece = vec![0; INPUT_BYTES_MAX / 2];
         for _ in 0..2 {
             assert_eq!(gathered.read(&mut piece).now_or_never().expect("ready").expect("read"), piece.len());
         }
         assert!(gathered.read(&mut piece).now_or_never().is_none());
-        gathered.begin_turn(true);
+        gathered.begin_turn();
         assert_eq!(gathered.read(&mut piece).now_or_never().expect("ready").expect("read"), piece.len());
     }
 
     #[tokio::test]
     async fn input_is_not_changed() {
         let (mut far, near) = tokio::io::duplex(64);
-        let mut gathered = Gathered::new(near);
+        let mut gathered = Gathered::new(near, true);
         far.write_all(b"hello").await.expect("the buffer has space");
         let mut read = [0; 5];
         gathered.read_exact(&mut read).await.expect("it was sent");

@@ -75,14 +75,21 @@ enum Caller {
 }
 
 impl Service for App {
-    async fn serve(self: Arc<Self>, peer: Arc<Peer>, request: Request<RequestBody>) -> Response<Body> {
+    fn serve(
+        self: Arc<Self>,
+        peer: Arc<Peer>,
+        request: Request<RequestBody>,
+    ) -> impl Future<Output = Response<Body>> + Send {
+        // Counted before the task of the request starts, so that the connection sends responses together.
         let running = peer.usage.begin();
-        let closing = self.shutdown.has_begun() && request.version() <= Version::HTTP_11;
-        let mut response = self.respond(Caller::Peer(peer), request).await;
-        if closing && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        async move {
+            let closing = self.shutdown.has_begun() && request.version() <= Version::HTTP_11;
+            let mut response = self.respond(Caller::Peer(peer), request).await;
+            if closing && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            response.map(|body| body.delivered(running))
         }
-        response.map(|body| body.delivered(running))
     }
 }
 
