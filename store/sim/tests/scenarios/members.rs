@@ -85,3 +85,34 @@ async fn writes_are_accepted_again_when_a_member_with_a_full_disk_was_removed() 
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
+
+/// Found by seed 191. A leader that is cut off does not know the members that the next leader has added.
+// proves: ST-24
+#[tokio::test(start_paused = true)]
+async fn a_new_member_does_not_end_because_an_old_leader_does_not_know_it() {
+    let cluster = new_cluster(5, 21);
+    for member in 0..5 {
+        cluster.start(member).await.unwrap();
+    }
+    let old = leader(&cluster).await;
+    wait_for_version(&cluster, version::NEWEST).await;
+    let others: Vec<usize> = (0..5).filter(|member| *member != old).collect();
+    for other in &others {
+        cluster.network.cut(id(&cluster, old), id(&cluster, *other));
+        cluster.network.cut(id(&cluster, *other), id(&cluster, old));
+    }
+    let added = cluster.add();
+    add(&cluster, others[0], added).await;
+    let members = cluster.reference.read(|applied| applied.current_members().to_vec());
+    let added_id = members.iter().find(|member| member.peer_urls == [peer_url(added)]).unwrap().id;
+    // It learns its id from the others, and then reaches only the old leader.
+    for other in &others {
+        cluster.network.cut(added_id, id(&cluster, *other));
+    }
+    cluster.start(added).await.unwrap();
+    tokio::time::sleep(TIMEOUT).await;
+    assert_eq!(cluster.own_failure(added), None);
+    cluster.network.heal();
+    put(&cluster, others[0], "value").await.unwrap();
+    assert_eq!(get(&cluster, added).await, Some(Bytes::from_static(b"value")));
+}

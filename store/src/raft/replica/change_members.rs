@@ -215,7 +215,10 @@ impl Replica {
                         self.bootstrap.finish();
                         return Ok(());
                     }
-                    Err(error) if error == Error::MEMBER_NOT_FOUND => return Err(Removed.to_string()),
+                    // A leader that is cut off from the others does not know the members that were added since.
+                    Err(error) if error == Error::MEMBER_NOT_FOUND && self.is_reported_as_removed().await => {
+                        return Err(Removed.to_string());
+                    }
                     Err(error) if error.code == Code::FailedPrecondition && error != Error::NOT_LEADER => {
                         return Err(format!("this member cannot join the cluster: {error}"));
                     }
@@ -224,6 +227,11 @@ impl Replica {
             }
             sleep(ROUND_INTERVAL).await;
         }
+    }
+
+    /// True if another member has applied the removal of this one.
+    async fn is_reported_as_removed(&self) -> bool {
+        self.greet().await.iter().flatten().any(|greeting| greeting.removed)
     }
 
     /// Follows the members of the cluster: their addresses, the removal of this one, and, as the leader, learners that have
@@ -243,9 +251,7 @@ impl Replica {
                     return Ok(());
                 }
                 let is_alone = self.leadership.leader_id().is_none() && self.bootstrap.is_done();
-                if self.bootstrap.is_self_removed()
-                    || is_alone && self.greet().await.iter().flatten().any(|greeting| greeting.removed)
-                {
+                if self.bootstrap.is_self_removed() || is_alone && self.is_reported_as_removed().await {
                     return Err(Removed);
                 }
                 Ok(())
