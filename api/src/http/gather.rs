@@ -93,7 +93,10 @@ impl<I: AsyncWrite + Unpin> Output<I> {
         }
         let before = self.bytes.len();
         let wanted: usize = pieces.iter().map(|piece| piece.len()).sum();
-        self.bytes.reserve(wanted.min(GATHERED_BYTES_MAX - before));
+        if before + wanted > self.bytes.capacity() {
+            // Grows by doubling, but not beyond the limit.
+            self.bytes.reserve_exact((before + wanted).max(2 * before).min(GATHERED_BYTES_MAX) - before);
+        }
         for piece in pieces {
             let free = GATHERED_BYTES_MAX - self.bytes.len();
             self.bytes.extend_from_slice(&piece[..piece.len().min(free)]);
