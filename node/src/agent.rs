@@ -215,6 +215,8 @@ struct Pods {
     workers: BTreeMap<String, Handle>,
     /// The pods in the initial list of the watch, while the list arrives.
     listed: Vec<Decoded>,
+    /// UIDs of pods that could never be decoded. They have no worker, but their containers from an earlier run are no orphans.
+    undecoded: BTreeSet<String>,
     /// `None` for simulated nodes, whose pods end with the agent.
     orphans: Option<Orphans>,
     statics: Statics,
@@ -236,7 +238,8 @@ impl Pods {
             let (client, views) = (shared.client.clone(), statics.view.subscribe());
             spawn(&supervisor, MIRRORS, move || mirror::run(client.clone(), views.clone()));
         }
-        Self { shared, node, statics, supervisor, workers: BTreeMap::new(), listed: Vec::new(), orphans }
+        let (workers, undecoded) = (BTreeMap::new(), BTreeSet::new());
+        Self { shared, node, statics, supervisor, workers, listed: Vec::new(), undecoded, orphans }
     }
 
     async fn run(&mut self) {
@@ -263,7 +266,7 @@ impl Pods {
                 },
                 change = changes.recv() => self.changed(change),
                 (orphans, found) = orphans::found(&mut self.orphans) => {
-                    orphans.remove(found, |uid| self.workers.contains_key(uid));
+                    orphans.remove(found, |uid| self.workers.contains_key(uid) || self.undecoded.contains(uid));
                 }
             }
         }
@@ -277,6 +280,8 @@ impl Pods {
                 let listed = std::mem::take(&mut self.listed);
                 let uids: BTreeSet<&str> = listed.iter().map(|one| uid(&one.pod)).collect();
                 self.forget(|uid, handle| !uids.contains(uid) && !is_static(&handle.pod.borrow()));
+                self.undecoded.clear();
+                listed.iter().filter(|one| !one.is_complete).for_each(|one| self.keep_undecoded(&one.pod));
                 let mut listed: Vec<Pod> =
                     listed.into_iter().filter(|one| one.is_complete).map(|one| one.pod).collect();
                 let mirrors = listed.extract_if(.., |pod| mirror::original(pod).is_some()).map(Arc::new).collect();
@@ -286,7 +291,7 @@ impl Pods {
                 listed.into_iter().for_each(|pod| self.apply(pod));
                 self.orphans.iter().for_each(Orphans::find);
             }
-            watcher::Event::Apply(Decoded { is_complete: false, .. }) => {}
+            watcher::Event::Apply(Decoded { is_complete: false, pod }) => self.keep_undecoded(&pod),
             watcher::Event::Apply(Decoded { pod, .. }) if mirror::original(&pod).is_some() => {
                 self.change_mirrors(|all| {
                     all.retain(|other| uid(other) != uid(&pod));
@@ -297,9 +302,18 @@ impl Pods {
             watcher::Event::Delete(Decoded { pod, .. }) => {
                 self.change_mirrors(|all| all.retain(|other| uid(other) != uid(&pod)));
                 self.forget(|other, _| other == uid(&pod));
+                if self.undecoded.remove(uid(&pod)) {
+                    self.orphans.iter().for_each(Orphans::find);
+                }
             }
         }
         self.shared.roster.retry_resizes(&self.shared.options.allocatable());
+    }
+
+    fn keep_undecoded(&mut self, pod: &Pod) {
+        if !self.workers.contains_key(uid(pod)) {
+            self.undecoded.insert(uid(pod).to_owned());
+        }
     }
 
     /// Removes pods that no longer exist. Their workers remove the containers.
@@ -312,6 +326,7 @@ impl Pods {
 
     fn apply(&mut self, pod: Pod) {
         let key = uid(&pod).to_owned();
+        self.undecoded.remove(&key);
         let pod = Arc::new(pod);
         match self.workers.get(&key) {
             Some(handle) if !handle.pod.is_closed() => {

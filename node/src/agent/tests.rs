@@ -482,6 +482,21 @@ async fn a_pod_that_cannot_be_decoded_does_not_keep_others_from_running() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_running_pod_that_cannot_be_decoded_survives_a_restart_of_the_agent() {
+    let (runtime, mut broken) = (FaultyRuntime::new(), pod("broken"));
+    broken["status"]["startTime"] = json!("9999-12-31T23:59:59Z");
+    for uid in ["broken", "deleted"] {
+        run_containers(&runtime, uid, &["c"], "web").await;
+    }
+    let api = FakeApi::new([("nodes", node()), ("pods", broken)]);
+    let _node = start_real_node(&api, &runtime).await;
+    let exists = |uid| !runtime.inner.list_pod_sandboxes(Some(uid)).now_or_never().unwrap().unwrap().is_empty();
+    until(|| !exists("deleted")).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(exists("broken"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_terminating_pod_is_reported_as_not_ready_when_its_readiness_probe_fails() {
     let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
     let fails = json!({"exec": {"command": ["false"]}});
