@@ -140,6 +140,10 @@ pub(super) fn next_id(view: &View<'_>) -> u64 {
 /// # Errors
 /// The change is invalid, or it could cost the quorum.
 pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error> {
+    // A leader that has removed itself leads until it has handed over. The next one decides.
+    if !view.voters().contains(&view.own) {
+        return Err(Error::NOT_LEADER);
+    }
     let nodes = |id: u64, node: Node| BTreeMap::from([(id, node)]);
     match change {
         MemberChange::Add { name, peer_urls, promote } => {

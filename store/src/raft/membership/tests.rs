@@ -32,6 +32,16 @@ fn joined(log_id: u64, promote: bool) -> Joined {
     Joined { log_id, promote }
 }
 
+/// Found by seed 1041 of the simulation.
+#[test]
+fn a_leader_that_has_removed_itself_changes_no_members() {
+    let node = Node { name: "m2".to_owned(), peer_urls: vec!["http://m2:1".to_owned()], joined: None };
+    let membership = &Membership::new(vec![[2].into()], BTreeMap::from([(2, node)])).unwrap();
+    let responding = [(2, LAST)].into();
+    let view = View { cluster_id: 7, own: 1, membership, membership_index: 5, last_index: LAST, responding };
+    assert_eq!(plan(&add("http://new:1", true), &view), Err(Error::NOT_LEADER));
+}
+
 #[test]
 fn a_new_member_begins_as_a_learner() {
     for promote in [true, false] {
