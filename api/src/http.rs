@@ -12,7 +12,6 @@ pub mod connections;
 pub mod context;
 mod delivery;
 pub(crate) mod forward;
-pub mod gather;
 mod metered;
 pub mod peer;
 pub mod query;

@@ -1,12 +1,12 @@
 //! Serves one connection after its TLS handshake, with HTTP/2 or HTTP/1.1 as negotiated by ALPN. Ends connections that are
 //! idle, or whose client does not read its responses.
 
-use crate::http::gather::Gathered;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
+use daemon::gather::Gathered;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -267,12 +267,7 @@ fn poll_turn(
         cx.waker().wake_by_ref();
         return Poll::Pending;
     }
-    output.begin_turn();
-    let outcome = connection.poll(cx);
-    match output.poll_send(cx) {
-        Poll::Ready(Err(error)) if outcome.is_pending() => Poll::Ready(Err(error.into())),
-        _ => outcome.map_err(Into::into),
-    }
+    output.poll_turn(cx, |cx| connection.poll(cx).map_err(Into::into))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Serves one connection and all its calls in one task. `/metrics` and the other pages are also served over HTTP/1.
 
+use daemon::gather::Gathered;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -49,6 +50,7 @@ pub(super) async fn serve(
     builder
         .http2()
         .timer(TokioTimer::new())
+        .auto_date_header(false)
         .max_concurrent_streams(limits.streams_max)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
@@ -61,12 +63,14 @@ pub(super) async fn serve(
         let response = service.handle(request.map(Body::new));
         async move { Ok::<_, Infallible>(response.await) }
     });
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
+    let io = Gathered::new(io, true);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(io.clone()), service));
     let mut finishing = false;
     loop {
+        let turn = poll_fn(|context| io.poll_turn(context, |context| streams.poll(connection.as_mut(), context)));
         tokio::select! {
             biased;
-            outcome = poll_fn(|context| streams.poll(connection.as_mut(), context)) => return outcome,
+            outcome = turn => return outcome,
             () = stop.cancelled(), if !finishing => {
                 finishing = true;
                 connection.as_mut().graceful_shutdown();

@@ -1,7 +1,7 @@
 //! Buffers everything that a connection writes in one turn (one poll of its task), and sends it with one system call.
 //!
 //! HTTP/2 writes and flushes every DATA frame separately, so 50 watches on one connection would cost 50 system calls per
-//! event. Here writes only fill a buffer, which [`Gathered::poll_send`] sends at the end of the turn. Invariants: bytes keep
+//! event. Here writes only fill a buffer, which [`Gathered::poll_turn`] sends at the end of the turn. Invariants: bytes keep
 //! their order; they are sent in the turn in which they were written, unless the peer does not read; the buffer never holds
 //! more than [`GATHERED_BYTES_MAX`] and is freed when empty.
 
@@ -50,12 +50,26 @@ impl<I: AsyncWrite + Unpin> Gathered<I> {
         Self(Arc::new(Mutex::new(output)))
     }
 
-    pub fn begin_turn(&self) {
+    /// One turn: calls `poll`, which polls the connection, and sends what that wrote.
+    pub fn poll_turn<E: From<io::Error>>(
+        &self,
+        cx: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<Result<(), E>>,
+    ) -> Poll<Result<(), E>> {
+        self.begin_turn();
+        let outcome = poll(cx);
+        match self.poll_send(cx) {
+            Poll::Ready(Err(error)) if outcome.is_pending() => Poll::Ready(Err(error.into())),
+            _ => outcome,
+        }
+    }
+
+    fn begin_turn(&self) {
         self.0.lock().input_bytes_left = INPUT_BYTES_MAX;
     }
 
     /// Sends the bytes that were written since the last call. Pending while the peer does not read.
-    pub fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.lock().poll_send(cx)
     }
 }
