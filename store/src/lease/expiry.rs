@@ -34,13 +34,6 @@ impl Lessor {
         due
     }
 
-    /// Records that a revocation failed, so that it is proposed again.
-    fn retry_revocation(&self, id: i64) {
-        if let Some(primary) = &mut *self.inner.lock() {
-            primary.expiring.remove(&id);
-        }
-    }
-
     fn next_deadline(&self) -> Option<Instant> {
         let inner = self.inner.lock();
         let primary = inner.as_ref()?;
@@ -125,9 +118,9 @@ pub(crate) async fn run(replica: Arc<Replica>, stop: CancellationToken) -> Resul
 /// The revocations of one term.
 #[derive(Default)]
 struct Revocations {
-    /// Leases whose revocation may or may not be in the log. It cannot be taken back, so they are revoked again and never
-    /// renewed.
-    uncertain: Vec<i64>,
+    /// Leases whose revocation has failed. They are revoked again and never renewed: this attempt or an earlier one may be in
+    /// the log, and cannot be taken back.
+    failed: Vec<i64>,
     /// After a failure.
     retry_at: Option<Instant>,
 }
@@ -135,25 +128,22 @@ struct Revocations {
 impl Revocations {
     /// Time of the next revocation, given the next deadline of a lease.
     fn next(&self, deadline: Option<Instant>) -> Option<Instant> {
-        let next = if self.uncertain.is_empty() { deadline? } else { Instant::now() };
+        let next = if self.failed.is_empty() { deadline? } else { Instant::now() };
         Some(self.retry_at.map_or(next, |at| next.max(at)))
     }
 
     async fn propose(&mut self, replica: &Replica, lessor: &Lessor, term: u64) {
         self.retry_at = None;
-        let mut due = std::mem::take(&mut self.uncertain);
+        let mut due = std::mem::take(&mut self.failed);
         due.extend(lessor.take_expired(REVOKE_MAX.saturating_sub(due.len())));
         let revocations =
             due.iter().map(|id| replica.propose_in_term(Operation::LeaseRevoke(LeaseRevokeRequest { id: *id }), term));
         for (id, outcome) in due.iter().zip(futures::future::join_all(revocations).await) {
             match outcome {
                 Ok(_) | Err(store_client::Error { code: store_client::Code::NotFound, .. }) => continue,
-                Err(error) if error.outcome_unknown() => self.uncertain.push(*id),
-                Err(error) => {
-                    tracing::debug!(lease = id, %error, "failed to revoke an expired lease; retrying");
-                    lessor.retry_revocation(*id);
-                }
+                Err(error) => tracing::debug!(lease = id, %error, "failed to revoke an expired lease; retrying"),
             }
+            self.failed.push(*id);
             self.retry_at = Some(Instant::now() + RETRY_DELAY);
         }
     }

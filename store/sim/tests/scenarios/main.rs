@@ -388,6 +388,33 @@ async fn a_renewed_lease_has_its_whole_time_under_the_next_leader() {
     assert!(left > TTL_SECONDS - 60, "{left} s are left");
 }
 
+/// Found by seed 4028. The leader appends the revocation of an expired lease without a quorum, and its next attempts are refused.
+/// The entry is committed when the followers are back.
+// proves: ST-22
+#[tokio::test(start_paused = true)]
+async fn a_lease_is_not_renewed_while_its_revocation_may_be_in_the_log() {
+    for seed in 0..10 {
+        let cluster = new_cluster(2, seed);
+        for member in 0..2 {
+            cluster.start(member).await.unwrap();
+        }
+        let leading = leader(&cluster).await;
+        put(&cluster, leading, "ready").await.unwrap();
+        let store = cluster.running(leading).unwrap().store.clone();
+        let lease = store.lease_grant(pb::LeaseGrantRequest { ttl: 2, id: 0 }).await.unwrap().id;
+        tokio::time::sleep(Duration::from_millis(1_900)).await;
+        cluster.network.cut(id(&cluster, leading), id(&cluster, 1 - leading));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        cluster.network.heal();
+        let renewed = store.lease_keep_alive(pb::LeaseKeepAliveRequest { id: lease }).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if renewed.is_ok_and(|renewed| renewed.ttl > 0) {
+            let left = store.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: lease, keys: false }).await.unwrap();
+            assert_ne!(left.ttl, -1, "seed {seed}: the renewed lease has ended");
+        }
+    }
+}
+
 /// A live follower behind a slow link gets further and further behind while clients write. The leader must not keep all of the
 /// log for it.
 // proves: ST-04
