@@ -44,9 +44,11 @@ pub(super) async fn run(replica: Arc<Replica>, stop: CancellationToken) -> Resul
     }
 }
 
-/// Checks that no member reports a cluster version that is not supported.
+/// Checks that no member reports a cluster version that is not supported. A member that was removed ends for that reason
+/// instead: a newer release would not help it.
 pub(super) fn check(greetings: &[Option<Greeting>], supported: u8) -> Result<(), TooOld> {
-    greetings.iter().flatten().try_for_each(|greeting| TooOld::check(number(greeting.cluster_version), supported))
+    let mut relevant = greetings.iter().flatten().filter(|greeting| !greeting.removed);
+    relevant.try_for_each(|greeting| TooOld::check(number(greeting.cluster_version), supported))
 }
 
 /// The newest version that all members support; `None` if a member did not respond.

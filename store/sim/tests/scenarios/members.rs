@@ -116,3 +116,29 @@ async fn a_new_member_does_not_end_because_an_old_leader_does_not_know_it() {
     put(&cluster, others[0], "value").await.unwrap();
     assert_eq!(get(&cluster, added).await, Some(Bytes::from_static(b"value")));
 }
+
+/// Found by seed 6273. The cluster version is raised because the only old member was removed while it was down.
+// proves: ST-24
+#[tokio::test(start_paused = true)]
+async fn a_removed_member_of_an_old_release_reports_its_removal_and_not_the_version() {
+    let cluster = new_cluster(3, 23);
+    let old = 2;
+    cluster.set_supported_version(old, version::OLDEST);
+    for member in 0..3 {
+        cluster.start(member).await.unwrap();
+    }
+    leader(&cluster).await;
+    put(&cluster, old, "ready").await.unwrap();
+    let old_id = id(&cluster, old);
+    cluster.set_role(old, Role::Leaving);
+    cluster.crash(old);
+    let until = Instant::now() + TIMEOUT;
+    let running = cluster.running(0).unwrap();
+    while versions(&cluster) != [version::NEWEST; 2] {
+        let removed = call(&running, running.member.members().remove(old_id)).await;
+        assert!(Instant::now() < until, "{removed:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let reason = cluster.start(old).await.unwrap_err();
+    assert!(reason.contains("was removed"), "{reason}");
+}
