@@ -13,6 +13,8 @@ use super::columns::Column;
 const WRITE_BUFFER_BYTES: usize = 32 << 20;
 /// Memory for blocks read from disk.
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
+/// Bytes that a scan reads with one system call, instead of one block of 4 KiB.
+const SCAN_READ_BYTES: usize = 256 << 10;
 /// Table files kept open.
 const OPEN_FILES_MAX: i32 = 512;
 /// Bytes that RocksDB allocates ahead for its list of files.
@@ -194,6 +196,7 @@ fn scan(
 fn without_cache() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
+    options.set_readahead_size(SCAN_READ_BYTES);
     options
 }
 
