@@ -49,7 +49,7 @@ pub enum Error {
     /// The Service or its port does not exist, or has no ready endpoint.
     #[error("{0}")]
     Service(String),
-    #[error("dial tcp {address}: {source}")]
+    #[error("dial tcp {address}: {}", dial_failure(.source))]
     Dial { address: String, source: std::io::Error },
     #[error("tls: {0}")]
     Tls(std::io::Error),
@@ -67,6 +67,17 @@ pub enum Error {
     Status(StatusCode),
     #[error("Post \"{url}\": {source}")]
     Post { url: String, source: Box<Error> },
+}
+
+/// The cause of a failed connection as Go reports it, which clients such as `cmctl check api` match.
+///
+/// It is taken from the message, because errors from the tunnel of an agent have no code.
+fn dial_failure(error: &std::io::Error) -> String {
+    let message = error.to_string();
+    match message.split_once(" (os error ") {
+        Some((cause, _)) => format!("connect: {}", cause.to_lowercase()),
+        None => message,
+    }
 }
 
 /// A client for one server.

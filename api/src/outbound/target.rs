@@ -51,8 +51,11 @@ impl Target {
         let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else {
             return Ok((self.host.clone(), self.port, None));
         };
-        let (service, slices) =
-            read(registry, namespace, name).await.map_err(|status| Error::Service(status.message))?;
+        let (service, slices) = read(registry, namespace, name).await.map_err(|status| match status.code {
+            // kube-apiserver uses the singular here, and clients match it.
+            404 => Error::Service(format!("service {name:?} not found")),
+            _ => Error::Service(status.message),
+        })?;
         let chosen = endpoints(&service, &slices, self.port).choose(&mut rand::rng()).cloned();
         chosen.ok_or_else(|| Error::Service(format!("no endpoints available for service {name:?}")))
     }

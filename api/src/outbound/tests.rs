@@ -35,6 +35,17 @@ async fn untrusted_slow_failing_and_verbose_servers_are_errors() {
     }
 }
 
+#[tokio::test]
+async fn a_refused_connection_is_reported_as_by_go() {
+    // The socket does not listen, and keeps other tests from using its port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    let client = Client::of(&json!({"url": format!("https://{address}/"), "insecureSkipTLSVerify": true}));
+    let error = call(&client, 60_000).await.unwrap_err();
+    assert_eq!(error.to_string(), format!("dial tcp {address}: connect: connection refused"));
+}
+
 #[test]
 fn a_service_resolves_to_the_ready_endpoints_of_its_port() {
     let service = json!({"spec": {"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, {"name": "b", "port": 443, "protocol": "TCP"}]}});

@@ -185,6 +185,15 @@ async fn selectors_conditions_and_the_failure_policy_decide_the_outcome() {
 }
 
 #[tokio::test]
+async fn a_missing_service_is_reported_as_by_kube_apiserver() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let config = json!({"service": {"namespace": "default", "name": "hook"}});
+    server.hooks("validating", &[with(hook(&backend, "deny", "configmaps"), json!({"clientConfig": config}))]).await;
+    let message = server.post(MAPS, &map("m")).await.rejection().2;
+    assert!(message.ends_with(r#": service "hook" not found"#), "{message}");
+}
+
+#[tokio::test]
 async fn a_service_is_called_at_its_endpoint() {
     let (server, backend) = (Server::start().await, backend().await);
     let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
