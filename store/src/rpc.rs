@@ -19,6 +19,7 @@ mod snapshot;
 mod status;
 mod streams;
 mod tls;
+mod unary;
 mod watch;
 
 #[allow(unreachable_pub, clippy::all)]

@@ -64,7 +64,8 @@ impl Service for HttpService {
             return self.call(request).left_future();
         }
         let (store, method, uri) = (Arc::clone(&self.store), request.method().clone(), request.uri().clone());
-        async move { page(&store, &method, &uri).await }.right_future()
+        // Boxed, because the future of every call would have the size of this one, and is moved several times.
+        Box::pin(async move { page(&store, &method, &uri).await }).right_future()
     }
 }
 

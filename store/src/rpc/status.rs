@@ -1,5 +1,6 @@
 //! Store errors as gRPC statuses, and errors of our gRPC library with the messages of gRPC for Go.
 
+use std::fmt::Display;
 use store_client::{Code, Error};
 use tonic::Status;
 
@@ -39,11 +40,14 @@ pub(super) fn too_large(status: Status) -> Status {
         rest.strip_suffix(" bytes")?.split_once(" bytes, the limit is: ")
     };
     match numbers() {
-        Some((found, limit)) if status.code() == tonic::Code::OutOfRange => {
-            Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {limit})"))
-        }
+        Some((found, limit)) if status.code() == tonic::Code::OutOfRange => message_too_large(found, limit),
         _ => status,
     }
+}
+
+/// The error of gRPC for Go for a message above the limit.
+pub(super) fn message_too_large(found: impl Display, limit: impl Display) -> Status {
+    Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
 #[cfg(test)]
