@@ -6,6 +6,7 @@
 
 use super::Index;
 use crate::history::{KeyHistory, Mark};
+use std::ops::Range;
 
 /// Bytes of a key that are compared at a time.
 const PART_BYTES: usize = size_of::<u64>();
@@ -16,6 +17,8 @@ const SHARED_BYTES_MAX: usize = 256;
 /// Collects changes in any order.
 #[derive(Debug, Default)]
 pub(crate) struct Loader {
+    /// The keys of all changes, one after the other.
+    keys: Vec<u8>,
     changes: Vec<Stored>,
 }
 
@@ -23,40 +26,55 @@ pub(crate) struct Loader {
 struct Stored {
     /// The part of the key that is being compared.
     part: u64,
-    key: Box<[u8]>,
+    /// Position of the key in [`Loader::keys`].
+    key: Range<usize>,
     mark: Mark,
+}
+
+impl Stored {
+    fn key<'a>(&self, keys: &'a [u8]) -> &'a [u8] {
+        &keys[self.key.clone()]
+    }
 }
 
 impl Loader {
     pub(crate) fn add(&mut self, key: &[u8], mark: Mark) {
-        self.changes.push(Stored { part: 0, key: key.into(), mark });
+        let start = self.keys.len();
+        self.keys.extend_from_slice(key);
+        self.changes.push(Stored { part: 0, key: start..self.keys.len(), mark });
     }
 
-    pub(crate) fn finish(mut self) -> Index {
-        sort(&mut self.changes, 0);
-        let mut keys: Vec<(Box<[u8]>, KeyHistory)> = Vec::with_capacity(self.changes.len());
-        for Stored { key, mark, .. } in self.changes {
-            match keys.last_mut() {
-                Some((last, history)) if *last == key => history.push(mark),
-                _ => keys.push((key, KeyHistory::new(mark))),
+    pub(crate) fn finish(self) -> Index {
+        Index { keys: self.into_histories().into_iter().collect() }
+    }
+
+    /// The keys are allocated in their order, so that neighbors in the index are neighbors in memory.
+    fn into_histories(mut self) -> Vec<(Box<[u8]>, KeyHistory)> {
+        sort(&mut self.changes, &self.keys, 0);
+        let mut histories: Vec<(Box<[u8]>, KeyHistory)> = Vec::with_capacity(self.changes.len());
+        for change in &self.changes {
+            let key = change.key(&self.keys);
+            match histories.last_mut() {
+                Some((last, history)) if **last == *key => history.push(change.mark),
+                _ => histories.push((key.into(), KeyHistory::new(change.mark))),
             }
         }
-        Index { keys: keys.into_iter().collect() }
+        histories
     }
 }
 
 /// Sorts by key and revision. All keys have the same parts before `offset`.
-fn sort(changes: &mut [Stored], offset: usize) {
+fn sort(changes: &mut [Stored], keys: &[u8], offset: usize) {
     if changes.len() <= FEW_CHANGES || offset >= SHARED_BYTES_MAX || changes[0].key.len() <= offset {
-        changes.sort_unstable_by(|one, other| (&one.key, one.mark.revision).cmp(&(&other.key, other.mark.revision)));
+        changes.sort_unstable_by_key(|change| (change.key(keys), change.mark.revision));
         return;
     }
     for change in changes.iter_mut() {
-        change.part = part(&change.key, offset);
+        change.part = part(change.key(keys), offset);
     }
     changes.sort_unstable_by_key(|change| change.part);
     for equal in changes.chunk_by_mut(|one, other| one.part == other.part) {
-        sort(equal, offset + PART_BYTES);
+        sort(equal, keys, offset + PART_BYTES);
     }
 }
 
