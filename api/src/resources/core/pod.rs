@@ -112,7 +112,7 @@ impl Strategy for Pod {
             let text = "cannot be set until all schedulingGates have been cleared";
             errors.push(Error::forbidden(&path.child("nodeName"), text));
         }
-        annotations::validate_app_armor(object, &mut errors);
+        annotations::validate_profiles(object, &path, &mut errors);
         errors
     }
 

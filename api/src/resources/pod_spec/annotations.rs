@@ -122,35 +122,48 @@ fn app_armor_profile(annotation: &str) -> Option<Value> {
     }
 }
 
-/// Validates that the annotations and fields of a new pod have the same AppArmor profiles.
-pub(crate) fn validate_app_armor(pod: &Value, errors: &mut ErrorList) {
-    let spec = &pod["spec"];
+/// Validates that the annotations and fields of a new pod or a template have the same seccomp and AppArmor profiles. `path` is that
+/// of the spec.
+pub(crate) fn validate_profiles(pod: &Value, path: &Path, errors: &mut ErrorList) {
+    let (annotations, spec) = (&pod["metadata"]["annotations"], &pod["spec"]);
+    if annotations.is_null() {
+        return;
+    }
+    let field = |owner: &Path, name: &'static str| owner.child("securityContext").child(name);
+    let containers = |prefix: &'static str| {
+        let all = CONTAINERS.into_iter().flat_map(|key| list(spec, key).iter().enumerate().map(move |one| (key, one)));
+        all.filter_map(move |(key, (index, container))| {
+            let annotation = annotations[format!("{prefix}{}", text(container, "name"))].as_str()?;
+            Some((annotation, container, path.child(key).index(index)))
+        })
+    };
+    let of_pod = annotations[SECCOMP].as_str().map(|annotation| (annotation, spec, path.clone()));
+    for (annotation, owner, path) in of_pod.into_iter().chain(containers(SECCOMP_CONTAINER)) {
+        let annotation = if annotation == "docker/default" { "runtime/default" } else { annotation };
+        let profile = &owner["securityContext"]["seccompProfile"];
+        errors.extend(mismatch("seccomp", annotation, profile, &field(&path, "seccompProfile")));
+    }
     if text(&spec["os"], "name") == "windows" {
         return;
     }
-    for key in CONTAINERS {
-        for (index, container) in list(spec, key).iter().enumerate() {
-            let name = format!("{APP_ARMOR}{}", text(container, "name"));
-            let Some(annotation) = pod["metadata"]["annotations"][&name].as_str() else { continue };
-            let own = &container["securityContext"]["appArmorProfile"];
-            let profile = if own.is_null() { &spec["securityContext"]["appArmorProfile"] } else { own };
-            let path = Path::root("spec").child(key).index(index).child("securityContext").child("appArmorProfile");
-            let types_match = match text(profile, "type") {
-                "Unconfined" => annotation == "unconfined",
-                "RuntimeDefault" => annotation == "runtime/default",
-                "Localhost" => annotation.starts_with(LOCAL),
-                _ => continue,
-            };
-            let local = annotation.strip_prefix(LOCAL);
-            if !types_match {
-                let text = "apparmor type in annotation and field must match";
-                errors.push(Error::forbidden(&path.child("type"), text));
-            } else if local.is_some() && local != profile["localhostProfile"].as_str() {
-                let text = "apparmor profile in annotation and field must match";
-                errors.push(Error::forbidden(&path.child("localhostProfile"), text));
-            }
-        }
+    for (annotation, container, path) in containers(APP_ARMOR) {
+        let own = &container["securityContext"]["appArmorProfile"];
+        let profile = if own.is_null() { &spec["securityContext"]["appArmorProfile"] } else { own };
+        errors.extend(mismatch("apparmor", annotation, profile, &field(&path, "appArmorProfile")));
     }
+}
+
+/// The error for an annotation that names another profile than the field at `path`.
+fn mismatch(module: &str, annotation: &str, profile: &Value, path: &Path) -> Option<Error> {
+    let local = annotation.strip_prefix(LOCAL);
+    let (key, part) = match text(profile, "type") {
+        "Unconfined" if annotation != "unconfined" => ("type", "type"),
+        "RuntimeDefault" if annotation != "runtime/default" => ("type", "type"),
+        "Localhost" if local.is_none() => ("type", "type"),
+        "Localhost" if local != profile["localhostProfile"].as_str() => ("localhostProfile", "profile"),
+        _ => return None,
+    };
+    Some(Error::forbidden(&path.child(key), format!("{module} {part} in annotation and field must match")))
 }
 
 /// Rejects changes of the mirror pod annotation and of AppArmor annotations.
@@ -176,7 +189,9 @@ pub(crate) fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::testing::messages;
+    use crate::resources::core::pod::Pod;
+    use crate::resources::core::pod_template::PodTemplate;
+    use crate::resources::testing::{errors_of, messages};
 
     fn pod(annotations: Value) -> Value {
         json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "c"}]}})
@@ -226,7 +241,7 @@ mod tests {
         let mut both = pod(json!({key.as_str(): "localhost/p"}));
         let disagreement = |pod: &Value| {
             let mut errors = ErrorList::new();
-            validate_app_armor(pod, &mut errors);
+            validate_profiles(pod, &Path::root("spec"), &mut errors);
             messages(errors)
         };
         let field = "spec.containers[0].securityContext.appArmorProfile";
@@ -251,6 +266,53 @@ mod tests {
             [
                 format!("metadata.annotations[{key}]: Forbidden: may not remove or update AppArmor annotations"),
                 format!("metadata.annotations[{MIRROR}]: Forbidden: may not add mirror pod annotation"),
+            ]
+        );
+    }
+
+    /// A pod whose spec and container have this security context.
+    fn secured(annotations: Value, context: &Value) -> Value {
+        json!({"metadata": {"annotations": annotations}, "spec": {"securityContext": context,
+            "containers": [{"name": "c", "image": "i", "securityContext": context}]}})
+    }
+
+    #[test]
+    fn a_seccomp_annotation_must_match_its_field() {
+        let local = json!({"type": "Localhost", "localhostProfile": "p"});
+        let (other_type, other_profile) =
+            ("type: Forbidden: seccomp type", "localhostProfile: Forbidden: seccomp profile");
+        for (annotation, profile, error) in [
+            ("unconfined", &Value::Null, None),
+            ("unconfined", &json!({"type": "Unconfined"}), None),
+            ("docker/default", &json!({"type": "RuntimeDefault"}), None),
+            ("localhost/p", &local, None),
+            ("unconfined", &json!({"type": "RuntimeDefault"}), Some(other_type)),
+            ("runtime/default", &json!({"type": "Unconfined"}), Some(other_type)),
+            ("runtime/default", &local, Some(other_type)),
+            ("localhost/q", &local, Some(other_profile)),
+        ] {
+            for (key, owner) in [(SECCOMP.to_owned(), "spec"), (format!("{SECCOMP_CONTAINER}c"), "spec.containers[0]")]
+            {
+                let pod = secured(json!({key: annotation}), &json!({"seccompProfile": profile}));
+                let message = |error| {
+                    format!("{owner}.securityContext.seccompProfile.{error} in annotation and field must match")
+                };
+                assert_eq!(errors_of(&Pod, pod), Vec::from_iter(error.map(message)), "{annotation} {profile}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_profiles_in_the_annotations_of_a_template_must_match_its_fields() {
+        let context =
+            json!({"seccompProfile": {"type": "RuntimeDefault"}, "appArmorProfile": {"type": "RuntimeDefault"}});
+        let template = secured(json!({SECCOMP: "unconfined", format!("{APP_ARMOR}c"): "unconfined"}), &context);
+        assert_eq!(
+            errors_of(&PodTemplate, json!({"template": template})),
+            [
+                "template.spec.securityContext.seccompProfile.type: Forbidden: seccomp type in annotation and field must match",
+                "template.spec.containers[0].securityContext.appArmorProfile.type: Forbidden: apparmor type in annotation and \
+                 field must match",
             ]
         );
     }

@@ -53,6 +53,7 @@ pub(crate) fn validate_template_spec(template: &Value, path: &Path, errors: &mut
     let spec = &template["spec"];
     let path = path.child("spec");
     validate_pod_spec(spec, None, &path, errors);
+    annotations::validate_profiles(template, &path, errors);
     if !list(spec, "ephemeralContainers").is_empty() {
         let text = "ephemeral containers not allowed in pod template";
         errors.push(Error::forbidden(&path.child("ephemeralContainers"), text));
