@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use store_client::Store;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 pub(crate) struct Hub {
@@ -24,6 +25,8 @@ pub(crate) struct Hub {
     pub(crate) encryption: Arc<Encryption>,
     registry: Mutex<Registry>,
     feeds: Mutex<JoinSet<()>>,
+    /// The runtime of the feeds. The request that starts one can run on a thread that must stay free, such as that of leader elections.
+    runtime: Option<Handle>,
 }
 
 #[derive(Default)]
@@ -44,6 +47,7 @@ impl Hub {
             encryption,
             registry: Mutex::default(),
             feeds: Mutex::new(JoinSet::new()),
+            runtime: Handle::try_current().ok(),
         }
     }
 
@@ -66,9 +70,16 @@ impl Hub {
             return Arc::clone(cache);
         }
         let definition = registry.definitions.get(&name).unwrap_or(resource);
-        let cache = Cache::new(Arc::clone(definition), Arc::clone(&self.encryption));
+        let cache = self.start_cache(definition, &mut self.feeds.lock());
         registry.caches.insert(name, Arc::clone(&cache));
-        self.feeds.lock().spawn(feed::run(Arc::clone(&cache), Arc::clone(&self.store), Arc::clone(&self.progress)));
+        cache
+    }
+
+    /// Creates a cache, and adds the task that feeds it to `feeds`.
+    pub(crate) fn start_cache(&self, resource: &Arc<Resource>, feeds: &mut JoinSet<()>) -> Arc<Cache> {
+        let cache = Cache::new(Arc::clone(resource), Arc::clone(&self.encryption));
+        let feed = feed::run(Arc::clone(&cache), Arc::clone(&self.store), Arc::clone(&self.progress));
+        feeds.spawn_on(feed, &self.runtime.clone().unwrap_or_else(Handle::current));
         cache
     }
 }

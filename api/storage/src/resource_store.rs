@@ -8,7 +8,7 @@ mod read;
 mod reencrypt;
 mod write;
 
-use crate::cache::{Cache, feed};
+use crate::cache::Cache;
 use crate::encryption::Reader;
 use crate::error::StorageError;
 use crate::hub::Hub;
@@ -79,9 +79,7 @@ impl ResourceStore {
 
     fn start_cache(&self) -> Arc<Cache> {
         let Some(task) = &self.own_feed else { return self.hub.cache(&self.resource) };
-        let cache = Cache::new(Arc::clone(&self.resource), Arc::clone(&self.hub.encryption));
-        task.lock().spawn(feed::run(Arc::clone(&cache), Arc::clone(&self.hub.store), Arc::clone(&self.hub.progress)));
-        cache
+        self.hub.start_cache(&self.resource, &mut task.lock())
     }
 
     /// The cache, unless an unreadable object blocks it.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use store_client::Store;
 
 /// Access to all resources of one store. Cheap to clone. The watch caches stop when the last clone and the last
-/// [`ResourceStore`] created from it are dropped.
+/// [`ResourceStore`] created from it are dropped. They run on the runtime in which it was created, if there is one.
 #[derive(Clone)]
 pub struct Storage {
     hub: Arc<Hub>,

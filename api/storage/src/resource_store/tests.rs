@@ -84,3 +84,16 @@ async fn the_cache_of_a_temporary_resource_starts_with_a_list_and_ends_with_the_
     tokio::time::timeout(std::time::Duration::from_secs(1), std::future::pending::<()>()).await.unwrap_err();
     assert!(cache.upgrade().is_none());
 }
+
+#[test]
+fn a_cache_runs_on_the_runtime_of_the_storage_and_not_on_that_of_its_first_request() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let (requests, elections) = (runtime(), runtime());
+    let storage = requests.block_on(async { Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test")) });
+    let shared = storage.resource(Resource::new("", "v1", "resourcequotas", "ResourceQuota", true));
+    for store in [shared, storage.temporary(Resource::new("example.com", "v1", "hats", "Hat", true))] {
+        elections.block_on(async { assert!(store.cache().is_some()) });
+        assert_eq!(elections.metrics().num_alive_tasks(), 0);
+        requests.block_on(store.list(ListOptions::default())).expect("listed");
+    }
+}
