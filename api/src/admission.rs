@@ -30,7 +30,6 @@ mod taint_nodes;
 pub(crate) mod topology_labels;
 
 use crate::registry::{Cx, Kind, Part, Registry};
-use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_storage::{ListOptions, ListRevision, ReadRevision, StorageError, Stored};
@@ -42,6 +41,10 @@ pub(crate) use node_restriction::check_token;
 pub(crate) use plugins::Plugin;
 pub use plugins::Plugins;
 pub(crate) use quota::{Charges, Quotas, charge};
+
+/// Number and total length of the LimitRanges, or ResourceQuotas, of a namespace. Above this they are evaluated in the slow lane.
+const BRIEF_RULES_MAX: usize = 16;
+const BRIEF_RULES_BYTES_MAX: usize = 64 * 1024;
 
 /// Operation on an existing object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -248,11 +251,12 @@ async fn cluster_object(registry: &Registry, resource: &str, name: &str) -> Resu
     found.map_err(|error| kind.status(&error, name))
 }
 
-/// The objects of a core kind in a namespace, as [`stored_in`].
-async fn in_namespace(registry: &Registry, resource: &str, namespace: &str) -> Result<Vec<Value>, Status> {
-    let stored = stored_in(registry, resource, namespace).await?;
-    let decoded: Result<_, StorageError> = stored.iter().map(|stored| stored.decode()).collect();
-    decoded.map_err(|error| error.status(GroupResource { group: "", resource }, ""))
+/// Runs `work`, which decodes the objects and compares each with that of the request. If they are many or large, it runs in the slow
+/// lane.
+async fn with_rules<T>(registry: &Registry, rules: &[Arc<Stored>], work: impl FnOnce() -> T) -> T {
+    let is_brief = rules.len() <= BRIEF_RULES_MAX
+        && rules.iter().map(|stored| stored.json_bytes_max()).sum::<usize>() <= BRIEF_RULES_BYTES_MAX;
+    if is_brief { work() } else { registry.lane().run(work).await }
 }
 
 /// The objects of a core kind in a namespace, from the watch cache. Costs next to nothing if there are none.

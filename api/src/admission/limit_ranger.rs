@@ -3,36 +3,52 @@
 
 mod checks;
 
+use crate::filters::body_limit::BODY_BYTES_MAX;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::amounts::{Amounts, read};
+use api_machinery::gvk::GroupResource;
 use api_machinery::status::Status;
 use api_machinery::value::{self, items_at, items_mut, str_or_empty};
 use serde_json::Value;
 
 /// Lists the defaults that were set in a pod.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+const RANGES: GroupResource<'static> = GroupResource { group: "", resource: "limitranges" };
+/// Length of the defaults in one pod. Above this the request gets 413, since the pod could not be stored.
+const DEFAULTS_BYTES_MAX: usize = BODY_BYTES_MAX;
+/// Minimum length of an amount in JSON, without its name.
+const AMOUNT_BYTES_MIN: usize = r#""":"0","#.len();
 
 /// Sets defaults in a new or resized pod.
 pub(super) async fn set_defaults(registry: &Registry, cx: &Cx<'_>, pod: &mut Value) -> Result<(), Status> {
-    for range in super::in_namespace(registry, "limitranges", cx.namespace).await? {
-        set_defaults_of(pod, &range);
-    }
-    Ok(())
+    let mut added_bytes = 0;
+    for_each_range(registry, cx, |range| set_defaults_of(pod, range, &mut added_bytes)).await
 }
 
 /// Checks a new or resized pod, or a new or changed claim.
 pub(super) async fn check(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &Value) -> Result<(), Status> {
-    for range in super::in_namespace(registry, "limitranges", cx.namespace).await? {
+    let check = |range: &Value| {
         let errors =
-            if kind.info.resource == "pods" { checks::pod(&range, object) } else { checks::claim(&range, object) };
-        if let Some(why) = super::aggregate(errors) {
-            return Err(Status::forbidden(kind.resource(), super::name_of(object), why));
-        }
-    }
-    Ok(())
+            if kind.info.resource == "pods" { checks::pod(range, object) } else { checks::claim(range, object) };
+        super::aggregate(errors)
+            .map_or(Ok(()), |why| Err(Status::forbidden(kind.resource(), super::name_of(object), why)))
+    };
+    for_each_range(registry, cx, check).await
 }
 
-fn set_defaults_of(pod: &mut Value, range: &Value) {
+/// Calls `apply` with the LimitRanges of the namespace until it fails. Only one of them is decoded at a time.
+async fn for_each_range(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    mut apply: impl FnMut(&Value) -> Result<(), Status>,
+) -> Result<(), Status> {
+    let ranges = super::stored_in(registry, RANGES.resource, cx.namespace).await?;
+    let work = || ranges.iter().try_for_each(|range| apply(&range.decode().map_err(|error| error.status(RANGES, ""))?));
+    super::with_rules(registry, &ranges, work).await
+}
+
+/// `added_bytes` counts the length of the defaults of all LimitRanges in the pod.
+fn set_defaults_of(pod: &mut Value, range: &Value, added_bytes: &mut usize) -> Result<(), Status> {
     let (mut limits, mut requests) = (Amounts::new(), Amounts::new());
     for limit in items_at(range, &["spec", "limits"]).iter().filter(|limit| limit["type"] == "Container") {
         limits.extend(read(limit, &["default"]));
@@ -44,6 +60,10 @@ fn set_defaults_of(pod: &mut Value, range: &Value) {
             // kube-apiserver sets limits first, but lists requests first.
             let set_limits = add_missing(container, "limits", &limits);
             for (names, key) in [(add_missing(container, "requests", &requests), "request"), (set_limits, "limit")] {
+                *added_bytes += names.iter().map(|name| name.len() + AMOUNT_BYTES_MIN).sum::<usize>();
+                if *added_bytes > DEFAULTS_BYTES_MAX {
+                    return Err(Status::request_entity_too_large("the defaults of LimitRanges make the pod too large"));
+                }
                 if !names.is_empty() {
                     let name = str_or_empty(container, &["name"]);
                     set.push(format!("{} {key} for {title} {name}", names.join(", ")));
@@ -55,6 +75,7 @@ fn set_defaults_of(pod: &mut Value, range: &Value) {
         let text = format!("LimitRanger plugin set: {}", set.join("; "));
         value::set(pod, &["metadata", "annotations", ANNOTATION], text);
     }
+    Ok(())
 }
 
 /// Adds the amounts that the container does not have, and returns their names.
@@ -83,7 +104,7 @@ mod tests {
         let own = json!({"limits": {"cpu": "2"}, "requests": {"cpu": "2"}});
         let mut pod = json!({"metadata": {"name": "p"}, "spec": {
             "containers": [{"name": "a"}, {"name": "b", "resources": own}], "initContainers": [{"name": "i", "resources": {}}]}});
-        set_defaults_of(&mut pod, &range);
+        set_defaults_of(&mut pod, &range, &mut 0).unwrap();
         let resources = |pointer: &str| pod.pointer(pointer).expect("a container")["resources"].clone();
         let all = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
         assert_eq!(resources("/spec/containers/0"), all);
@@ -98,7 +119,16 @@ mod tests {
             )
         );
         let before = pod.clone();
-        set_defaults_of(&mut pod, &range);
+        set_defaults_of(&mut pod, &range, &mut 0).unwrap();
         assert_eq!(pod, before, "nothing is missing");
+    }
+
+    #[test]
+    fn defaults_are_not_added_beyond_the_size_of_a_request() {
+        let defaults: Value = (0..100).map(|number| (format!("{number:0250}/a"), json!("1"))).collect();
+        let range = json!({"spec": {"limits": [{"type": "Container", "default": defaults}]}});
+        let mut pod = json!({"spec": {"containers": vec![json!({}); 200]}});
+        assert_eq!(set_defaults_of(&mut pod, &range, &mut 0).unwrap_err().code, 413);
+        assert_eq!(pod["spec"]["containers"][199], json!({}));
     }
 }

@@ -9,6 +9,9 @@ use serde_json::Value;
 /// Larger amounts are compared in whole units instead of thousandths, as in kube-apiserver.
 const MILLI_MAX: i64 = i64::MAX / 1000;
 
+/// Further errors of a pod are not searched. Each rule that holds has an amount in the container, so this makes the time linear.
+const ERRORS_MAX: usize = 1_000;
+
 /// Requests and limits of a container, a pod or a claim.
 struct Subject<'a> {
     /// Type of the limits that apply to it.
@@ -27,6 +30,10 @@ pub(super) fn pod(range: &Value, pod: &Value) -> Vec<String> {
                     for container in items_at(pod, &["spec", list]) {
                         let of = |key| read(container, &["resources", key]);
                         check(limit, &Subject { kind, requests: of("requests"), limits: of("limits") }, &mut errors);
+                        if errors.len() >= ERRORS_MAX {
+                            errors.truncate(ERRORS_MAX);
+                            return errors;
+                        }
                     }
                 }
             }
@@ -172,6 +179,13 @@ mod tests {
         ] {
             assert_eq!(errors(limit, resources), want);
         }
+    }
+
+    #[test]
+    fn the_errors_of_many_rules_for_many_containers_are_limited() {
+        let ratios: Value = (0..70).map(|number| (format!("example.com/{number}"), json!("1"))).collect();
+        let range = json!({"spec": {"limits": [{"type": "Container", "maxLimitRequestRatio": ratios}]}});
+        assert_eq!(pod(&range, &json!({"spec": {"containers": vec![json!({}); 70]}})).len(), ERRORS_MAX);
     }
 
     // proves: EX-16

@@ -2,6 +2,7 @@
 
 use super::{Server, pod};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
@@ -54,4 +55,28 @@ async fn pods_and_claims_outside_of_the_limits_are_rejected() {
          is 3Gi"
     );
     server.post(CLAIMS, &claim("2Gi")).await.expect(201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_large_or_many_limit_ranges_and_quotas_wait_for_the_slow_lane() {
+    for (resource, count, bytes) in [("limitranges", 1, 70_000), ("limitranges", 16, 0), ("resourcequotas", 1, 70_000)]
+    {
+        let server = Server::start().await;
+        let create = async |name: String, bytes: usize| {
+            let object = json!({"metadata": {"name": name, "annotations": {"a": "x".repeat(bytes)}}});
+            server.post(&format!("/api/v1/namespaces/default/{resource}"), &object).await.expect(201);
+        };
+        let slots = server.handlers.registry().lane().fill();
+        create("small".to_owned(), 0).await;
+        server.post(PODS, &pod("a")).await.expect(201);
+        for number in 0..count {
+            create(format!("r{number}"), bytes).await;
+        }
+        let second = pod("b");
+        let mut slow = Box::pin(server.post(PODS, &second));
+        // The paused clock advances only when the request cannot go on.
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut slow).await.is_err(), "{count} {resource}");
+        drop(slots);
+        slow.await.expect(201);
+    }
 }
