@@ -8,6 +8,7 @@ mod target;
 #[cfg(test)]
 pub(crate) mod testing;
 mod tls;
+pub(crate) mod turns;
 
 use crate::http::BoxError;
 use crate::registry::Registry;

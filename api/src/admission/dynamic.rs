@@ -26,11 +26,14 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use serde_json::Value;
 use std::collections::HashMap;
+use std::time::Duration;
 
 pub(crate) use feed::Dynamic;
 pub(crate) use request::{Operation, Request};
 
 pub(crate) const GROUP: &str = "admissionregistration.k8s.io";
+/// Longest wait of a connection for the admission of earlier ones of its user. Then it gets 429.
+const CONNECT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Admits the body of a request that stores no object of its kind, such as a Binding, an Eviction or a review.
 ///
@@ -48,6 +51,9 @@ pub(crate) async fn admit_body(registry: &Registry, kind: &Kind, cx: &Cx<'_>, bo
 /// The error of the first webhook or policy that rejects the request.
 pub(crate) async fn connect(registry: &Registry, kind: &Kind, cx: &Cx<'_>, options: Value) -> Result<(), Status> {
     let Some(request) = Request::new(registry, kind, cx, Operation::Connect) else { return Ok(()) };
+    // These requests take no seats, so one user could fill the queue of a webhook.
+    let turn = registry.dynamic_admission().connections.take(cx.user, CONNECT_WAIT_MAX).await;
+    let _turn = turn.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?;
     request.mutate(&mut options.clone()).await?;
     request.validate(&options).await
 }

@@ -31,7 +31,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// `respond` gets the path and the body. Requests for `/hang` get no response, and those for `/fail` a 500.
+    /// `respond` gets the path and the body. Requests for `/hang` get no response, nor those for which it returns `"hang"`.
+    /// Those for `/fail` get a 500.
     pub(crate) async fn start(respond: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params =
@@ -60,9 +61,10 @@ impl Server {
                         let path = request.uri().path().to_owned();
                         let body =
                             serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
-                        let response = Full::new(Bytes::from(shared.0(&path, &body).to_string()));
+                        let content = shared.0(&path, &body);
+                        let response = Full::new(Bytes::from(content.to_string()));
                         shared.1.lock().push(Seen { path: path.clone(), body, port: client.port() });
-                        if path == "/hang" {
+                        if path == "/hang" || content == "hang" {
                             std::future::pending::<()>().await;
                         }
                         Response::builder().status(if path == "/fail" { 500 } else { 200 }).body(response)

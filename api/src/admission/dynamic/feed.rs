@@ -3,6 +3,7 @@
 use super::config::{Compiler, Config, RESOURCES};
 use super::{GROUP, type_check};
 use crate::follow::{RETRY_INTERVAL, follow};
+use crate::outbound::turns::Turns;
 use crate::registry::Registry;
 use api_machinery::status::Status;
 use api_storage::{ListOptions, Stored, WatchOptions};
@@ -18,6 +19,8 @@ pub(crate) struct Dynamic {
     config: RwLock<Option<Arc<Config>>>,
     /// Locked during a whole load, so that an older configuration never replaces a newer one.
     compiler: Mutex<Compiler>,
+    /// Limits the connections of a user that are being admitted.
+    pub(super) connections: Turns,
 }
 
 impl Dynamic {

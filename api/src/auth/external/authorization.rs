@@ -3,13 +3,16 @@
 use super::cache::Cache;
 use super::remote::Remote;
 use super::{Expression, Files, Settings};
+use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
+use crate::outbound::turns::{NoTurn, Turns};
 use api_machinery::cel::Type;
 use api_machinery::selector::FieldSelector;
 use api_machinery::value::str_or_empty;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -44,6 +47,9 @@ pub(crate) struct Webhook {
     other_time: Duration,
     denies_on_failure: bool,
     cache: Cache<Opinion>,
+    turns: Turns,
+    /// Number of successful calls.
+    responses: AtomicU64,
 }
 
 #[derive(Deserialize)]
@@ -162,17 +168,19 @@ impl Webhook {
             other_time: cache_time(config.cache_unauthorized_requests, &config.unauthorized_ttl, "30s")?,
             denies_on_failure: config.failure_policy == "Deny",
             cache: Cache::new(),
+            turns: Turns::default(),
+            responses: AtomicU64::new(0),
         })
     }
 
     pub(crate) async fn authorize(&self, attributes: &Attributes<'_>) -> Opinion {
-        self.ask(spec(attributes)).await.unwrap_or_else(|error| {
+        self.ask(attributes.user, spec(attributes)).await.unwrap_or_else(|error| {
             tracing::warn!(error, "failed to call an authorization webhook");
             Opinion { allows: self.denies_on_failure.then_some(false), reason: String::new(), error }
         })
     }
 
-    async fn ask(&self, mut spec: Value) -> Result<Opinion, String> {
+    async fn ask(&self, user: &UserInfo, mut spec: Value) -> Result<Opinion, String> {
         let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(&spec)).collect();
         if conditions.contains(&Ok(false)) {
             return Ok(Opinion::default());
@@ -185,7 +193,24 @@ impl Webhook {
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
         }
+        let responses = self.responses.load(Relaxed);
+        let _turn = match self.turns.take(user, self.timeout).await {
+            Ok(turn) => turn,
+            Err(NoTurn::Timeout) if self.responses.load(Relaxed) == responses => {
+                return Err(crate::outbound::Error::Timeout.to_string());
+            }
+            // The failure policy does not apply: users could skip a webhook that denies their requests by sending many.
+            Err(NoTurn::Timeout | NoTurn::QueueFull) => {
+                let error = "too many requests of this user wait for an authorization webhook".to_owned();
+                return Ok(Opinion { allows: Some(false), reason: String::new(), error });
+            }
+        };
+        // An earlier call may have had the same review.
+        if let Some(known) = self.cache.get(&review) {
+            return Ok(known);
+        }
         let status = self.remote.review(&review, self.timeout).await?;
+        self.responses.fetch_add(1, Relaxed);
         let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
         let reason = str_or_empty(&status, &["reason"]).chars().take(REASON_CHARS_MAX).collect();
         let opinion = Opinion { allows, reason, error: String::new() };
@@ -218,4 +243,13 @@ fn spec(attributes: &Attributes<'_>) -> Value {
         spec["resourceAttributes"]["fieldSelector"]["requirements"] = requirements.collect();
     }
     spec
+}
+
+#[cfg(test)]
+impl Webhook {
+    /// Takes all turns of a user.
+    pub(super) async fn occupy(&self, user: &UserInfo) -> impl Sized + use<> {
+        let turns = (0..crate::outbound::turns::USER_CALLS_MAX).map(|_| self.turns.take(user, Duration::ZERO));
+        futures::future::try_join_all(turns).await.unwrap()
+    }
 }

@@ -8,6 +8,7 @@ use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
 use crate::http::RequestContext;
 use crate::outbound::testing::Server;
+use crate::outbound::turns::USER_QUEUE_MAX;
 use crate::registry::Kinds;
 use api_storage::{ContinueKey, Storage};
 use base64::Engine;
@@ -220,5 +221,59 @@ async fn clients_without_credentials_cause_no_calls_of_the_authorization_webhook
         let cx = RequestContext::new(info, Arc::new(user));
         assert_eq!(authorize::check(&external.authorizer, &cx).await.unwrap_err().code, 403);
         assert_eq!(server.take().len(), calls, "{}", cx.user.name);
+    }
+}
+
+/// A webhook with the failure policy NoOpinion. It allows all requests, but never responds to those of service accounts.
+async fn webhook_that_hangs_for_accounts() -> (Server, Box<authorization::Webhook>) {
+    let server = Server::start(|_, review| match review["spec"]["user"].as_str().unwrap() {
+        user if user.starts_with("system:serviceaccount:") => json!("hang"),
+        _ => json!({"status": {"allowed": true}}),
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let settings = Settings { authorization_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() };
+    let link = authorization::read(&settings, &mut Files::default()).unwrap().unwrap().pop();
+    let Some(Link::Webhook(webhook)) = link else { panic!("the last authorizer is the webhook") };
+    (server, webhook)
+}
+
+async fn ask_for_watch(webhook: &authorization::Webhook, user: UserInfo) -> Opinion {
+    // So that one poll is enough to enter the queue.
+    tokio::task::unconstrained(webhook.authorize(&Attributes::on_object(&user, "watch", "", "pods", ""))).await
+}
+
+#[tokio::test]
+async fn many_calls_of_the_authorization_webhook_for_one_user_do_not_delay_others() {
+    let (_server, webhook) = webhook_that_hangs_for_accounts().await;
+    let ask =
+        |number: usize| Box::pin(ask_for_watch(&webhook, UserInfo::service_account("a", &number.to_string(), "")));
+    let mut flood: Vec<_> = (0..USER_QUEUE_MAX).map(ask).collect();
+    for call in &mut flood {
+        assert!(futures::poll!(call).is_pending());
+    }
+    let further = futures::FutureExt::now_or_never(ask(USER_QUEUE_MAX));
+    tokio::select! {
+        biased;
+        _ = futures::future::select_all(flood) => panic!("the other user has waited for the end of a call"),
+        other = ask_for_watch(&webhook, UserInfo::new("jane", ["dev"])) => assert_eq!(other.allows, Some(true)),
+    }
+    assert_eq!(further.expect("a full queue rejects at once").allows, Some(false));
+}
+
+#[tokio::test]
+async fn a_user_who_waits_too_long_gets_the_failure_policy_only_if_the_webhook_responds_to_no_user() {
+    for (does_respond, allows) in [(true, Some(false)), (false, None)] {
+        let (_server, webhook) = webhook_that_hangs_for_accounts().await;
+        let user = UserInfo::new("joe", ["dev"]);
+        let _turns = webhook.occupy(&user).await;
+        let mut waiting = Box::pin(ask_for_watch(&webhook, user));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        if does_respond {
+            assert_eq!(ask_for_watch(&webhook, UserInfo::new("jane", ["dev"])).await.allows, Some(true));
+        }
+        tokio::time::pause();
+        assert_eq!(waiting.await.allows, allows);
+        tokio::time::resume();
     }
 }

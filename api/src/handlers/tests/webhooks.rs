@@ -232,3 +232,26 @@ async fn a_webhook_can_deny_connections() {
         assert_eq!(request["object"], with(options, json!({"apiVersion": "v1"})));
     }
 }
+
+#[tokio::test]
+async fn many_connections_of_one_user_do_not_fill_the_queue_of_a_webhook() {
+    let backend = testing::Server::start(|_, review| match &review["request"] {
+        request if request["operation"] == "CONNECT" => json!("hang"),
+        request => json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview",
+            "response": {"uid": request["uid"], "allowed": true}}),
+    })
+    .await;
+    let server = Server::start().await;
+    server.hooks("validating", &[hook(&backend, "any", "*/*")]).await;
+    let (path, object) = (format!("{PODS}/p/exec?command=sh"), map("m"));
+    // Unconstrained, so that one poll is enough to enter the queue.
+    let mut flood: Vec<_> = (0..200).map(|_| Box::pin(tokio::task::unconstrained(server.get(&path)))).collect();
+    for connection in &mut flood {
+        assert!(futures::poll!(connection).is_pending());
+    }
+    tokio::select! {
+        biased;
+        _ = futures::future::select_all(flood) => panic!("the write has waited for the end of a call"),
+        created = server.post(MAPS, &object) => assert_eq!(created.code, 201),
+    }
+}

@@ -1,0 +1,58 @@
+//! Limits the calls of webhooks that one user causes with requests that take no seats, such as watches and `exec`.
+//!
+//! The calls of a [`Client`](super::Client) wait in one queue. Here each user first waits behind only their own calls.
+
+use crate::auth::UserInfo;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Concurrent calls of one user; see [`UserInfo::owner`]. Further ones wait.
+pub(crate) const USER_CALLS_MAX: usize = super::CALLS_MAX / 8;
+/// Running and waiting calls of one user. Further ones fail at once.
+pub(crate) const USER_QUEUE_MAX: usize = 1024;
+
+/// The queues of the users. Each running or waiting call has a reference to its queue.
+#[derive(Debug, Default)]
+pub(crate) struct Turns(Mutex<HashMap<String, Arc<Semaphore>>>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoTurn {
+    QueueFull,
+    Timeout,
+}
+
+impl Turns {
+    /// Waits until the user may begin a call, which lasts until the result is dropped.
+    pub(crate) async fn take(&self, user: &UserInfo, timeout: Duration) -> Result<OwnedSemaphorePermit, NoTurn> {
+        let queue = self.join(user.owner())?;
+        tokio::time::timeout(timeout, queue.acquire_owned()).await.ok().and_then(Result::ok).ok_or(NoTurn::Timeout)
+    }
+
+    fn join(&self, owner: &str) -> Result<Arc<Semaphore>, NoTurn> {
+        let mut queues = self.0.lock();
+        if !queues.contains_key(owner) {
+            queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        }
+        let queue = queues.entry(owner.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(USER_CALLS_MAX)));
+        if Arc::strong_count(queue) > USER_QUEUE_MAX { Err(NoTurn::QueueFull) } else { Ok(Arc::clone(queue)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_is_limited_and_is_forgotten_when_it_is_empty() {
+        let turns = Turns::default();
+        let calls: Vec<_> = (0..USER_QUEUE_MAX).map(|_| turns.join("a").unwrap()).collect();
+        assert!(turns.join("b").is_ok());
+        assert_eq!(turns.join("a").unwrap_err(), NoTurn::QueueFull);
+        drop(calls);
+        assert!(turns.join("c").is_ok());
+        assert_eq!(turns.0.lock().len(), 1);
+    }
+}
