@@ -16,6 +16,7 @@ mod tests;
 
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
+use crate::auth::authz::node::LEASE_NAMESPACE;
 use crate::filters::request_info::RequestInfo;
 use crate::metrics;
 use ::http::{HeaderMap, HeaderValue, Uri};
@@ -62,13 +63,30 @@ impl Audit {
         if settings.level == policy::Level::None {
             return None;
         }
-        Some(Arc::new(Record::new(Arc::clone(self), settings, Event::new(request, user, settings.level))))
+        let event = Event::new(request, user, settings.level);
+        Some(Arc::new(Record::new(Arc::clone(self), settings, event, is_renewal(&attributes))))
     }
 
     /// Writes what is left and closes the log. Later events are lost.
     pub(crate) async fn close(&self) {
         self.log.close().await;
     }
+}
+
+/// True for the requests with which leaders of the control plane and nodes renew their Leases. They do not wait for the log: if they
+/// were late, controllers would stop and pods would be evicted.
+fn is_renewal(request: &Attributes<'_>) -> bool {
+    let is_holder = || match request.namespace {
+        "kube-system" => matches!(
+            request.user.owner(),
+            "system:kube-controller-manager" | "system:kube-scheduler" | "system:serviceaccount:kube-system"
+        ),
+        LEASE_NAMESPACE => request.user.node_name() == Some(request.name),
+        _ => false,
+    };
+    (request.group, request.resource, request.subresource) == ("coordination.k8s.io", "leases", "")
+        && matches!(request.verb, "get" | "update" | "patch")
+        && is_holder()
 }
 
 impl std::fmt::Debug for Audit {

@@ -2,7 +2,7 @@
 //!
 //! Requests never write to the disk themselves. In blocking modes they wait until their event is written. The queue is limited in
 //! number and bytes: above the limits, requests wait in blocking modes, and events are lost in the batch mode. Events of requests
-//! whose client has disconnected wait in tasks, which have a limit of their own.
+//! whose client has disconnected, and of renewals of Leases, wait in tasks, which have a limit of their own.
 
 use super::file::{Limits, RotatingFile};
 use crate::metrics;
@@ -23,7 +23,7 @@ const WRITER: TaskKind = TaskKind { name: "audit-log", on_error: OnError::Log };
 const QUEUE_EVENTS_MAX: usize = 10_000;
 /// Length of the events in the queue, in units of [`UNIT_BYTES`].
 const QUEUE_UNITS_MAX: u32 = 64 * 1024;
-/// Length of the events that wait for the queue after their request has ended, in the same units. Above this they are lost.
+/// Length of the events that wait for the queue without their request, in the same units. Above this they are lost.
 const LATE_UNITS_MAX: u32 = QUEUE_UNITS_MAX;
 const UNIT_BYTES: usize = 1024;
 /// Events that are written at once.
@@ -36,7 +36,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Mode {
     /// Responses do not wait. Events are lost if the log is slower than the requests.
     Batch,
-    /// Responses wait until their events are written, but not if that fails.
+    /// Responses wait until their events are written, but not if that fails. Renewals of Leases do not wait.
     #[default]
     Blocking,
     /// As `Blocking`; and a request fails if the event of its arrival cannot be written.
@@ -121,6 +121,10 @@ impl Log {
 
     pub(super) fn format(&self) -> Format {
         self.format
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.mode
     }
 
     /// Writes a line. Returns false if that failed and the request must fail, too. In blocking modes, `on_queued` is called when

@@ -3,7 +3,7 @@
 use super::event::{Event, Stage};
 use super::objects::{self, Collected};
 use super::policy::{Level, Settings};
-use super::{Audit, Format};
+use super::{Audit, Format, Mode};
 use crate::auth::UserInfo;
 use crate::filters::contain::Panicked;
 use crate::http::{Body, respond};
@@ -30,12 +30,14 @@ pub(crate) struct Record {
     last: Mutex<Option<Stage>>,
     /// True if the task of a write records the response.
     is_left_to_task: AtomicBool,
+    /// True for the renewal of a Lease, which waits only for an event whose loss would fail it.
+    is_renewal: bool,
 }
 
 impl Record {
-    pub(super) fn new(audit: Arc<Audit>, settings: Settings, event: Event) -> Self {
+    pub(super) fn new(audit: Arc<Audit>, settings: Settings, event: Event, is_renewal: bool) -> Self {
         let last = Mutex::new(Some(Stage::ResponseComplete));
-        Self { audit, settings, event: Mutex::new(event), last, is_left_to_task: AtomicBool::new(false) }
+        Self { audit, settings, event: Mutex::new(event), last, is_left_to_task: AtomicBool::new(false), is_renewal }
     }
 
     /// Writes the event of the stage RequestReceived.
@@ -171,6 +173,11 @@ impl Record {
             return true;
         }
         let line = self.line(stage);
+        let is_required = stage == Stage::RequestReceived && self.audit.log.mode() == Mode::BlockingStrict;
+        if self.is_renewal && !is_required {
+            self.audit.log.write_later(line);
+            return true;
+        }
         self.audit.log.write(line, on_queued).await
     }
 

@@ -8,6 +8,7 @@ use ::http::{Method, Request, Response, StatusCode};
 use api_storage::{ContinueKey, Storage};
 use bytes::Bytes;
 use daemon::Supervisor;
+use futures::FutureExt;
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -36,12 +37,16 @@ impl Fixture {
     }
 
     fn record_of(&self, uri: &str) -> Arc<Record> {
+        self.record_by(UserInfo::new("jane", ["x"]), &Method::GET, uri)
+    }
+
+    fn record_by(&self, user: UserInfo, method: &Method, uri: &str) -> Arc<Record> {
         let uri: Uri = uri.parse().unwrap();
-        let info = RequestInfo::new(&Method::GET, &uri).unwrap();
+        let info = RequestInfo::new(method, &uri).unwrap();
         let (id, headers) = (HeaderValue::from_static("id"), HeaderMap::new());
         let address = Ipv4Addr::LOCALHOST.into();
         let arrival = Arrival { id: &id, uri: &uri, info: &info, headers: &headers, address };
-        self.audit.begin(&arrival, Some(&Arc::new(UserInfo::new("jane", ["x"])))).expect("the request is audited")
+        self.audit.begin(&arrival, Some(&Arc::new(user))).expect("the request is audited")
     }
 
     /// Closes the log and returns its events.
@@ -64,6 +69,35 @@ async fn the_event_of_a_client_that_disconnects_waits_for_a_slow_log_in_blocking
         let (events, ()) = tokio::join!(fixture.events(), async { drop(full) });
         let codes: Vec<_> = events.iter().map(|event| event["responseStatus"]["code"].as_u64().unwrap()).collect();
         assert_eq!(codes, vec![403; count], "{mode:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_renewals_of_the_leases_of_leaders_and_nodes_do_not_wait_for_a_slow_log() {
+    let (scheduler, node) =
+        (UserInfo::new("system:kube-scheduler", ["x"]), UserInfo::new("system:node:n1", ["system:nodes"]));
+    for (user, method, object, is_renewal) in [
+        (&scheduler, Method::GET, "kube-system/leases/a", true),
+        (&scheduler, Method::PUT, "kube-system/leases/a", true),
+        (&UserInfo::service_account("kube-system", "a", ""), Method::PUT, "kube-system/leases/a", true),
+        (&node, Method::PUT, "kube-node-lease/leases/n1", true),
+        (&node, Method::PUT, "kube-node-lease/leases/n2", false),
+        (&node, Method::PUT, "kube-system/leases/a", false),
+        (&scheduler, Method::DELETE, "kube-system/leases/a", false),
+        (&scheduler, Method::GET, "kube-system/leasecandidates/a", false),
+        (&UserInfo::service_account("default", "a", ""), Method::PUT, "kube-system/leases/a", false),
+    ] {
+        for mode in [Mode::Blocking, Mode::BlockingStrict] {
+            let (fixture, uri) = (Fixture::new(mode), format!("/apis/coordination.k8s.io/v1/namespaces/{object}"));
+            let full = fixture.audit.log.fill().await;
+            let record = fixture.record_by(user.clone(), &method, &uri);
+            let is_received = record.received().now_or_never().is_some();
+            let is_sent = record.respond(false, respond::text(StatusCode::OK, "ok")).now_or_never().is_some();
+            let wanted = (is_renewal && mode == Mode::Blocking, is_renewal);
+            assert_eq!((is_received, is_sent), wanted, "{mode:?}: {} {method} {object}", user.name);
+            drop(full);
+            assert_eq!(fixture.events().await.len(), 1 + usize::from(is_received));
+        }
     }
 }
 
