@@ -37,7 +37,9 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
     let certificates = Certificates::open(config, &pki)?;
     files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
     let reported_api = status::serve(config, None, &stages.api);
-    let store = Arc::new(Failover::connect(etcd).await?);
+    // Without a member of the store, the threads of consensus have no other work.
+    let idle = stages.store.runtime().cloned().unwrap_or_else(tokio::runtime::Handle::current);
+    let store = Arc::new(Failover::connect(etcd, &idle).await?);
     let (maintained, token) = (Arc::clone(&store), stages.store.token().clone());
     stages.store.spawn(MAINTENANCE, async move {
         token.run_until_cancelled(futures::future::join(maintained.follow(), compact(&*maintained))).await;

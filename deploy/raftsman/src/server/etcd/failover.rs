@@ -8,32 +8,51 @@ use futures::future::select_ok;
 use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use std::time::Duration;
-use store_client::remote::{RemoteOptions, RemoteStore};
+use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
 use store_client::{Error, Result, Store, WatchHandle};
 use store_types::etcdserverpb as pb;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than an election with etcd's default settings.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Prefixes of the keys of the Leases of leaders and nodes.
+const LEASE_PREFIXES: [&str; 2] =
+    ["/registry/leases.coordination.k8s.io/kube-system/", "/registry/leases.coordination.k8s.io/kube-node-lease/"];
 
 pub(super) struct Failover {
-    members: Vec<(String, RemoteStore)>,
+    members: Vec<Member>,
     /// The index of the member in use. The token ends its requests and watches when it is replaced.
     current: Mutex<(usize, CancellationToken)>,
 }
 
+/// The connections to a member.
+struct Member {
+    url: String,
+    general: RemoteStore,
+    /// For Leases and probes, which must not wait behind other requests, nor for the threads that serve them.
+    urgent: RemoteStore,
+}
+
 impl Failover {
-    /// Waits until a member responds.
-    pub(super) async fn connect(etcd: &EtcdSettings) -> anyhow::Result<Self> {
-        let (tls, mut members) = (etcd.tls()?, Vec::new());
-        for url in &etcd.urls {
-            let options = RemoteOptions { endpoints: vec![url.clone()], tls: tls.clone() };
-            members.push((url.clone(), RemoteStore::new(&options)?));
-        }
-        let failover = Self { members, current: Mutex::default() };
+    /// Waits until a member responds. The connections for Leases run on `urgent`, and the others on the runtime of the caller.
+    pub(super) async fn connect(etcd: &EtcdSettings, urgent: &Handle) -> anyhow::Result<Self> {
+        let failover = Self::new(&etcd.urls, etcd.tls()?.as_ref(), urgent)?;
         failover.choose().await;
         Ok(failover)
+    }
+
+    fn new(urls: &[String], tls: Option<&RemoteTls>, urgent: &Handle) -> anyhow::Result<Self> {
+        let mut members = Vec::new();
+        for url in urls {
+            let options = RemoteOptions { endpoints: vec![url.clone()], tls: tls.cloned() };
+            let general = RemoteStore::new(&options)?;
+            // The tasks of a client run where it was created.
+            let _context = urgent.enter();
+            members.push(Member { url: url.clone(), general, urgent: RemoteStore::new(&options)? });
+        }
+        Ok(Self { members, current: Mutex::default() })
     }
 
     /// Probes the member in use until the future is dropped.
@@ -42,7 +61,7 @@ impl Failover {
             tokio::time::sleep(PROBE_INTERVAL).await;
             let index = self.current.lock().0;
             if let Err(error) = self.probe(index).await {
-                tracing::warn!(url = self.members[index].0, %error, "a member of etcd has failed; trying all members");
+                tracing::warn!(url = self.members[index].url, %error, "a member of etcd has failed; trying all members");
                 self.choose().await;
             }
         }
@@ -66,27 +85,40 @@ impl Failover {
 
     /// A linearizable read, which needs a quorum.
     async fn probe(&self, index: usize) -> Result<pb::RangeResponse> {
-        let read = tokio::time::timeout(PROBE_TIMEOUT, self.members[index].1.range(cluster_key()));
+        let read = tokio::time::timeout(PROBE_TIMEOUT, self.members[index].urgent.range(cluster_key()));
         read.await.unwrap_or(Err(Error::TIMEOUT))
     }
 
-    fn current(&self) -> (&RemoteStore, CancellationToken) {
+    fn current(&self, is_urgent: bool) -> (&RemoteStore, CancellationToken) {
         let (index, replaced) = self.current.lock().clone();
-        (&self.members[index].1, replaced)
+        let member = &self.members[index];
+        (if is_urgent { &member.urgent } else { &member.general }, replaced)
     }
 }
 
+fn is_lease(key: &[u8]) -> bool {
+    LEASE_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+fn reads_lease(request: &pb::RangeRequest) -> bool {
+    request.range_end.is_empty() && is_lease(&request.key)
+}
+
+fn writes_lease(request: &pb::TxnRequest) -> bool {
+    request.compare.first().is_some_and(|compare| is_lease(&compare.key))
+}
+
 macro_rules! forward {
-    ($($method:ident($request:ident) -> $response:ident,)*) => {
+    ($($method:ident($request:ident) -> $response:ident $(, urgent if $is_urgent:ident)?;)*) => {
         #[async_trait::async_trait]
         impl Store for Failover {
             $(async fn $method(&self, request: pb::$request) -> Result<pb::$response> {
-                let (member, replaced) = self.current();
+                let (member, replaced) = self.current(false $(|| $is_urgent(&request))?);
                 replaced.run_until_cancelled(member.$method(request)).await.unwrap_or(Err(Error::TIMEOUT))
             })*
 
             async fn watch(&self, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
-                let (member, replaced) = self.current();
+                let (member, replaced) = self.current(false);
                 let watch = replaced.run_until_cancelled(member.watch(request)).await.unwrap_or(Err(Error::TIMEOUT))?;
                 let progress = watch.progress_requester();
                 Ok(WatchHandle::new(watch.take_until(replaced.cancelled_owned()), move || progress()))
@@ -96,16 +128,53 @@ macro_rules! forward {
 }
 
 forward! {
-    range(RangeRequest) -> RangeResponse,
-    put(PutRequest) -> PutResponse,
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse,
-    txn(TxnRequest) -> TxnResponse,
-    compact(CompactionRequest) -> CompactionResponse,
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse,
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse,
-    lease_keep_alive(LeaseKeepAliveRequest) -> LeaseKeepAliveResponse,
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse,
-    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse,
-    member_list(MemberListRequest) -> MemberListResponse,
-    status(StatusRequest) -> StatusResponse,
+    range(RangeRequest) -> RangeResponse, urgent if reads_lease;
+    put(PutRequest) -> PutResponse;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
+    txn(TxnRequest) -> TxnResponse, urgent if writes_lease;
+    compact(CompactionRequest) -> CompactionResponse;
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
+    lease_keep_alive(LeaseKeepAliveRequest) -> LeaseKeepAliveResponse;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse;
+    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
+    member_list(MemberListRequest) -> MemberListResponse;
+    status(StatusRequest) -> StatusResponse;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::{ContinueKey, Fields, NewObject, ReadRevision, Resource, Storage};
+    use std::sync::Arc;
+    use tokio::net::TcpListener;
+
+    #[test]
+    fn leases_reach_etcd_while_the_threads_of_requests_are_busy() {
+        // Their tasks run only during `block_on`.
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        for (namespace, is_write) in [("kube-system", false), ("kube-system", true), ("kube-node-lease", true)] {
+            let (requests, urgent) = (runtime(), runtime());
+            let etcd = urgent.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+            let urls = [format!("http://{}", etcd.local_addr().unwrap())];
+            let store = requests.block_on(async { Failover::new(&urls, None, urgent.handle()) }).unwrap();
+            let storage = Storage::new(Arc::new(store), ContinueKey::new(b"test"));
+            let leases = storage.resource(Resource::new("coordination.k8s.io", "v1", "leases", "Lease", true));
+            let value = serde_json::json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+                "metadata": {"name": "a", "namespace": namespace}});
+            let request = async {
+                if is_write {
+                    leases.create(Some(namespace), "a", NewObject { value: &value, fields: Fields::new() }, None).await
+                } else {
+                    leases.get(Some(namespace), "a", ReadRevision::Consistent).await
+                }
+            };
+            urgent.block_on(async {
+                tokio::select! {
+                    accepted = tokio::time::timeout(Duration::from_secs(60), etcd.accept()) => assert!(accepted.unwrap().is_ok()),
+                    outcome = request => panic!("the request has ended without a response: {:?}", outcome.err()),
+                }
+            });
+        }
+    }
 }
