@@ -6,6 +6,8 @@ pub const TOKEN_GROUP: &str = "system:bootstrappers:raftsman";
 pub const GROUP: &str = "raftsman:machines";
 /// Prefix of their user names. The name of the node follows.
 pub const USER_PREFIX: &str = "raftsman:machine:";
+/// Name of the provisioner of local volumes, which runs on each machine.
+pub const PROVISIONER: &str = "raftsman.io/local-path";
 /// Label of the nodes whose serving certificates have the [`serving_name`].
 pub const AGENT_LABEL: &str = "raftsman.io/agent";
 

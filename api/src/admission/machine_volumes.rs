@@ -2,12 +2,11 @@
 //! could attract pods, or gain access to Secrets and to the files of other nodes.
 
 use crate::registry::{Cx, Kind, Registry};
+use api_machinery::machines::{self, PROVISIONER};
 use api_machinery::status::Status;
-use api_machinery::{machines, meta, value};
+use api_machinery::{meta, value};
 use api_storage::ReadRevision;
 use serde_json::{Value, json};
-
-const PROVISIONER: &str = "raftsman.io/local-path";
 
 /// Checks a new volume: a claim must wait for it on this node.
 pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, volume: &Value) -> Result<(), Status> {
@@ -26,9 +25,11 @@ pub(super) fn touch(kind: &Kind, cx: &Cx<'_>, volume: &Value) -> Result<(), Stat
     require(is_allowed, kind, volume, "can only write provisioned local volumes of its own node")
 }
 
+/// Checks a change. The annotation of the provisioner must stay: it keeps the volume from being offered to other claims.
 pub(super) fn update(kind: &Kind, cx: &Cx<'_>, new: &Value, old: &Value) -> Result<(), Status> {
     let is_allowed = node_of(kind, cx).is_none() || value::semantic_eq(new.get("spec"), old.get("spec"));
-    require(is_allowed, kind, old, "cannot change the spec of a volume")
+    require(is_allowed, kind, old, "cannot change the spec of a volume")?;
+    touch(kind, cx, new)
 }
 
 /// The node of the machine that writes a volume; `None` for other users and kinds.

@@ -5,6 +5,7 @@ use api_client::volumes::{
     self, BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, annotation, belongs_to, claim_of, has_same_mode,
     waits_for_consumer,
 };
+use api_machinery::machines;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use std::sync::Arc;
@@ -148,7 +149,9 @@ pub(super) fn volume_step(volume: &PersistentVolume, claim: Option<&PersistentVo
     if volume.metadata.name.as_deref() == Some(named) {
         return VolumeStep::SetPhase("Bound");
     }
-    if annotation(volume, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" {
+    // A machine writes its local volumes itself. If they became available, it could attract the pods of any namespace.
+    let provisioner = annotation(volume, PROVISIONED_BY);
+    if provisioner == Some(machines::PROVISIONER) || provisioner.is_some() && reclaim_policy(volume) == "Delete" {
         return release(volume);
     }
     VolumeStep::Unbind

@@ -125,6 +125,17 @@ fn a_volume_without_its_claim_is_released_as_its_policy_requires() {
     assert!(matches!(step(json!({}), policy("Recycle"), None), VolumeStep::Fail("VolumeFailedRecycle", _)));
 }
 
+#[test]
+fn the_local_volume_of_a_machine_never_becomes_available() {
+    let claim = serde_json::from_value(claim(json!({}), json!({"volumeName": "other"}))).unwrap();
+    for (provisioner, step) in
+        [("raftsman.io/local-path", VolumeStep::SetPhase("Released")), ("x.io/p", VolumeStep::Unbind)]
+    {
+        let volume = volume(json!({"pv.kubernetes.io/provisioned-by": provisioner}), reference("data", "u"));
+        assert_eq!(volume_step(&serde_json::from_value(volume).unwrap(), Some(&claim)), step);
+    }
+}
+
 // proves: CT-27
 #[tokio::test(start_paused = true)]
 async fn a_claim_and_a_volume_refer_to_each_other_until_the_claim_is_deleted() {

@@ -49,3 +49,20 @@ async fn a_claim_grows_only_if_its_class_allows_it() {
          that provisions the pvc must support resize"
     );
 }
+
+#[tokio::test]
+async fn a_machine_cannot_remove_the_provisioner_from_its_volume() {
+    let mut server = Server::start().await;
+    let key = "pv.kubernetes.io/provisioned-by";
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["x"]}]});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "local": {"path": "/v"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+    let volume = json!({"metadata": {"name": "v", "annotations": {key: "raftsman.io/local-path"}}, "spec": spec});
+    server.post("/api/v1/persistentvolumes", &volume).await.expect(201);
+    server.user = std::sync::Arc::new(crate::auth::UserInfo::new("raftsman:machine:x", ["raftsman:machines"]));
+    for path in ["/api/v1/persistentvolumes/v", "/api/v1/persistentvolumes/v/status"] {
+        for (annotations, code) in [(json!({"a": "b"}), 200), (json!({key: null}), 403), (json!({key: "x"}), 403)] {
+            server.patch(path, "merge-patch", &json!({"metadata": {"annotations": annotations}})).await.expect(code);
+        }
+    }
+}
