@@ -4,6 +4,7 @@ use crate::Informers;
 use crate::endpoints::Endpoints;
 use crate::headers::{self, Peer};
 use crate::routes::{Routes, Target};
+use api_client::Key;
 use bytes::Bytes;
 use daemon::Supervisor;
 use http::header::UPGRADE;
@@ -18,6 +19,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_sockets::{Quota, Slot, spawn};
 use parking_lot::{Mutex, RwLock};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -26,6 +28,8 @@ use std::time::Duration;
 /// Limits for requests in progress, including WebSockets. Further ones get 503.
 const REQUESTS_MAX: usize = 8192;
 const REQUESTS_PER_CLIENT_MAX: usize = 1024;
+/// Fewer than the connections of a port, so that a Service that hangs leaves some of these to the others, too.
+const REQUESTS_PER_SERVICE_MAX: usize = 3072;
 /// Time in which the machine of an endpoint must acknowledge a connection or a repeatable request.
 const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(2);
 /// Time until the headers of the response, including the upload of the request.
@@ -37,6 +41,8 @@ const IDLE_PER_ENDPOINT_MAX: usize = 64;
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 type Reply = Response<BoxBody<Bytes, hyper::Error>>;
+/// The slots that a request holds until its end.
+type Slots = (Slot, Slot<Key>);
 
 pub(crate) struct Forwarder {
     pub(crate) routes: RwLock<Routes>,
@@ -44,7 +50,8 @@ pub(crate) struct Forwarder {
     /// For repeatable requests: it also gives up an open connection after [`ACKNOWLEDGE_MAX`].
     impatient: Client<HttpConnector, SharedBody>,
     patient: Client<HttpConnector, SharedBody>,
-    quota: Quota,
+    clients: Quota,
+    services: Quota<Key>,
     supervisor: Supervisor,
 }
 
@@ -55,7 +62,8 @@ impl Forwarder {
             endpoints: Endpoints::new(informers),
             impatient: client(Some(ACKNOWLEDGE_MAX)),
             patient: client(None),
-            quota: Quota::new(REQUESTS_MAX, REQUESTS_PER_CLIENT_MAX),
+            clients: Quota::per_network(REQUESTS_MAX, REQUESTS_PER_CLIENT_MAX),
+            services: Quota::new(REQUESTS_MAX, REQUESTS_PER_SERVICE_MAX),
             supervisor: supervisor.clone(),
         }
     }
@@ -68,28 +76,34 @@ impl Forwarder {
         })
     }
 
+    pub(crate) fn admit(&self, client: IpAddr, service: &Key) -> Option<Slots> {
+        Some((self.clients.take(client)?, self.services.take(service.clone())?))
+    }
+
     async fn forward(&self, mut request: Request<Incoming>, peer: Peer) -> Result<Reply, StatusCode> {
-        let slot = self.quota.take(peer.address).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let client = hyper::upgrade::on(&mut request);
         let (mut request, body) = request.into_parts();
         let is_chunked = !body.is_end_stream() && body.size_hint().exact().is_none();
         let host = headers::prepare(&mut request, peer, is_chunked).ok_or(StatusCode::BAD_REQUEST)?;
         let target = self.routes.read().find(host.host(), request.uri.path()).cloned().ok_or(StatusCode::NOT_FOUND)?;
+        let slots = self.admit(peer.address, &target.service).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let sent = tokio::time::timeout(RESPONSE_MAX, self.send(&request, body, &target)).await;
         let mut response = sent.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
         // The version of the endpoint must not end the client's connection.
         *response.version_mut() = http::Version::HTTP_11;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             request.headers.get(UPGRADE).ok_or(StatusCode::BAD_GATEWAY)?;
-            spawn(&self.supervisor, "Ingress WebSocket", tunnel(client, hyper::upgrade::on(&mut response), slot));
+            spawn(&self.supervisor, "Ingress WebSocket", tunnel(client, hyper::upgrade::on(&mut response), slots));
             return Ok(response.map(BodyExt::boxed));
         }
         headers::remove_hop_by_hop(response.headers_mut());
-        let holding_slot = move |error| {
-            tracing::debug!(client = %slot.client(), %error, "the response of an endpoint is incomplete");
+        let holding_slots = move |error| {
+            // The closure would otherwise own only the slot that it uses.
+            let slots = &slots;
+            tracing::debug!(client = %slots.0.client(), %error, "the response of an endpoint is incomplete");
             error
         };
-        Ok(response.map(|body| body.map_err(holding_slot).boxed()))
+        Ok(response.map(|body| body.map_err(holding_slots).boxed()))
     }
 
     /// Tries the next endpoint if the request was not sent, or if it is harmless to repeat.
@@ -134,7 +148,7 @@ fn client(unacknowledged_max: Option<Duration>) -> Client<HttpConnector, SharedB
         .build(connector)
 }
 
-async fn tunnel(client: OnUpgrade, endpoint: OnUpgrade, _slot: Slot) {
+async fn tunnel(client: OnUpgrade, endpoint: OnUpgrade, _slots: Slots) {
     if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
         // Both sides notice an error by the end of their connection.
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(endpoint)).await;

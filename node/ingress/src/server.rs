@@ -74,7 +74,7 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
 
 async fn listen(address: SocketAddr, tls: Option<TlsAcceptor>, forwarder: Arc<Forwarder>, supervisor: Supervisor) {
     let listener = bind_when_free(address, node_sockets::listen).await;
-    let quota = Quota::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
+    let quota = Quota::per_network(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
     loop {
         let (stream, slot) = accept(&listener, &quota).await;
         let peer = Peer { address: slot.client(), is_tls: tls.is_some(), port: address.port() };

@@ -1,3 +1,4 @@
+use crate::forward::Forwarder;
 use crate::routes::Routes;
 use crate::{Informers, Options, is_served, start};
 use api_client::{Informer, Key};
@@ -136,15 +137,33 @@ async fn tls_uses_the_current_secret_and_offers_http2() {
     }
 }
 
-/// Starts a proxy on this port and the next one, for a Service with a living and a dead endpoint.
-async fn proxy(port: u16) -> (Informers, Options, Supervisor) {
-    let informers = Informers {
+#[tokio::test]
+async fn neither_a_service_nor_an_ipv6_network_takes_all_slots() {
+    let forwarder = Forwarder::new(informers(), &Supervisor::new());
+    let admit = |network: u16, host: u16, service: &str| {
+        forwarder.admit([0x2001, 0xdb8, 0, network, 0, 0, 0, host].into(), &Key::new("n", service))
+    };
+    let of_network: Vec<_> = (0..2000).filter_map(|host| admit(0, host, "web")).collect();
+    assert_eq!(of_network.len(), 1024);
+    drop(of_network);
+    let hanging: Vec<_> = (0..9000).filter_map(|network| admit(network, 1, "hanging")).collect();
+    assert_eq!(hanging.len(), 3072);
+    assert!(admit(0, 1, "web").is_some());
+}
+
+fn informers() -> Informers {
+    Informers {
         ingresses: Informer::detached(),
         classes: Informer::detached(),
         services: Informer::detached(),
         slices: Informer::detached(),
         secrets: Informer::detached(),
-    };
+    }
+}
+
+/// Starts a proxy on this port and the next one, for a Service with a living and a dead endpoint.
+async fn proxy(port: u16) -> (Informers, Options, Supervisor) {
+    let informers = informers();
     let (supervisor, backend) = (Supervisor::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let rules = [rule("shop.test", "Prefix", "/web", "web"), rule("shop.test", "Exact", "/gone", "gone")];
     let metadata = json!({"namespace": "n", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
