@@ -20,11 +20,15 @@ mod val;
 
 pub use cost::{BRIEF_COST_MAX, Budget, CONDITIONS_COST_MAX, REQUEST_COST_MAX};
 pub use library::authorizer::{Access, CHECK_COST, Decision};
+pub use library::pattern::Allowance;
+pub(crate) use library::pattern::Compiled as GoRegex;
 pub use types::Type;
 pub use val::Val;
 
 /// Longest expression, in characters; that of cel-go.
 const CHARACTERS_MAX: usize = 100_000;
+/// Regular expressions that a program keeps compiled if it shares no [`Allowance`].
+const PATTERNS_MAX: usize = 32;
 
 /// A checked expression.
 #[derive(Debug)]
@@ -63,6 +67,18 @@ impl Program {
     /// # Errors
     /// The message of kube-apiserver, with the line and column of the first error.
     pub fn compile(expression: &str, variables: &[(&str, Type)]) -> Result<Self, String> {
+        Self::compile_within(expression, variables, &mut Allowance::new(PATTERNS_MAX, usize::MAX))
+    }
+
+    /// As [`Self::compile`], for one of many expressions of an object.
+    ///
+    /// # Errors
+    /// As [`Self::compile`].
+    pub fn compile_within(
+        expression: &str,
+        variables: &[(&str, Type)],
+        allowance: &mut Allowance,
+    ) -> Result<Self, String> {
         let size = expression.chars().count();
         if size > CHARACTERS_MAX {
             let message = format!("expression code point size exceeds limit: size: {size}, limit {CHARACTERS_MAX}");
@@ -71,7 +87,7 @@ impl Program {
         let characters: Vec<char> = expression.chars().collect();
         lexer::tokens(&characters)
             .and_then(parser::parse)
-            .and_then(|root| checker::check(root, variables))
+            .and_then(|root| checker::check(root, variables, allowance))
             .map_err(|error| format!("compilation failed: {}", display(&characters, &error)))
     }
 
@@ -98,20 +114,6 @@ impl Program {
     ) -> Result<Val<'a>, EvalError> {
         eval::run(&self.root, values, budget, Some(host))
     }
-}
-
-/// Checks an expression that may refer to these variables of any type.
-///
-/// # Errors
-/// As [`Program::compile`].
-pub fn check(expression: &str, variables: &[&str]) -> Result<(), String> {
-    let variables: Vec<_> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
-    Program::compile(expression, &variables).map(drop)
-}
-
-/// Compiles a regular expression in the syntax of Go.
-pub(crate) fn go_regex(pattern: &str, bytes_max: usize) -> Result<regex::Regex, regex::Error> {
-    library::pattern::compile(pattern, bytes_max)
 }
 
 /// True if the name can be that of a variable.

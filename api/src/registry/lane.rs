@@ -40,7 +40,7 @@ impl Lane {
 }
 
 impl Registry {
-    /// The result of `validate`, which validates `new`. Only the schema of a custom kind can make this take long.
+    /// The result of `validate`, which validates `new`. The schema of a custom kind or CEL in the object can make this take long.
     pub(super) async fn validated(
         &self,
         kind: &Kind,
@@ -48,6 +48,9 @@ impl Registry {
         old: Option<&Value>,
         validate: impl FnOnce() -> ErrorList,
     ) -> ErrorList {
+        if kind.strategy.is_slow_to_validate(new, old) {
+            return self.lane.run(validate).await;
+        }
         let Some(custom) = kind.custom() else { return validate() };
         match custom.validate_briefly(new, old) {
             Some(errors) => errors,

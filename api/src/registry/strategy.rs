@@ -316,6 +316,11 @@ pub trait Strategy: Send + Sync {
         self.validate(new)
     }
 
+    /// True if the object is validated in the slow lane. `old` is `None` for a create.
+    fn is_slow_to_validate(&self, _new: &Value, _old: Option<&Value>) -> bool {
+        false
+    }
+
     /// Messages for Warning headers. `old` is `None` for a create.
     fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {
         Vec::new()

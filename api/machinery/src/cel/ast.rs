@@ -2,8 +2,8 @@
 
 use super::Error;
 use super::library::Overload;
+use super::library::pattern::Compiled;
 use super::literal::Literal;
-use regex::Regex;
 
 /// Greatest height of a tree; that of cel-go. Higher ones are rejected, because all passes over a tree are recursive.
 pub(super) const HEIGHT_MAX: usize = 250;
@@ -68,8 +68,8 @@ pub(super) struct Call {
     pub arguments: Vec<Expr>,
     /// The overloads that fit the types of the arguments. Set by the checker.
     pub overloads: Vec<&'static Overload>,
-    /// The second argument, if it is a constant regular expression. Set by the checker.
-    pub pattern: Option<Box<Regex>>,
+    /// The second argument, if it is a constant regular expression within the allowance. Set by the checker.
+    pub pattern: Option<Box<Compiled>>,
 }
 
 /// A macro that declares variables.

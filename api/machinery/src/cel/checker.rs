@@ -3,20 +3,18 @@
 //! It accepts a little more than cel-go: lists with items of different types, and comparisons of any value with null.
 
 use super::ast::{Call, Entry, Expr, Loop, Macro, Node, Selection};
-use super::library::{self, pattern, time};
+use super::library::{self, time};
 use super::literal::Literal;
 use super::types::{DYN, SCALARS, Type, unescape};
-use super::{Error, Program};
+use super::{Allowance, Error, Program};
 
 /// Greatest size of a type; larger ones become `dyn`. Each `{x: x}` doubles the size.
 const TYPE_SIZE_MAX: usize = 32;
-/// Regular expressions that a program keeps compiled. Further ones are compiled by each evaluation, at its cost.
-const PATTERNS_MAX: usize = 32;
 
 type Checked = Result<Type, Error>;
 
-pub(super) fn check(mut root: Expr, globals: &[(&str, Type)]) -> Result<Program, Error> {
-    let mut checker = Checker { globals, locals: Vec::new(), used: Vec::new(), patterns: 0 };
+pub(super) fn check(mut root: Expr, globals: &[(&str, Type)], allowance: &mut Allowance) -> Result<Program, Error> {
+    let mut checker = Checker { globals, locals: Vec::new(), used: Vec::new(), allowance };
     let result = checker.check(&mut root)?;
     Ok(Program { root, result, used: checker.used })
 }
@@ -25,7 +23,7 @@ struct Checker<'d> {
     globals: &'d [(&'d str, Type)],
     locals: Vec<(String, Type)>,
     used: Vec<String>,
-    patterns: usize,
+    allowance: &'d mut Allowance,
 }
 
 impl Checker<'_> {
@@ -153,11 +151,7 @@ impl Checker<'_> {
         let is_valid = match &*call.function {
             "duration" => time::parse_duration(text).is_some(),
             "timestamp" => crate::time::parse_clamped(text).is_some(),
-            _ if has_pattern && self.patterns < PATTERNS_MAX => {
-                self.patterns += 1;
-                call.pattern = pattern::compile(text, pattern::COMPILED_BYTES_MAX).ok().map(Box::new);
-                call.pattern.is_some()
-            }
+            _ if has_pattern => self.allowance.compile(text).map(|kept| call.pattern = kept.map(Box::new)).is_ok(),
             _ => true,
         };
         if is_valid {

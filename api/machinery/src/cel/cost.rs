@@ -15,6 +15,8 @@ pub const BRIEF_COST_MAX: u64 = 50_000;
 const CALL_COST_MAX: u64 = 1_000_000;
 /// Costs are counted in bytes, of which a unit has this many.
 const UNIT_BYTES: u64 = 10;
+/// Steps of a search with a regular expression that take about as long as other work with the cost of a byte.
+const STRICT_STEPS_PER_BYTE: usize = 2;
 
 /// The cost that some evaluations of one task may have together. Further evaluations fail.
 #[derive(Debug)]
@@ -23,11 +25,18 @@ pub struct Budget {
     spent: AtomicU64,
     /// Sum of the heights of the running evaluations. One begins within another to compute a variable.
     height: AtomicUsize,
+    is_strict: bool,
 }
 
 impl Budget {
     pub fn new(cost_max: u64) -> Self {
-        Self { limit: cost_max.saturating_mul(UNIT_BYTES), spent: AtomicU64::new(0), height: AtomicUsize::new(0) }
+        let limit = cost_max.saturating_mul(UNIT_BYTES);
+        Self { limit, spent: AtomicU64::new(0), height: AtomicUsize::new(0), is_strict: false }
+    }
+
+    /// A budget for expressions that any user can write. It charges the worst case of a regular expression in full.
+    pub fn strict(cost_max: u64) -> Self {
+        Self { is_strict: true, ..Self::new(cost_max) }
     }
 
     /// True if an evaluation has failed with [`EvalError::Budget`].
@@ -42,7 +51,7 @@ impl Budget {
             return Err(failed("max recursion depth exceeded"));
         }
         let limit = self.limit.saturating_sub(self.spent.load(Relaxed)).min(CALL_COST_MAX * UNIT_BYTES);
-        let meter = Meter { limit, spent: Cell::new(0) };
+        let meter = Meter { limit, spent: Cell::new(0), is_strict: self.is_strict };
         self.height.store(outer + height, Relaxed);
         let result = work(&meter);
         self.height.store(outer, Relaxed);
@@ -55,6 +64,7 @@ impl Budget {
 pub(super) struct Meter {
     limit: u64,
     spent: Cell<u64>,
+    is_strict: bool,
 }
 
 impl Meter {
@@ -65,6 +75,11 @@ impl Meter {
     pub(super) fn bytes(&self, count: usize) -> Outcome<()> {
         self.spent.set(self.spent.get().saturating_add(count as u64));
         if self.spent.get() > self.limit { Err(EvalError::CallCost) } else { Ok(()) }
+    }
+
+    /// The bytes to charge for steps that a search takes at worst.
+    pub(super) fn steps_as_bytes(&self, steps: usize, steps_per_byte: usize) -> usize {
+        steps / if self.is_strict { STRICT_STEPS_PER_BYTE } else { steps_per_byte }
     }
 
     /// Charges bytes that are only counted or compared as a key. They are free in cel-go, and nearly so here.

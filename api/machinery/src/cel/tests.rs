@@ -4,6 +4,12 @@ use serde_json::{Value, json};
 const EXPECTED: &str = "expecting {'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, \
                         NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
+/// Checks an expression that may refer to these variables of any type.
+fn check(expression: &str, variables: &[&str]) -> Result<(), String> {
+    let variables: Vec<_> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
+    Program::compile(expression, &variables).map(drop)
+}
+
 #[test]
 fn valid_expressions_are_accepted() {
     for expression in [
@@ -128,4 +134,23 @@ fn evaluations_share_a_budget() {
     let (program, budget) = (Program::compile("lists.range(400)", &[]).unwrap(), Budget::new(1000));
     let errors = [(); 4].map(|()| program.eval(&[], &budget).err());
     assert_eq!(errors, [None, None, Some(EvalError::Budget), Some(EvalError::Budget)]);
+}
+
+#[test]
+fn a_search_costs_as_much_as_its_expanded_pattern() {
+    let is_affordable = |call: &str, length, budget: fn(u64) -> Budget| {
+        let program = Program::compile(&format!("text.{call}"), &[("text", Type::String)]).unwrap();
+        program.eval(&[Val::Str(&"a".repeat(length))], &budget(1000)).is_ok()
+    };
+    for (call, length, is_usual, is_strict) in [
+        ("matches('b{1000}')", 1000, false, false),
+        ("matches('b{100}')", 1000, true, false),
+        ("matches('^.{1,1000}$')", 1000, true, true),
+        ("matches('^[a-z]([-a-z]{0,61}[a-z])?$')", 1000, true, true),
+        ("findAll('a')", 200, true, true),
+        ("findAll('a*b{100}|a')", 200, false, false),
+    ] {
+        let found = [is_affordable(call, length, Budget::new), is_affordable(call, length, Budget::strict)];
+        assert_eq!(found, [is_usual, is_strict], "{call}");
+    }
 }

@@ -100,7 +100,7 @@ impl Constraint {
             }
             (Self::Pattern(pattern, lengths), Value::String(text))
                 if lengths.contains(&(text.chars().count() as u64))
-                    && !pattern.regex().is_ok_and(|regex| regex.is_match(text)) =>
+                    && !pattern.regex().is_ok_and(|compiled| compiled.regex.is_match(text)) =>
             {
                 invalid(value.clone(), format!("should match '{}'", pattern.text))
             }

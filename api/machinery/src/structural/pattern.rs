@@ -1,7 +1,6 @@
 //! The regular expressions of a schema. Each is compiled once, at its first use.
 
-use crate::cel::go_regex;
-use regex::Regex;
+use crate::cel::GoRegex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,7 +22,7 @@ pub(super) struct Patterns {
 #[derive(Debug)]
 pub(super) struct Pattern {
     pub(super) text: String,
-    compiled: OnceLock<Result<Regex, String>>,
+    compiled: OnceLock<Result<GoRegex, String>>,
     /// The number of large patterns in the schema.
     large: Arc<AtomicUsize>,
 }
@@ -43,15 +42,15 @@ impl Patterns {
 }
 
 impl Pattern {
-    pub(super) fn regex(&self) -> Result<&Regex, &String> {
+    pub(super) fn regex(&self) -> Result<&GoRegex, &String> {
         let last_line = |error: regex::Error| error.to_string().lines().last().unwrap_or_default().to_owned();
         self.compiled.get_or_init(|| self.compile().map_err(last_line)).as_ref()
     }
 
-    fn compile(&self) -> Result<Regex, regex::Error> {
-        match go_regex(&self.text, BYTES_MAX) {
+    fn compile(&self) -> Result<GoRegex, regex::Error> {
+        match GoRegex::new(&self.text, BYTES_MAX) {
             Err(regex::Error::CompiledTooBig(_)) if self.large.fetch_add(1, Ordering::Relaxed) < LARGE_PATTERNS_MAX => {
-                go_regex(&self.text, LARGE_BYTES_MAX)
+                GoRegex::new(&self.text, LARGE_BYTES_MAX)
             }
             outcome => outcome,
         }

@@ -156,3 +156,12 @@ fn a_string_of_a_wrong_length_is_not_searched_for_the_pattern() {
         assert!(!found.is_empty() && found.contains("should match") == is_searched, "{found}");
     }
 }
+
+#[test]
+fn a_search_for_a_long_repetition_is_not_brief() {
+    let object = json!({"f": "a".repeat(1000)});
+    for (pattern, is_brief) in [("^a{1,1000}$", true), ("b{1000}", false)] {
+        let root = Node::root(&with_field(&format!("{{type: string, pattern: '{pattern}'}}")));
+        assert_eq!(root.validate_briefly(&object, None).is_some(), is_brief, "{pattern}");
+    }
+}

@@ -95,9 +95,14 @@ impl Walk<'_> {
     }
 
     fn constraint(&mut self, constraint: &Constraint, at: &At<'_>, value: &Value) {
+        let bytes = value.as_str().map_or(0, str::len);
         *self.steps += match constraint {
             Constraint::Enum(values) => values.len(),
-            _ => 1 + value.as_str().map_or(0, str::len) / STEP_BYTES,
+            // A text that is too long is not searched. A character has at most four bytes.
+            Constraint::Pattern(pattern, lengths) if lengths.end().saturating_mul(4) >= bytes as u64 => {
+                1 + pattern.regex().map_or(0, |regex| regex.search_bytes(bytes)).max(bytes / STEP_BYTES)
+            }
+            _ => 1 + bytes / STEP_BYTES,
         };
         let nodes = match constraint {
             _ if self.is_over() => return,

@@ -1,10 +1,14 @@
 //! Compiles the CEL expressions of webhooks and policies, with the variables that they can use.
 
-use api_machinery::cel::{Program, Type};
+use api_machinery::cel::{Allowance, Program, Type};
 use api_machinery::value::{items_at, str_or_empty};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
+
+/// Limits for the regular expressions that a policy or a webhook keeps compiled, and for the cost of their compilation.
+const PATTERNS_MAX: usize = 500;
+const PATTERNS_COST_MAX: usize = 2_000_000;
 
 static REQUEST: LazyLock<Type> = LazyLock::new(|| {
     let named = |last| Type::object(&["group", "version", last].map(|name| (name, Type::String)));
@@ -49,6 +53,7 @@ pub(crate) struct Environment {
     variables: Arc<BTreeMap<String, Type>>,
     /// The costly variables that the compiled expressions use.
     pub(super) needs: Needs,
+    allowance: Allowance,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,6 +70,7 @@ impl Environment {
             params: has_params.then_some(Type::Dyn),
             variables: Arc::default(),
             needs: Needs::default(),
+            allowance: Allowance::new(PATTERNS_MAX, PATTERNS_COST_MAX),
         }
     }
 
@@ -81,7 +87,8 @@ impl Environment {
             (only_if(purpose != Purpose::Message, "authorizer"), Type::AUTHORIZER),
             (only_if(purpose != Purpose::Message, "authorizer.requestResource"), Type::RESOURCE_CHECK),
         ];
-        let program = Program::compile(source, &declared).and_then(|program| check_result(program, purpose));
+        let program = Program::compile_within(source, &declared, &mut self.allowance);
+        let program = program.and_then(|program| check_result(program, purpose));
         if let Ok(program) = &program {
             self.needs.request |= program.uses("request");
             self.needs.namespace |= program.uses("namespaceObject");

@@ -337,3 +337,25 @@ async fn admission_adds_fields_to_a_new_pod() {
         "pods \"r\" is forbidden: error looking up service account default/ghost: serviceaccount \"ghost\" not found";
     assert_eq!((rejected.0, &*rejected.2), (403, want));
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_claims_with_long_selectors_wait_for_the_slow_lane() {
+    let server = Server::start().await;
+    for resource in ["resourceclaims", "resourceclaimtemplates"] {
+        let create = async |count: usize| {
+            let selectors = vec![json!({"cel": {"expression": format!("{:10000}", true)}}); count];
+            let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "selectors": selectors}});
+            let spec = json!({"devices": {"requests": [request]}});
+            let spec = if resource == "resourceclaims" { spec } else { json!({"spec": spec}) };
+            let path = format!("/apis/resource.k8s.io/v1/namespaces/default/{resource}?dryRun=All");
+            server.post(&path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
+        };
+        let slots = server.handlers.registry().lane().fill();
+        create(1).await;
+        let mut long = Box::pin(create(2));
+        // The paused clock advances only when the request cannot go on.
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(1), &mut long).await.is_err(), "{resource}");
+        drop(slots);
+        long.await;
+    }
+}

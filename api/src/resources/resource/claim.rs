@@ -62,6 +62,10 @@ impl Strategy for ResourceClaim {
         errors
     }
 
+    fn is_slow_to_validate(&self, new: &Value, old: Option<&Value>) -> bool {
+        old.is_none() && spec::has_long_selectors(&new["spec"])
+    }
+
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         check::declared_immutable(new, old, &["spec"], &mut errors);

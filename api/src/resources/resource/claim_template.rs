@@ -75,6 +75,10 @@ impl Strategy for ResourceClaimTemplate {
         errors
     }
 
+    fn is_slow_to_validate(&self, new: &Value, _old: Option<&Value>) -> bool {
+        spec::has_long_selectors(&new["spec"]["spec"])
+    }
+
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = self.validate(new);
         check::immutable(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);

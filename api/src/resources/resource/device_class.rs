@@ -7,6 +7,7 @@ use crate::resources::cells;
 use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::pod_spec::quantities::is_extended;
 use crate::resources::value::{child, has, name, same, text};
+use api_machinery::cel::Allowance;
 use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -54,7 +55,7 @@ impl Strategy for DeviceClass {
 fn validate(spec: &Value, old: Option<&Value>) -> ErrorList {
     let mut errors = ErrorList::new();
     let path = Path::root("spec");
-    rules::selectors(spec, &path, &mut errors);
+    rules::selectors(spec, &mut Allowance::small(), &path, &mut errors);
     let is_stored = old.is_some_and(|old| same(&old["config"], &spec["config"]));
     items(spec, "config", CONFIGS_MAX, &path, &mut errors, |config, path, errors| {
         rules::configuration(config, is_stored, path, errors);

@@ -2,8 +2,9 @@
 
 use crate::resources::check;
 use crate::resources::value::{child, default_absent, has, items_mut, list, null_if_empty, text};
+use api_machinery::cel::{Allowance, Program, Type};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::{cel, names};
+use api_machinery::names;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -122,7 +123,7 @@ fn identifier(name: &str, path: &Path, errors: &mut ErrorList) {
 }
 
 /// CEL expressions that select devices.
-pub(super) fn selectors(object: &Value, path: &Path, errors: &mut ErrorList) {
+pub(super) fn selectors(object: &Value, allowance: &mut Allowance, path: &Path, errors: &mut ErrorList) {
     items(object, "selectors", SELECTORS_MAX, path, errors, |selector, path, errors| {
         if !has(selector, "cel") {
             errors.push(Error::required(&path.child("cel"), ""));
@@ -131,7 +132,7 @@ pub(super) fn selectors(object: &Value, path: &Path, errors: &mut ErrorList) {
         let (expression, path) = (text(&selector["cel"], "expression"), path.child("cel").child("expression"));
         if expression.len() > EXPRESSION_BYTES_MAX {
             errors.push(Error::too_long(&path, EXPRESSION_BYTES_MAX));
-        } else if let Err(message) = cel::check(expression, &["device"]) {
+        } else if let Err(message) = Program::compile_within(expression, &[("device", Type::Dyn)], allowance) {
             errors.push(Error::invalid(&path, expression, message));
         }
     });

@@ -27,6 +27,7 @@ use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim};
 use parking_lot::Mutex;
 use request::Request;
 use search::{Limits, Solution};
+use selector::Compiler;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -43,6 +44,7 @@ pub struct State {
     pending: Vec<Arc<ResourceClaim>>,
     /// The requests of all pending claims, each as a list of alternatives.
     requests: Vec<Vec<Request>>,
+    compiler: Compiler,
     usage: Usage,
     rules: Vec<Arc<DeviceTaintRule>>,
     limits: Limits,
@@ -139,7 +141,8 @@ impl DynamicResources {
             } else if assumed.contains_key(&key) {
                 return Err(format!("resource claim {key} is in the process of being allocated"));
             } else {
-                request::read(&claim, state.pending.len(), listers.device_classes.index(), &mut state.requests)?;
+                let classes = listers.device_classes.index();
+                request::read(&claim, state.pending.len(), classes, &mut state.compiler, &mut state.requests)?;
                 state.pending.push(claim);
             }
         }

@@ -91,3 +91,32 @@ fn a_search_with_too_many_combinations_ends() {
     let message = bench([devices(&[1; 31]), devices(&[])], &claim).schedule(POD);
     assert!(message.contains("1 cannot allocate all claims, 1 timed out trying to allocate devices"), "{message}");
 }
+
+/// The result for a pod with one request that has these selectors.
+fn schedule_with(expressions: &[String]) -> String {
+    let selectors: Vec<Value> = expressions.iter().map(|one| json!({"cel": {"expression": one}})).collect();
+    let claim = json!({"requests": [request("r", json!({"selectors": selectors}))]});
+    bench([devices(&[1]), devices(&[])], &claim).schedule(POD)
+}
+
+#[test]
+fn the_selectors_of_one_request_are_limited() {
+    let message = schedule_with(&vec![format!("{:10000}", true); 27]);
+    assert!(message.contains("have more than 262144 bytes"), "{message}");
+}
+
+#[test]
+fn the_selectors_of_a_pod_keep_a_limited_number_of_patterns() {
+    // Only a pattern that is compiled in advance can be rejected although it is never evaluated.
+    let mut expressions = vec!["device.driver.matches('^d')".to_owned(); 40];
+    expressions.push("true || ''.matches('[b-a]')".to_owned());
+    assert_eq!(schedule_with(&expressions), "a");
+    expressions.reverse();
+    assert!(schedule_with(&expressions).contains("invalid matches argument"));
+}
+
+#[test]
+fn a_selector_pays_for_the_worst_case_of_its_search() {
+    let message = schedule_with(&[format!("'{0}'.replace('a', '{0}').matches('b{{1000}}')", "a".repeat(200))]);
+    assert!(message.contains("cost limit exceeded"), "{message}");
+}

@@ -1,47 +1,125 @@
 //! Regular expressions, in the syntax of Go.
 
-use super::{Args, Table};
-use crate::cel::{Outcome, Val, failed};
-use regex::{Regex, RegexBuilder};
-use std::borrow::Cow;
+mod shape;
+mod syntax;
 
-/// Memory of a compiled expression. Larger ones are rejected.
-pub(in crate::cel) const COMPILED_BYTES_MAX: usize = 2 << 20;
-/// Memory that most expressions need at most. A compilation during an evaluation tries this cheaper limit first.
-const USUAL_BYTES_MAX: usize = 16 << 10;
+use super::{Args, Table};
+use crate::cel::{EvalError, Outcome, Val, failed};
+use regex::{Regex, RegexBuilder};
+use shape::Shape;
+use std::borrow::Cow;
+use syntax::translate;
+
+/// Limits for the memory of a compiled expression. They are tried in this order, each at its cost. Larger expressions are rejected.
+const COMPILED_BYTES_MAX: [usize; 3] = [16 << 10, 256 << 10, 2 << 20];
+/// Bytes of such a limit that cost one unit.
+const COMPILED_UNIT_BYTES: usize = 50;
 /// Memory of the states that a search caches. A search that needs more is slower.
 const CACHE_BYTES_MAX: usize = 256 << 10;
 /// Classes with thousands of characters in one expression; more are rejected. They are expanded before any other limit applies.
 const LARGE_CLASSES_MAX: usize = 64;
 const LARGE_CLASS_COST: usize = 5000;
+/// To ignore case, each character of a class is looked up.
+const FOLDED_CLASS_COST: usize = 20_000;
+/// Steps of the worst case that cost as much as a byte. Usual searches take far fewer steps, and rarely read beyond a match.
+const SEARCH_STEPS_PER_BYTE: usize = 16;
+const OVERRUN_STEPS_PER_BYTE: usize = 64;
 
 pub(super) const TABLE: Table = &[
     ("string.matches(string) bool; matches(string, string) bool", |a| {
-        Ok(regex(a)?.is_match(a.uncharged_str(0)?).into())
+        Ok(pattern(a)?.regex.is_match(a.uncharged_str(0)?).into())
     }),
     ("string.find(string) string", |a| {
-        Ok(Val::string(regex(a)?.find(a.uncharged_str(0)?).map_or("", |found| found.as_str())))
+        Ok(Val::string(pattern(a)?.regex.find(a.uncharged_str(0)?).map_or("", |found| found.as_str())))
     }),
     ("string.findAll(string) [string]; string.findAll(string, int) [string]", |a| {
-        let (regex, text) = (regex(a)?, a.uncharged_str(0)?);
-        // Each search can read the rest of the text.
-        let found = regex.find_iter(text).take(super::strings::limit(a, 2));
-        let found = found.map(|found| a.meter.scan(text.len() - found.end()).map(|()| found.as_str()));
+        let (pattern, text) = (pattern(a)?, a.uncharged_str(0)?);
+        let found = pattern.regex.find_iter(text).take(super::strings::limit(a, 2)).map(|found| {
+            // Each search can read beyond its match, where the next one begins.
+            let steps = pattern.shape.match_steps(text.len() - found.end());
+            a.meter.bytes(a.meter.steps_as_bytes(steps, OVERRUN_STEPS_PER_BYTE)).map(|()| found.as_str())
+        });
         a.strings(&mut found.collect::<Outcome<Vec<_>>>()?.into_iter())
     }),
 ];
 
-/// The expression of a call. Also charges the search.
-fn regex<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Regex>> {
-    let (text, pattern) = (a.uncharged_str(0)?, a.uncharged_str(1)?);
-    a.meter.bytes((text.len() + 1).saturating_mul(pattern.len() / 4 + 1))?;
-    if let Some(constant) = &a.call.pattern {
-        return Ok(Cow::Borrowed(constant));
+/// A compiled regular expression.
+#[derive(Clone, Debug)]
+pub(crate) struct Compiled {
+    pub(crate) regex: Regex,
+    shape: Shape,
+}
+
+impl Compiled {
+    /// Compiles a regular expression in the syntax of Go.
+    pub(crate) fn new(pattern: &str, bytes_max: usize) -> Result<Self, regex::Error> {
+        if large_classes(pattern) > LARGE_CLASSES_MAX {
+            return Err(regex::Error::CompiledTooBig(bytes_max));
+        }
+        let (translated, shape) = translate(pattern).map_err(|message| regex::Error::Syntax(message.to_owned()))?;
+        let mut builder = RegexBuilder::new(&translated);
+        Ok(Self { regex: builder.octal(true).size_limit(bytes_max).dfa_size_limit(CACHE_BYTES_MAX).build()?, shape })
     }
-    for bytes_max in [USUAL_BYTES_MAX, COMPILED_BYTES_MAX] {
-        a.meter.units(pattern.len() * 10 + large_classes(pattern) * LARGE_CLASS_COST + bytes_max / 100)?;
-        match compile(pattern, bytes_max) {
-            Ok(regex) => return Ok(Cow::Owned(regex)),
+
+    /// The work of a search in a text of this length, as a number of bytes to read.
+    pub(crate) fn search_bytes(&self, bytes: usize) -> usize {
+        self.shape.search_steps(bytes) / SEARCH_STEPS_PER_BYTE
+    }
+}
+
+/// Limits the constant regular expressions that some programs together keep compiled, and with that the time and memory of their
+/// compilation. Further ones are compiled by each evaluation, at its cost, and some of their errors are found only then.
+#[derive(Debug)]
+pub struct Allowance {
+    patterns: usize,
+    cost: usize,
+}
+
+impl Allowance {
+    pub fn new(patterns_max: usize, cost_max: usize) -> Self {
+        Self { patterns: patterns_max, cost: cost_max }
+    }
+
+    /// An allowance of some milliseconds and megabytes, for the expressions of an object that any user can create.
+    pub fn small() -> Self {
+        Self::new(32, 100_000)
+    }
+
+    /// Returns `None` if the allowance is too small.
+    pub(in crate::cel) fn compile(&mut self, pattern: &str) -> Outcome<Option<Compiled>> {
+        if self.patterns > 0 {
+            let compiled = compile(pattern, |cost| {
+                self.cost = self.cost.checked_sub(cost).ok_or(EvalError::Budget)?;
+                Ok(())
+            });
+            if !matches!(compiled, Err(EvalError::Budget)) {
+                self.patterns -= 1;
+                return compiled.map(Some);
+            }
+        }
+        translate(pattern).map(|_| None).map_err(failed)
+    }
+}
+
+/// The expression of a call. Also charges the search: as cel-go does, or by its worst case if that is far more.
+fn pattern<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Compiled>> {
+    let (text, source) = (a.uncharged_str(0)?, a.uncharged_str(1)?);
+    let pattern = match &a.call.pattern {
+        Some(constant) => Cow::Borrowed(&**constant),
+        None => Cow::Owned(compile(source, |cost| a.meter.units(cost))?),
+    };
+    let worst = a.meter.steps_as_bytes(pattern.shape.search_steps(text.len()), SEARCH_STEPS_PER_BYTE);
+    a.meter.bytes((text.len() + 1).saturating_mul(source.len() / 4 + 1).max(worst))?;
+    Ok(pattern)
+}
+
+/// Calls `charge` with the cost of each attempt, before it is made.
+fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outcome<Compiled> {
+    let classes = large_classes(pattern) * if has_flags(pattern) { FOLDED_CLASS_COST } else { LARGE_CLASS_COST };
+    for bytes_max in COMPILED_BYTES_MAX {
+        charge(pattern.len() * 10 + classes + bytes_max / COMPILED_UNIT_BYTES)?;
+        match Compiled::new(pattern, bytes_max) {
+            Ok(compiled) => return Ok(compiled),
             Err(regex::Error::CompiledTooBig(_)) => {}
             Err(_) => return Err(failed(format!("error parsing regexp: `{pattern}`"))),
         }
@@ -49,121 +127,20 @@ fn regex<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Regex>> {
     Err(failed("error parsing regexp: expression too large"))
 }
 
-pub(in crate::cel) fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, regex::Error> {
-    if large_classes(pattern) > LARGE_CLASSES_MAX {
-        return Err(regex::Error::CompiledTooBig(bytes_max));
-    }
-    RegexBuilder::new(&translate(pattern)).octal(true).size_limit(bytes_max).dfa_size_limit(CACHE_BYTES_MAX).build()
-}
-
 /// Counts Unicode classes and, if a flag can make the expression ignore case, ranges that reach beyond ASCII.
 fn large_classes(pattern: &str) -> usize {
-    let count = |marks: &[&str]| marks.iter().map(|mark| pattern.matches(*mark).count()).sum::<usize>();
-    let has_flags = count(&["(?"]) > count(&["(?:", "(?P"]);
-    let ranges = count(&[r"\x{", r"\u", r"\U", r"\D", r"\S", r"\W", "[:^"])
-        + pattern.split('-').skip(1).filter(|rest| !rest.is_ascii()).count();
-    count(&[r"\p", r"\P"]) + if has_flags { ranges } else { 0 }
+    // A negated class is expanded only within another class.
+    let negated = if pattern.contains('[') { count(pattern, &[r"\D", r"\S", r"\W", "[:^"]) } else { 0 };
+    let ranges = count(pattern, &[r"\x{"]) + pattern.split('-').skip(1).filter(|rest| !rest.is_ascii()).count();
+    count(pattern, &[r"\p", r"\P"]) + if has_flags(pattern) { negated + ranges } else { 0 }
 }
 
-/// Translates to the syntax of the crate `regex`. In Go, `\d` and its like match only ASCII, classes have no set operations,
-/// names of groups can repeat, and a brace that begins no repetition is an ordinary character.
-fn translate(pattern: &str) -> String {
-    let (mut out, mut rest) = (String::new(), pattern);
-    while let Some(first) = rest.chars().next() {
-        rest = if let Some(quoted) = rest.strip_prefix("\\Q") {
-            let (quoted, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-            out.push_str(&regex::escape(quoted));
-            rest
-        } else if let Some(named) = rest.strip_prefix("(?P<").or(rest.strip_prefix("(?<"))
-            && let Some(rest) =
-                named.trim_start_matches(|c: char| c == '_' || c.is_ascii_alphanumeric()).strip_prefix('>')
-        {
-            out.push('(');
-            rest
-        } else if first == '[' {
-            class(rest, &mut out)
-        } else {
-            if first == '{' && !is_repetition(&rest[1..]) {
-                out.push('\\');
-            }
-            atom(rest, &mut out)
-        };
-    }
-    out
+fn has_flags(pattern: &str) -> bool {
+    count(pattern, &["(?"]) > count(pattern, &["(?:", "(?P"])
 }
 
-/// True if the text after a brace begins like `1}`, `1,}` or `1,2}`.
-fn is_repetition(text: &str) -> bool {
-    let is_digit = |c: char| c.is_ascii_digit();
-    let rest = text.trim_start_matches(is_digit);
-    text.starts_with(is_digit) && rest.strip_prefix(',').unwrap_or(rest).trim_start_matches(is_digit).starts_with('}')
-}
-
-/// Translates the class at the beginning of the text, and returns the rest.
-fn class<'t>(text: &'t str, out: &mut String) -> &'t str {
-    let (start, mut rest) = text.split_at(if text.starts_with("[^") { 2 } else { 1 });
-    out.push_str(start);
-    while !rest.is_empty() {
-        let name =
-            rest.strip_prefix("[:").map(|name| name.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase()));
-        if let Some(after) = name.and_then(|after| after.strip_prefix(":]")) {
-            out.push_str(&rest[..rest.len() - after.len()]);
-            rest = after;
-        } else {
-            let is_class =
-                rest.strip_prefix('\\').is_some_and(|name| name.starts_with(|c: char| "dDwWsSpP".contains(c)));
-            rest = member(rest, out);
-            // Any other dash is an ordinary character.
-            if let Some(last) = rest.strip_prefix('-').filter(|last| !is_class && !last.starts_with(']')) {
-                out.push('-');
-                rest = member(last, out);
-            }
-        }
-        if let Some(after) = rest.strip_prefix(']') {
-            out.push(']');
-            return after;
-        }
-    }
-    rest
-}
-
-/// As [`atom`], within a class.
-fn member<'t>(text: &'t str, out: &mut String) -> &'t str {
-    if text.starts_with(['[', ']', '&', '~', '-']) {
-        out.push('\\');
-    }
-    atom(text, out)
-}
-
-/// Translates the first character or escape sequence, and returns the rest.
-fn atom<'t>(text: &'t str, out: &mut String) -> &'t str {
-    let mut characters = text.chars();
-    let letter = if characters.next() == Some('\\') { characters.next() } else { None };
-    let mut rest = characters.as_str();
-    match letter {
-        Some('p' | 'P' | 'x') if rest.starts_with('{') => rest = rest.split_once('}').map_or("", |(_, rest)| rest),
-        Some('p' | 'P') => rest = rest.get(1..).unwrap_or(rest),
-        Some('x') => rest = rest.get(2..).unwrap_or(rest),
-        _ => {}
-    }
-    out.push_str(letter.and_then(escape).unwrap_or(&text[..text.len() - rest.len()]));
-    rest
-}
-
-fn escape(letter: char) -> Option<&'static str> {
-    Some(match letter {
-        'd' => "[0-9]",
-        'D' => "[^0-9]",
-        'w' => "[0-9A-Za-z_]",
-        'W' => "[^0-9A-Za-z_]",
-        's' => r"[\t\n\f\r ]",
-        'S' => r"[^\t\n\f\r ]",
-        'b' => r"(?-u:\b)",
-        'B' => r"(?-u:\B)",
-        '<' => "<",
-        '>' => ">",
-        _ => return None,
-    })
+fn count(pattern: &str, marks: &[&str]) -> usize {
+    marks.iter().map(|mark| pattern.matches(*mark).count()).sum()
 }
 
 #[cfg(test)]
@@ -187,11 +164,52 @@ mod tests {
             (r"(?P<n>a)|(?<n>b)", "b", "c"),
             (r"\Q[.\E.", "[.a", "[aa"),
         ] {
-            let regex = compile(&format!("^(?:{pattern})$"), COMPILED_BYTES_MAX).expect(pattern);
+            let regex = compile(&format!("^(?:{pattern})$"), |_| Ok(())).expect(pattern).regex;
             assert!(regex.is_match(matching) && !regex.is_match(other), "{pattern}");
         }
         for pattern in ["[", "[]", "[a-", "[^", "\\", "[\\p{", "(?<=a)b>", "[b-a]"] {
-            assert!(compile(pattern, COMPILED_BYTES_MAX).is_err(), "{pattern}");
+            assert!(compile(pattern, |_| Ok(())).is_err(), "{pattern}");
         }
+    }
+
+    #[test]
+    fn patterns_that_go_rejects_are_invalid() {
+        let is_valid = |pattern| compile(pattern, |_| Ok(())).is_ok();
+        for pattern in ["a{1000}", "a{2,1000}?", "(a{10}|b{100,}){10}", "((a{100}){0}){100}", "(a{1000})*", "(?i-s:a)"]
+        {
+            assert!(is_valid(pattern), "{pattern}");
+        }
+        let counts =
+            ["a{1001}", "a{1,1001}", "a{1001,}", "(a{11}|b){100}", "((a{40})*){40}", "a{99999999999999999999}"];
+        for pattern in counts.into_iter().chain(["a{2}{2}", "a**", "(?x)a", r"\u0061", r"[A-\d]", "a)(b"]) {
+            assert!(!is_valid(pattern), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn groups_capture_nothing() {
+        assert_eq!(compile("(a)(?P<b>b)(?<c>c)", |_| Ok(())).unwrap().regex.captures_len(), 1);
+    }
+
+    #[test]
+    fn copies_count_if_they_can_be_active_together() {
+        let steps_per_byte = |pattern| translate(pattern).unwrap().1.search_steps(999) / 1000;
+        for pattern in ["a{1000}", "^a*a{1000}", "(?m)^a{1000}", "^b|a{1000}", "(^b)?a{1000}", r"^(aaa|\141){200}"] {
+            assert!(steps_per_byte(pattern) >= 1000, "{pattern}");
+        }
+        for pattern in ["^.{1,1000}$", "^$|^a{1000}", r"\A(ab){500}", "^[a-z]([-a-z]{0,61}[a-z])?$", "^ab?c{1000}"] {
+            assert!(steps_per_byte(pattern) < 10, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn an_allowance_limits_the_number_and_the_size_of_kept_patterns() {
+        let kept = |pattern| {
+            let mut allowance = Allowance::small();
+            let kept = (0..40).filter(|_| allowance.compile(pattern).unwrap().is_some()).count();
+            assert!(allowance.compile("a{1001}").is_err());
+            kept
+        };
+        assert_eq!(["^a100", ".{1000}", r"(?i)\pL\pL\pL\pL\pL"].map(kept), [32, 2, 0]);
     }
 }

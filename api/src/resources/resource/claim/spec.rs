@@ -3,6 +3,7 @@
 use super::super::rules::{self, CONFIGS_MAX, as_text, items, unique};
 use crate::resources::check;
 use crate::resources::value::{has, int, items_mut, list, remove, text};
+use api_machinery::cel::Allowance;
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const REQUESTS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
+/// Length of the selectors that are compiled in a few milliseconds.
+const BRIEF_SELECTOR_BYTES_MAX: usize = 16 * 1024;
 
 /// The names of requests, each with the names of its alternatives.
 pub(super) type Names<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
@@ -30,10 +33,20 @@ pub(super) fn names(spec: &Value) -> Names<'_> {
     list(&spec["devices"], "requests").iter().map(|request| (text(request, "name"), alternatives(request))).collect()
 }
 
+pub(in crate::resources::resource) fn has_long_selectors(spec: &Value) -> bool {
+    let requests = list(&spec["devices"], "requests").iter();
+    let requests = requests.flat_map(|request| list(request, "firstAvailable").iter().chain(request.get("exactly")));
+    let selectors = requests.flat_map(|request| list(request, "selectors"));
+    selectors.map(|selector| text(&selector["cel"], "expression").len()).sum::<usize>() > BRIEF_SELECTOR_BYTES_MAX
+}
+
 pub(in crate::resources::resource) fn validate(spec: &Value, path: &Path, errors: &mut ErrorList) {
     let (devices, path, names) = (&spec["devices"], path.child("devices"), names(spec));
     let name = |request: &Value| text(request, "name").to_owned();
-    items(devices, "requests", REQUESTS_MAX, &path, errors, validate_request);
+    let mut allowance = Allowance::small();
+    items(devices, "requests", REQUESTS_MAX, &path, errors, |request, path, errors| {
+        validate_request(request, &mut allowance, path, errors);
+    });
     unique(devices, "requests", &path, errors, name);
     items(devices, "constraints", CONSTRAINTS_MAX, &path, errors, |constraint, path, errors| {
         validate_references(constraint, &names, path, errors);
@@ -53,7 +66,7 @@ pub(in crate::resources::resource) fn validate(spec: &Value, path: &Path, errors
     });
 }
 
-fn validate_request(request: &Value, path: &Path, errors: &mut ErrorList) {
+fn validate_request(request: &Value, allowance: &mut Allowance, path: &Path, errors: &mut ErrorList) {
     rules::device_name(request, "name", path, errors);
     let one_of = "exactly one of `exactly` or `firstAvailable` is required";
     match (has(request, "exactly"), !list(request, "firstAvailable").is_empty()) {
@@ -62,11 +75,11 @@ fn validate_request(request: &Value, path: &Path, errors: &mut ErrorList) {
             let text = format!("{one_of}, but multiple fields are set");
             errors.push(Error::invalid(path, Value::Null, text));
         }
-        (true, false) => validate_devices(&request["exactly"], &path.child("exactly"), errors),
+        (true, false) => validate_devices(&request["exactly"], allowance, &path.child("exactly"), errors),
         (false, true) => {
             items(request, "firstAvailable", ALTERNATIVES_MAX, path, errors, |request, path, errors| {
                 rules::device_name(request, "name", path, errors);
-                validate_devices(request, path, errors);
+                validate_devices(request, allowance, path, errors);
             });
             unique(request, "firstAvailable", path, errors, |request| text(request, "name").to_owned());
         }
@@ -74,12 +87,12 @@ fn validate_request(request: &Value, path: &Path, errors: &mut ErrorList) {
 }
 
 /// Validates the class, selectors and number of the requested devices.
-fn validate_devices(request: &Value, path: &Path, errors: &mut ErrorList) {
+fn validate_devices(request: &Value, allowance: &mut Allowance, path: &Path, errors: &mut ErrorList) {
     match text(request, "deviceClassName") {
         "" => errors.push(Error::required(&path.child("deviceClassName"), "")),
         class => check::subdomain(class, &path.child("deviceClassName"), errors),
     }
-    rules::selectors(request, path, errors);
+    rules::selectors(request, allowance, path, errors);
     let (mode, count) = (text(request, "allocationMode"), int(request, "count").unwrap_or(0));
     match mode {
         "All" if count != 0 => {

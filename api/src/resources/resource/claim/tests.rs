@@ -81,3 +81,19 @@ fn devices_are_allocated_once_and_reserved_while_allocated() {
     assert_eq!(row(&ResourceClaim, &old, at), "a | pending | 1s");
     assert_eq!(row(&ResourceClaim, &new, at), "a | allocated,reserved | 1s");
 }
+
+#[test]
+fn a_claim_compiles_a_limited_number_of_patterns() {
+    // Only the compilation finds the error of the last pattern.
+    let errors = |count: usize| {
+        let request = |(at, pattern): (usize, &str)| {
+            let selectors = json!([{"cel": {"expression": format!("''.matches('{pattern}') || ''.matches('a')")}}]);
+            json!({"name": format!("r{at}"), "exactly": {"deviceClassName": "gpu", "selectors": selectors}})
+        };
+        let requests: Vec<Value> = std::iter::repeat_n("a", count).chain(["[b-a]"]).enumerate().map(request).collect();
+        let mut object = claim(json!({"requests": requests}));
+        Strategy::default(&ResourceClaim, &mut object);
+        ResourceClaim.validate(&object).len()
+    };
+    assert_eq!([15, 16].map(errors), [1, 0]);
+}

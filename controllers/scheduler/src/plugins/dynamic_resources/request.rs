@@ -1,6 +1,6 @@
 //! Reads the device requests of a claim, finds their classes and compiles their selectors.
 
-use super::selector::Selector;
+use super::selector::{Compiler, Selector};
 use api_client::{Index, Key};
 use k8s_openapi::api::resource::v1::{
     DeviceClass, DeviceSubRequest, DeviceToleration, ExactDeviceRequest, ResourceClaim,
@@ -9,8 +9,6 @@ use std::sync::Arc;
 
 /// Requests in all claims of a pod. This limits the depth of the search.
 const REQUESTS_MAX: usize = 64;
-/// Size of the selectors of a pod at which no further request is compiled.
-const SELECTOR_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Request {
@@ -32,6 +30,7 @@ pub(super) fn read(
     claim: &ResourceClaim,
     position: usize,
     classes: &Index<DeviceClass>,
+    compiler: &mut Compiler,
     requests: &mut Vec<Vec<Request>>,
 ) -> Result<(), String> {
     for request in
@@ -40,10 +39,6 @@ pub(super) fn read(
         if requests.len() == REQUESTS_MAX {
             return Err(format!("the claims of the pod have more than {REQUESTS_MAX} requests"));
         }
-        let selectors = requests.iter().flatten().flat_map(|request| &request.selectors);
-        if selectors.map(|selector| selector.bytes).sum::<usize>() > SELECTOR_BYTES_MAX {
-            return Err(format!("the selectors of the pod's claims have more than {SELECTOR_BYTES_MAX} bytes"));
-        }
         let subrequests = request
             .first_available
             .iter()
@@ -51,7 +46,7 @@ pub(super) fn read(
             .map(|one| (format!("{}/{}", request.name, one.name), as_exact(one.clone())));
         let all = request.exactly.iter().map(|exact| (request.name.clone(), exact.clone())).chain(subrequests);
         let all = all.map(|(name, exact)| {
-            Request::new(position, &name, exact, classes).map_err(|error| format!("request {name}: {error}"))
+            Request::new(position, &name, exact, classes, compiler).map_err(|error| format!("request {name}: {error}"))
         });
         requests.push(all.collect::<Result<_, _>>()?);
     }
@@ -65,7 +60,13 @@ impl Request {
         names.is_empty() || names.iter().any(|name| *name == self.name || Some(name.as_str()) == parent)
     }
 
-    fn new(claim: usize, name: &str, exact: ExactDeviceRequest, classes: &Index<DeviceClass>) -> Result<Self, String> {
+    fn new(
+        claim: usize,
+        name: &str,
+        exact: ExactDeviceRequest,
+        classes: &Index<DeviceClass>,
+        compiler: &mut Compiler,
+    ) -> Result<Self, String> {
         if exact.capacity.is_some() || exact.derived_attributes.is_some() {
             return Err("this scheduler does not support capacity and derivedAttributes yet".to_owned());
         }
@@ -74,7 +75,7 @@ impl Request {
         let selectors = class.spec.iter().flat_map(|spec| &spec.selectors).chain(&exact.selectors).flatten();
         let selectors = selectors
             .flat_map(|one| &one.cel)
-            .map(|cel| Selector::compile(&cel.expression))
+            .map(|cel| compiler.compile(&cel.expression))
             .collect::<Result<_, _>>()?;
         let count = usize::try_from(exact.count.unwrap_or(1)).unwrap_or(usize::MAX);
         let count = (exact.allocation_mode.as_deref() != Some("All")).then_some(count);

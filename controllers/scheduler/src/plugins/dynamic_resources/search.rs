@@ -31,7 +31,7 @@ pub(super) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { cel: Budget::new(REQUEST_COST_MAX), steps: AtomicUsize::new(0) }
+        Self { cel: Budget::strict(REQUEST_COST_MAX), steps: AtomicUsize::new(0) }
     }
 }
 

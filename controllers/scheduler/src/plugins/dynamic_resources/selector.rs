@@ -1,21 +1,40 @@
 //! Evaluates the CEL expressions that select devices.
 
 use super::inventory::Offer;
-use api_machinery::cel::{Budget, EvalError, Program, Type, Val};
+use api_machinery::cel::{Allowance, Budget, EvalError, Program, Type, Val};
 use k8s_openapi::api::resource::v1::DeviceAttribute;
 use std::collections::BTreeMap;
+
+/// Length of all selectors of a pod, including those of its classes.
+const SELECTOR_BYTES_MAX: usize = 256 * 1024;
+
+/// Compiles the selectors of one pod, and limits their memory.
+#[derive(Debug)]
+pub(super) struct Compiler {
+    bytes: usize,
+    allowance: Allowance,
+}
 
 #[derive(Debug)]
 pub(super) struct Selector {
     program: Program,
-    pub(super) bytes: usize,
     /// The texts after `[` in the expression. A domain that a device lacks is an empty map and no error, so these are added to
     /// each device. A domain that the expression computes must exist.
     domains: Vec<String>,
 }
 
-impl Selector {
-    pub(super) fn compile(expression: &str) -> Result<Self, String> {
+impl Default for Compiler {
+    fn default() -> Self {
+        Self { bytes: 0, allowance: Allowance::small() }
+    }
+}
+
+impl Compiler {
+    pub(super) fn compile(&mut self, expression: &str) -> Result<Selector, String> {
+        self.bytes += expression.len();
+        if self.bytes > SELECTOR_BYTES_MAX {
+            return Err(format!("the selectors of the pod's claims have more than {SELECTOR_BYTES_MAX} bytes"));
+        }
         let by_domain = || Type::map(Type::String, Type::map(Type::String, Type::Dyn));
         let fields = [
             ("driver", Type::String),
@@ -23,11 +42,13 @@ impl Selector {
             ("attributes", by_domain()),
             ("capacity", by_domain()),
         ];
-        let program = Program::compile(expression, &[("device", Type::object(&fields))])?;
+        let program = Program::compile_within(expression, &[("device", Type::object(&fields))], &mut self.allowance)?;
         let domains = expression.split('[').skip(1).filter_map(|rest| rest.split(['"', '\'']).nth(1));
-        Ok(Self { program, bytes: expression.len(), domains: domains.map(str::to_owned).collect() })
+        Ok(Selector { program, domains: domains.map(str::to_owned).collect() })
     }
+}
 
+impl Selector {
     /// Steps that an evaluation takes besides its CEL cost.
     pub(super) fn steps(&self) -> usize {
         10 + self.domains.len()

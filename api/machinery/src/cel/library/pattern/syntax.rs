@@ -1,0 +1,227 @@
+//! Translates regular expressions from the syntax of Go to that of the crate `regex`, in linear time.
+
+use super::shape::Shape;
+
+/// Copies of a part that a repetition, together with those around it, may stand for; Go's limit.
+const COPIES_MAX: usize = 1000;
+/// Groups within each other; Go's limit.
+const DEPTH_MAX: usize = 1000;
+
+/// The error is the message of Go.
+type Parsed<T> = Result<T, &'static str>;
+
+/// In Go, `\d` and its like match only ASCII, classes have no set operations, names of groups can repeat, and a brace that begins
+/// no repetition is an ordinary character. The crate `regex` finds the errors that are not reported here.
+pub(super) fn translate(pattern: &str) -> Parsed<(String, Shape)> {
+    let (mut translator, mut rest) = (Translator::default(), pattern);
+    while !rest.is_empty() {
+        rest = translator.next(rest)?;
+    }
+    if translator.outer.is_empty() { Ok((translator.out, translator.group.shape())) } else { Err("missing closing )") }
+}
+
+#[derive(Default)]
+struct Translator {
+    out: String,
+    group: Group,
+    outer: Vec<Group>,
+    /// True if the flag `m` has occurred, with which `^` matches at each line.
+    has_lines: bool,
+    is_after_repetition: bool,
+}
+
+/// A group that is not closed yet.
+#[derive(Default)]
+struct Group {
+    /// The alternatives before the current one.
+    alternatives: Option<Shape>,
+    /// The current alternative without its last item, to which a repetition would apply.
+    sequence: Shape,
+    last: Shape,
+}
+
+impl Group {
+    fn push(&mut self, item: Shape) {
+        (self.sequence, self.last) = (self.sequence.then(self.last), item);
+    }
+
+    fn shape(&self) -> Shape {
+        let current = self.sequence.then(self.last);
+        self.alternatives.map_or(current, |others| others.or(current))
+    }
+}
+
+impl Translator {
+    /// Translates the item or operator at the beginning of the text, and returns the rest.
+    fn next<'t>(&mut self, text: &'t str) -> Parsed<&'t str> {
+        if let Some((min, max, rest)) = repetition(text) {
+            self.group.last = self.group.last.repeated(min, max);
+            if self.group.last.copies > COPIES_MAX {
+                return Err("invalid repeat count");
+            } else if std::mem::replace(&mut self.is_after_repetition, true) {
+                return Err("invalid nested repetition operator");
+            }
+            return Ok(self.copy(text, rest.strip_prefix('?').unwrap_or(rest)));
+        }
+        self.is_after_repetition = false;
+        if let Some(quoted) = text.strip_prefix("\\Q") {
+            let (quoted, rest) = quoted.split_once("\\E").unwrap_or((quoted, ""));
+            self.out.push_str(&regex::escape(quoted));
+            quoted.chars().for_each(|_| self.group.push(Shape::CHARACTER));
+            return Ok(rest);
+        }
+        let item = match text.as_bytes() {
+            [b'(', ..] => return self.open(text),
+            [b')', ..] => {
+                let outer = self.outer.pop().ok_or("unexpected )")?;
+                std::mem::replace(&mut self.group, outer).shape()
+            }
+            [b'|', ..] => {
+                self.group = Group { alternatives: Some(self.group.shape()), ..Group::default() };
+                return Ok(self.copy(text, &text[1..]));
+            }
+            [b'[', ..] => {
+                self.group.push(Shape::CHARACTER);
+                return class(text, &mut self.out);
+            }
+            [b'{', ..] => {
+                self.out.push('\\');
+                Shape::CHARACTER
+            }
+            [b'^', ..] if !self.has_lines => Shape::START,
+            [b'\\', b'A', ..] => Shape::START,
+            [b'^' | b'$', ..] | [b'\\', b'z' | b'b' | b'B', ..] => Shape::ASSERTION,
+            _ => Shape::CHARACTER,
+        };
+        self.group.push(item);
+        atom(text, &mut self.out)
+    }
+
+    /// Translates the beginning of a group, or flags. No group captures: a search would need memory for each group in each state.
+    fn open<'t>(&mut self, text: &'t str) -> Parsed<&'t str> {
+        let rest = if let Some(named) = text.strip_prefix("(?P<").or(text.strip_prefix("(?<")) {
+            self.out.push_str("(?:");
+            let after = named.trim_start_matches(|c: char| c == '_' || c.is_ascii_alphanumeric());
+            after.strip_prefix('>').ok_or("invalid named capture")?
+        } else if let Some(flags) = text.strip_prefix("(?") {
+            let after = flags.trim_start_matches(['i', 'm', 's', 'U', '-']);
+            self.has_lines |= flags[..flags.len() - after.len()].contains('m');
+            if let Some(rest) = after.strip_prefix(')') {
+                return Ok(self.copy(text, rest));
+            }
+            self.copy(text, after.strip_prefix(':').ok_or("invalid or unsupported Perl syntax")?)
+        } else {
+            self.out.push_str("(?:");
+            &text[1..]
+        };
+        self.outer.push(std::mem::take(&mut self.group));
+        if self.outer.len() > DEPTH_MAX { Err("expression nests too deeply") } else { Ok(rest) }
+    }
+
+    /// Copies the text up to `rest`, and returns that.
+    fn copy<'t>(&mut self, text: &str, rest: &'t str) -> &'t str {
+        self.out.push_str(&text[..text.len() - rest.len()]);
+        rest
+    }
+}
+
+/// The least and greatest count of a repetition at the beginning of the text, and the rest.
+fn repetition(text: &str) -> Option<(usize, Option<usize>, &str)> {
+    match text.split_at_checked(1)? {
+        ("*", rest) => Some((0, None, rest)),
+        ("+", rest) => Some((1, None, rest)),
+        ("?", rest) => Some((0, Some(1), rest)),
+        ("{", rest) => {
+            let (min, rest) = number(rest)?;
+            let (max, rest) = match rest.strip_prefix(',') {
+                Some(rest) => number(rest).map_or((None, rest), |(max, rest)| (Some(max), rest)),
+                None => (Some(min), rest),
+            };
+            Some((min, max, rest.strip_prefix('}')?))
+        }
+        _ => None,
+    }
+}
+
+fn number(text: &str) -> Option<(usize, &str)> {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let digits = &text[..text.len() - rest.len()];
+    (!digits.is_empty()).then(|| (digits.parse().unwrap_or(usize::MAX), rest))
+}
+
+/// Translates the class at the beginning of the text, and returns the rest.
+fn class<'t>(text: &'t str, out: &mut String) -> Parsed<&'t str> {
+    let (start, mut rest) = text.split_at(if text.starts_with("[^") { 2 } else { 1 });
+    out.push_str(start);
+    while !rest.is_empty() {
+        let name =
+            rest.strip_prefix("[:").map(|name| name.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase()));
+        if let Some(after) = name.and_then(|after| after.strip_prefix(":]")) {
+            out.push_str(&rest[..rest.len() - after.len()]);
+            rest = after;
+        } else {
+            let is_class = is_named_class(rest);
+            rest = member(rest, out)?;
+            // Any other dash is an ordinary character.
+            if let Some(last) = rest.strip_prefix('-').filter(|last| !is_class && !last.starts_with(']')) {
+                if is_named_class(last) {
+                    return Err("invalid escape sequence");
+                }
+                out.push('-');
+                rest = member(last, out)?;
+            }
+        }
+        if let Some(after) = rest.strip_prefix(']') {
+            out.push(']');
+            return Ok(after);
+        }
+    }
+    Err("missing closing ]")
+}
+
+fn is_named_class(text: &str) -> bool {
+    text.strip_prefix('\\').is_some_and(|name| name.starts_with(|c: char| "dDwWsSpP".contains(c)))
+}
+
+/// As [`atom`], within a class.
+fn member<'t>(text: &'t str, out: &mut String) -> Parsed<&'t str> {
+    if text.starts_with(['[', ']', '&', '~', '-']) {
+        out.push('\\');
+    }
+    atom(text, out)
+}
+
+/// Translates the first character or escape sequence, and returns the rest.
+fn atom<'t>(text: &'t str, out: &mut String) -> Parsed<&'t str> {
+    let mut characters = text.chars();
+    let letter = if characters.next() == Some('\\') { characters.next() } else { None };
+    let mut rest = characters.as_str();
+    match letter {
+        Some('p' | 'P' | 'x') if rest.starts_with('{') => rest = rest.split_once('}').map_or("", |(_, rest)| rest),
+        Some('p' | 'P') => rest = rest.get(1..).unwrap_or(rest),
+        Some('x') => rest = rest.get(2..).unwrap_or(rest),
+        Some('0'..='7') => {
+            rest = &rest[rest.bytes().take(2).take_while(|digit| (b'0'..=b'7').contains(digit)).count()..];
+        }
+        Some('u' | 'U') => return Err("invalid escape sequence"),
+        _ => {}
+    }
+    out.push_str(letter.and_then(escape).unwrap_or(&text[..text.len() - rest.len()]));
+    Ok(rest)
+}
+
+fn escape(letter: char) -> Option<&'static str> {
+    Some(match letter {
+        'd' => "[0-9]",
+        'D' => "[^0-9]",
+        'w' => "[0-9A-Za-z_]",
+        'W' => "[^0-9A-Za-z_]",
+        's' => r"[\t\n\f\r ]",
+        'S' => r"[^\t\n\f\r ]",
+        'b' => r"(?-u:\b)",
+        'B' => r"(?-u:\B)",
+        '<' => "<",
+        '>' => ">",
+        _ => return None,
+    })
+}
