@@ -33,7 +33,7 @@ pub(crate) struct Lessor {
 struct Primary {
     term: u64,
     deadlines: Deadlines,
-    /// Leases whose revocation is under way: they are not renewed, and not proposed again.
+    /// Leases whose revocation is under way: they are not renewed, and `take_expired` does not return them again.
     expiring: BTreeSet<i64>,
     /// Leases whose last replicated checkpoint may have less than the full time, with the round of that checkpoint.
     checkpointed: BTreeMap<i64, u64>,
@@ -106,13 +106,13 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Renews a lease; `None` if this member does not keep the deadlines of `term`.
+    /// Renews a lease. `None` if the caller must wait: this member does not keep the deadlines of `term`, or the lease has expired
+    /// and its keys still exist.
     pub(crate) fn keep_alive(&self, id: i64, term: u64) -> Option<Renewal> {
         let now = self.now();
         let mut inner = self.inner.lock();
-        let primary = inner.as_mut().filter(|primary| primary.term == term)?;
-        let lease = self.state.mvcc().lease(id).copied();
-        let Some(lease) = lease.filter(|_| !primary.expiring.contains(&id)) else {
+        let primary = inner.as_mut().filter(|primary| primary.term == term && !primary.expiring.contains(&id))?;
+        let Some(lease) = self.state.mvcc().lease(id).copied() else {
             return Some(Renewal { ttl_seconds: 0, checkpointed: None });
         };
         primary.deadlines.renew(id, now, lease.ttl_seconds);
@@ -191,9 +191,11 @@ mod tests {
         tokio::time::advance(Duration::from_secs(11)).await;
         assert_eq!(lessor.take_expired(8), [7]);
         assert_eq!(lessor.take_expired(8), [0; 0]);
-        assert_eq!(lessor.keep_alive(7, 1), renewed(0, None));
-        lessor.apply_changes(&[LeaseChange::Revoked { id: 7 }]);
+        assert_eq!(lessor.keep_alive(7, 1), None, "the response waits for the revocation");
+        assert_eq!(lessor.still_expiring(vec![7]), [7]);
+        lessor.apply_changes(&[LeaseChange::Revoked { id: 7 }, LeaseChange::Granted { id: 7, ttl_seconds: 10 }]);
         assert_eq!(lessor.take_expired(8), [0; 0]);
+        assert_eq!(lessor.still_expiring(vec![7]), [0; 0], "a retry must not revoke the new lease with this id");
     }
 
     #[tokio::test(start_paused = true)]

@@ -34,6 +34,13 @@ impl Lessor {
         due
     }
 
+    /// Those of `leases` that still wait for their revocation. The id of one that has ended may belong to a new lease.
+    pub(super) fn still_expiring(&self, mut leases: Vec<i64>) -> Vec<i64> {
+        let inner = self.inner.lock();
+        leases.retain(|id| inner.as_ref().is_some_and(|primary| primary.expiring.contains(id)));
+        leases
+    }
+
     fn next_deadline(&self) -> Option<Instant> {
         let inner = self.inner.lock();
         let primary = inner.as_ref()?;
@@ -134,7 +141,7 @@ impl Revocations {
 
     async fn propose(&mut self, replica: &Replica, lessor: &Lessor, term: u64) {
         self.retry_at = None;
-        let mut due = std::mem::take(&mut self.failed);
+        let mut due = lessor.still_expiring(std::mem::take(&mut self.failed));
         due.extend(lessor.take_expired(REVOKE_MAX.saturating_sub(due.len())));
         let revocations =
             due.iter().map(|id| replica.propose_in_term(Operation::LeaseRevoke(LeaseRevokeRequest { id: *id }), term));

@@ -52,7 +52,7 @@ impl Replica {
             if let Some(reply) = reply {
                 return Ok(reply);
             }
-            // Leading, but the deadlines are not set up yet.
+            // Leading, but the deadlines are not set up yet, or the lease is being revoked.
             if !self.leadership.is_leader() || Instant::now() >= deadline {
                 return Err(Error::NOT_LEADER);
             }
@@ -60,7 +60,7 @@ impl Replica {
         }
     }
 
-    /// Renews a lease in the term in which this member leads; `None` if it does not keep the deadlines of that term yet.
+    /// Renews a lease in the term in which this member leads; `None` if the caller must try again.
     ///
     /// The lease is renewed first and the leadership confirmed afterwards: a leader elected later gives the lease its full
     /// time from a moment after the renewal.
