@@ -3,7 +3,7 @@
 //! HTTP/2 writes and flushes every DATA frame separately, so 50 watches on one connection would cost 50 system calls per
 //! event. Here writes only fill a buffer, which [`Gathered::poll_turn`] sends at the end of the turn. Invariants: bytes keep
 //! their order; they are sent in the turn in which they were written, unless the peer does not read; the buffer never holds
-//! more than [`GATHERED_BYTES_MAX`] and is freed when empty.
+//! more than [`GATHERED_BYTES_MAX`] and is freed when empty. A turn reads at most [`INPUT_BYTES_MAX`].
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};

@@ -44,8 +44,8 @@ pub(super) async fn run(replica: Arc<Replica>, stop: CancellationToken) -> Resul
     }
 }
 
-/// Checks that no member reports a cluster version that is not supported. A member that was removed ends for that reason
-/// instead: a newer release would not help it.
+/// Checks that no member reports a cluster version that is not supported. Ignores greetings that report the removal of this
+/// member: it ends for that reason, and a newer release would not help it.
 pub(super) fn check(greetings: &[Option<Greeting>], supported: u8) -> Result<(), TooOld> {
     let mut relevant = greetings.iter().flatten().filter(|greeting| !greeting.removed);
     relevant.try_for_each(|greeting| TooOld::check(number(greeting.cluster_version), supported))

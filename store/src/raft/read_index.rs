@@ -25,10 +25,11 @@ use crate::probe::{Bug, planted};
 pub(crate) const WAITING_READS_MAX: usize = 16_384;
 /// Timeout of a request to the leader, and of the leader's heartbeats to a quorum.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member is busy for [`BUSY_TIME`] after this many reads have shared a request. With fewer concurrent reads none is delayed.
+/// A member is busy for [`BUSY_TIME`] after this many reads have shared a request.
 const BUSY_READS: usize = 32;
 const BUSY_TIME: Duration = Duration::from_millis(100);
-/// Time between the beginnings of two requests of a busy member, at least.
+/// Time between the beginnings of two requests of a busy member, at least; tokio rounds timers up. The reads of followers and the
+/// renewals of leases wait for a busy leader too.
 const BUSY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A read that waits for its index.
@@ -56,7 +57,7 @@ impl ReadIndexRequester {
                 () = stop.cancelled() => return Ok(()),
                 count = queue.recv_many(&mut batch, WAITING_READS_MAX) => if count == 0 { return Ok(()) },
             }
-            pace.count(batch.len());
+            pace.begin_request(batch.len());
             let reply = tokio::select! {
                 biased;
                 () = stop.cancelled() => Err(Error::STOPPED),
@@ -95,7 +96,7 @@ struct Pace {
 
 impl Pace {
     /// Records that a request for this number of reads begins now.
-    fn count(&mut self, reads: usize) {
+    fn begin_request(&mut self, reads: usize) {
         let now = Instant::now();
         if reads >= BUSY_READS {
             self.busy_until = Some(now + BUSY_TIME);
@@ -116,7 +117,7 @@ mod tests {
 
     async fn pause_after(pace: &mut Pace, reads: usize) -> Duration {
         let started = Instant::now();
-        pace.count(reads);
+        pace.begin_request(reads);
         pace.wait().await;
         started.elapsed()
     }

@@ -63,6 +63,7 @@ pub(super) async fn serve(
         let response = service.handle(request.map(Body::new));
         async move { Ok::<_, Infallible>(response.await) }
     });
+    // Also for HTTP/1, because the protocol is not known yet.
     let io = Gathered::new(io, true);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(io.clone()), service));
     let mut finishing = false;

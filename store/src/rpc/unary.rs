@@ -1,7 +1,8 @@
-//! Serves the frequent calls that have one request and one response, without the gRPC library.
+//! Serves the frequent calls that have one request and one response, without tonic.
 //!
-//! The library treats every call as a stream, with a buffer of 8 KiB in each direction. Here a request that arrives in one frame is
-//! not copied, and the response is encoded into a buffer of its size.
+//! tonic treats every call as a stream, with a buffer of 8 KiB in each direction. Here a request that arrives in one frame is
+//! not copied, and the response is encoded into a buffer of its size. Unlike gRPC for Go, this waits for the end of the request, and
+//! rejects a second message.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -24,7 +25,7 @@ const PREFIX_BYTES: usize = 5;
 /// Header of a client that compresses its messages.
 const GRPC_ENCODING: &str = "grpc-encoding";
 
-/// False if the request must be left to the library, which rejects compression with the right error.
+/// False if the request names an encoding. It is left to tonic then, which rejects compression with the right error.
 pub(super) fn is_plain(request: &Request<Body>) -> bool {
     !request.headers().contains_key(GRPC_ENCODING)
 }
@@ -50,7 +51,7 @@ async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
         && let Some(frame) = body.frame().await
     {
         let Ok(data) = frame?.into_data() else { continue };
-        received = append(received, data, expected.unwrap_or(0));
+        received = append(received, data);
         expected = length(&received, bytes_max)?.map(|length| PREFIX_BYTES + length);
         if expected.is_some_and(|expected| received.len() > expected) {
             return Err(Status::internal("grpc: received more than one request message"));
@@ -62,13 +63,15 @@ async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     Ok(received.split_off(PREFIX_BYTES))
 }
 
-/// Adds a piece of a request. The first one is not copied; with a second one, all move to a buffer of the `expected` size.
-fn append(received: Bytes, piece: Bytes, expected: usize) -> Bytes {
+/// Adds a piece of a request. A single piece is not copied. The buffer grows with what has arrived, not with the announced length.
+fn append(received: Bytes, piece: Bytes) -> Bytes {
     if received.is_empty() {
         return piece;
     }
+    if piece.is_empty() {
+        return received;
+    }
     let mut joined = BytesMut::from(received);
-    joined.reserve(expected.saturating_sub(joined.len()));
     joined.put(piece);
     joined.freeze()
 }
@@ -99,7 +102,7 @@ fn respond(reply: &impl Message) -> Result<Response<Body>, Status> {
     Ok(response)
 }
 
-/// The body of a successful response, by what it sends next.
+/// Body of a successful response: one message, then the status in the trailers. The variant is what comes next.
 enum Success {
     Message(Bytes),
     Status,
