@@ -1,38 +1,33 @@
-//! Creates, updates, mounts and removes the volumes of pods.
+//! Creates and updates the volumes of pods. The submodules mount them in containers and remove them.
 
+mod container_mounts;
 mod devices;
+mod local;
 mod nested;
 mod remote;
+mod removal;
 
-use super::environment::expand;
 use super::{API_MAX, ContainerSetup};
 use crate::csi;
-use crate::logs::folders;
 use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
-use crate::tasks::blocking;
 use crate::volumes::claims::Bound;
 use crate::volumes::ownership::Ownership;
-use crate::volumes::payload::{self, Payload};
 use crate::volumes::tokens::Tokens;
-use crate::volumes::{
-    SUB_PATHS, VOLUMES, atomic, claims, host_path, mounts, on_node, pod_folder, sub_path, volume_folder,
-};
+use crate::volumes::{claims, on_node, payload, volume_folder};
 use api_client::volumes::claims_of_pod;
 use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, Pod, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource;
-use node_cri::{Mount, Propagation};
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+pub(super) use container_mounts::{absolute, mounts};
 pub(super) use devices::devices;
+pub(crate) use local::make_folder;
+pub(crate) use removal::Folder;
 
 /// Time between two updates of the files from ConfigMaps, secrets and tokens (kubelet: `syncFrequency`).
 pub const REFRESH: Duration = Duration::from_secs(60);
@@ -42,33 +37,6 @@ const NFS: &str = "nfs";
 pub(crate) const IMAGE: &str = "image";
 /// Folder of the mounted PersistentVolumes.
 const CLAIM: &str = "local-volume";
-/// Mode of a volume's folder: every user may write to it.
-const FOLDER_MODE: u32 = 0o777;
-/// Mode of a memory file system, as the kernel's default. With the sticky bit, users cannot remove files of others.
-const MEMORY_FOLDER_MODE: u32 = 0o1777;
-/// Permissions of the pod's `fsGroup` in an emptyDir.
-const GROUP_MODE: u32 = 0o770;
-/// New files get the group of their folder.
-const SET_GID: u32 = 0o2000;
-/// The kernel accepts no longer path.
-const PATH_BYTES_MAX: usize = 4096;
-
-/// A folder of a pod, by its name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Folder {
-    /// That of its volumes and other files.
-    Pod(String),
-    Logs(String),
-}
-
-impl Folder {
-    pub(crate) fn pod_uid(&self) -> &str {
-        match self {
-            Self::Pod(uid) => uid,
-            Self::Logs(name) => folders::pod_uid(name),
-        }
-    }
-}
 
 /// State of the volumes of one pod.
 #[derive(Debug, Default)]
@@ -177,7 +145,7 @@ impl ContainerSetup {
                         claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership)
                     }
                     None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
-                    None => make(&root, &uid, &volume, files.as_ref(), in_memory, group),
+                    None => local::make(&root, &uid, &volume, files.as_ref(), in_memory, group),
                 };
                 (volume.name, made.map(|()| bytes))
             });
@@ -197,50 +165,6 @@ impl ContainerSetup {
         }
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         Ok(())
-    }
-
-    /// Unmounts and removes all files of a pod, including its logs.
-    ///
-    /// # Errors
-    /// A mount remains, or a file cannot be removed.
-    pub async fn remove(&self, pod: &Pod) -> io::Result<()> {
-        self.remove_folder(Folder::Pod(uid(pod).to_owned())).await?;
-        self.remove_folder(Folder::Logs(folders::name(pod))).await
-    }
-
-    /// As [`Self::remove`], for one folder.
-    pub(crate) async fn remove_folder(&self, folder: Folder) -> io::Result<()> {
-        let settings = self.settings().clone();
-        let remove = move || match folder {
-            Folder::Pod(uid) => mounts::remove(&pod_folder(&settings.root, &uid)),
-            Folder::Logs(name) => settings.logs().remove(&name),
-        };
-        blocking(remove).await
-    }
-
-    /// Unmounts and removes the volumes of a pod that has ended. Its logs and termination messages stay.
-    ///
-    /// # Errors
-    /// As [`Self::remove`].
-    pub async fn remove_volumes(&self, pod: &Pod) -> io::Result<()> {
-        let folder = pod_folder(&self.settings().root, uid(pod));
-        let removed = tokio::task::spawn_blocking(move || {
-            // These are mounts of parts of the volumes.
-            mounts::remove(&folder.join(SUB_PATHS))?;
-            mounts::remove(&folder.join(VOLUMES))
-        });
-        removed.await.map_err(io::Error::other)?
-    }
-
-    /// Lists the folders of all pods of this node.
-    pub(crate) async fn folders(&self) -> Vec<Folder> {
-        let (pods, logs) = (pod_folder(&self.settings().root, ""), self.settings().logs());
-        let list = move || {
-            let entries = fs::read_dir(pods).into_iter().flatten().flatten();
-            let uids = entries.filter_map(|entry| entry.file_name().into_string().ok());
-            uids.map(Folder::Pod).chain(logs.list().into_iter().map(Folder::Logs)).collect::<Vec<_>>()
-        };
-        tokio::task::spawn_blocking(list).await.unwrap_or_default()
     }
 }
 
@@ -267,98 +191,6 @@ fn with_mounted_volumes(pod: &Pod) -> Pod {
         }
     }
     pod
-}
-
-/// Returns the volume mounts of a container.
-///
-/// # Errors
-/// A mount refers to an unknown volume, or its path leads out of the volume. This is the message of
-/// `CreateContainerConfigError`.
-pub async fn mounts(
-    root: &Path,
-    pod: &Pod,
-    container: &Container,
-    lookup: impl Fn(&str) -> Option<String> + Copy,
-) -> Result<Vec<Mount>, String> {
-    let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        let volume = volumes.clone().find(|volume| volume.name == mount.name);
-        let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
-        let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
-        let (part, mut image) = (requested_sub_path(mount, lookup)?, None);
-        if volume.image.is_some() && !mounts::is_mounted(&host).map_err(|error| error.to_string())? {
-            // The runtime mounts the image.
-            let id = fs::read_to_string(host.with_added_extension("id")).map_err(|error| error.to_string())?;
-            (host, image) = (PathBuf::new(), Some((id, part.unwrap_or_default())));
-        } else if let Some(part) = part {
-            let target = pod_folder(root, uid(pod)).join(SUB_PATHS).join(&mount.name);
-            let target = target.join(&container.name).join(index.to_string());
-            // Only the log has the cause: the pod's user must not learn which files exist on the host.
-            let failed = |step: &str, error: &dyn std::fmt::Display| {
-                let failed =
-                    format!("failed to {step} for volumeMount {:?} of container {:?}", mount.name, container.name);
-                tracing::warn!(pod = pod.metadata.name, %error, "{failed}");
-                failed
-            };
-            let (volume, bound) = (host.clone(), target.clone());
-            let prepared = tokio::task::spawn_blocking(move || {
-                // Remove the mount of the previous container: the volume may have another file at this path by now.
-                mounts::remove(&bound)?;
-                Ok::<_, io::Error>(sub_path::open(&volume, &part).and_then(|part| sub_path::bind(&part, &bound)))
-            });
-            let prepared = prepared.await.map_err(io::Error::other).flatten();
-            let mounted = prepared.map_err(|error| failed("prepare subPath", &error))?;
-            mounted.map_err(|error| failed(error.step, &error))?;
-            host = target;
-        }
-        if has_generated_files(volume) {
-            generated.insert(absolute(&mount.mount_path));
-        }
-        list.push(Mount {
-            container_path: absolute(&mount.mount_path),
-            host_path: host.to_string_lossy().into_owned(),
-            readonly: mount.read_only == Some(true) || is_read_only,
-            image,
-            propagation: match mount.mount_propagation.as_deref() {
-                Some("HostToContainer") => Propagation::HostToContainer,
-                Some("Bidirectional") => Propagation::Bidirectional,
-                _ => Propagation::Private,
-            },
-        });
-    }
-    let all = list.clone();
-    let created = tokio::task::spawn_blocking(move || nested::create_mount_points(all, &generated));
-    created.await.map_err(|error| error.to_string())?;
-    Ok(list)
-}
-
-/// Makes a path in a container absolute; the kubelet accepts relative ones, too.
-pub(super) fn absolute(path: &str) -> String {
-    if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
-}
-
-/// Returns the `subPath` of a mount, if any, with expanded variables.
-fn requested_sub_path(mount: &VolumeMount, lookup: impl Fn(&str) -> Option<String>) -> Result<Option<String>, String> {
-    if let Some(expression) = mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
-        let missing = RefCell::new(BTreeSet::new());
-        let text = expand(expression, |name| {
-            let found = lookup(name).filter(|value| !value.is_empty());
-            if found.is_none() {
-                missing.borrow_mut().insert(name.to_owned());
-            }
-            found
-        });
-        let text = text.map_err(|error| format!("subPathExpr is {error}"))?;
-        if text.len() > PATH_BYTES_MAX {
-            return Err(format!(
-                "subPathExpr is longer than {PATH_BYTES_MAX} bytes after its references were replaced"
-            ));
-        }
-        let missing = Vec::from_iter(missing.into_inner()).join(", ");
-        return if missing.is_empty() { Ok(Some(text)) } else { Err(format!("missing value for {missing}")) };
-    }
-    Ok(mount.sub_path.clone().filter(|path| !path.is_empty()))
 }
 
 /// Returns the path of a volume on the host, and true if it is read-only. Volumes that are generated from API objects are.
@@ -412,73 +244,15 @@ fn kind(volume: &Volume) -> &'static str {
     }
 }
 
-fn make(
-    root: &Path,
-    uid: &str,
-    volume: &Volume,
-    files: Option<&Payload>,
-    in_memory: bool,
-    group: Option<u32>,
-) -> Result<(), String> {
-    if let Some(source) = &volume.host_path {
-        return host_path::check(&on_node(root, Path::new(&source.path)), source.type_.as_deref().unwrap_or_default());
-    }
-    let folder = volume_folder(root, uid, kind(volume), &volume.name);
-    let written = || -> io::Result<()> {
-        let Some(files) = files else {
-            return empty_dir(&folder, volume.empty_dir.as_ref(), group);
-        };
-        if in_memory && volume.config_map.is_none() {
-            fs::create_dir_all(&folder)?;
-            mounts::memory(&folder, MEMORY_FOLDER_MODE, None, None)?;
-        } else {
-            make_folder(&folder, FOLDER_MODE, None)?;
-        }
-        atomic::write(&folder, files, group)
-    };
-    written().map_err(|error| error.to_string())
-}
-
-fn empty_dir(folder: &Path, source: Option<&EmptyDirVolumeSource>, group: Option<u32>) -> io::Result<()> {
-    let mode = source.and_then(|source| source.mode).and_then(|mode| u32::try_from(mode).ok());
-    let for_group = if group.is_some() { GROUP_MODE | SET_GID } else { 0 };
-    match source.and_then(|source| source.medium.as_deref()).unwrap_or_default() {
-        "" => make_folder(folder, mode.unwrap_or(FOLDER_MODE) | for_group, group),
-        "Memory" => {
-            let limit = source.and_then(|source| source.size_limit.as_ref()?.0.parse().ok()).map(Quantity::value);
-            let limit = limit.filter(|bytes| *bytes > 0).and_then(|bytes| u64::try_from(bytes).ok());
-            fs::create_dir_all(folder)?;
-            mounts::memory(folder, mode.unwrap_or(MEMORY_FOLDER_MODE) | for_group, group, limit)
-        }
-        // [`crate::pods::unsupported`] has already rejected other media.
-        other => Err(io::Error::other(format!("unknown medium {other:?}"))),
-    }
-}
-
-/// Creates the folder of a volume. An existing one keeps its mode and group, which containers may have changed.
-pub(crate) fn make_folder(folder: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
-    if folder.exists() {
-        return Ok(());
-    }
-    // It is renamed when it is complete, so an interruption leaves no folder with the wrong mode.
-    let new = folder.with_added_extension("new");
-    mounts::remove(&new)?;
-    fs::create_dir_all(&new)?;
-    if group.is_some() {
-        chown(&new, None, group)?;
-    }
-    fs::set_permissions(&new, Permissions::from_mode(mode))?;
-    fs::rename(new, folder)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{self, api::FakeApi};
     use serde_json::{Value, json};
+    use std::fs;
     use std::sync::Arc;
 
-    fn pod(volumes: Value, mounts: Value) -> Pod {
+    pub(super) fn pod(volumes: Value, mounts: Value) -> Pod {
         serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u1"},
             "spec": {"containers": [{"name": "c", "volumeMounts": mounts}], "volumes": volumes}}))
         .unwrap()
@@ -517,85 +291,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn folders_of_volumes_and_logs_are_found_with_their_pods() {
-        let root = tempfile::tempdir().unwrap();
-        let made = ["pods/u1", "logs/n_p_u2"].map(|one| root.path().join(one));
-        made.iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
-        let (options, real) = testing::options(root.path());
-        let found = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real).folders().await;
-        assert_eq!(found, [Folder::Pod("u1".to_owned()), Folder::Logs("n_p_u2".to_owned())]);
-        assert_eq!(Vec::from_iter(found.iter().map(Folder::pod_uid)), ["u1", "u2"]);
-    }
-
-    #[tokio::test]
-    async fn mounts_refer_to_volumes_and_generated_volumes_are_read_only() {
-        let pod = pod(
-            json!([{"name": "cm", "configMap": {"name": "x"}}, {"name": "e", "emptyDir": {}},
-                {"name": "h", "hostPath": {"path": "/srv"}},
-                {"name": "d", "persistentVolumeClaim": {"claimName": "x"}}]),
-            json!([{"name": "cm", "mountPath": "/a"}, {"name": "e", "mountPath": "b"}, {"name": "d", "mountPath": "/d"},
-                {"name": "h", "mountPath": "/c", "readOnly": true, "mountPropagation": "HostToContainer"}]),
-        );
-        let container = &pod.spec.as_ref().unwrap().containers[0];
-        let list = mounts(Path::new("/r"), &pod, container, |_| None).await.unwrap();
-        let text: Vec<String> = list
-            .iter()
-            .map(|one| format!("{} {} {} {:?}", one.container_path, one.host_path, one.readonly, one.propagation))
-            .collect();
-        assert_eq!(
-            text,
-            [
-                "/a /r/pods/u1/volumes/kubernetes.io~configmap/cm true Private",
-                "/b /r/pods/u1/volumes/kubernetes.io~empty-dir/e false Private",
-                "/d /r/pods/u1/volumes/kubernetes.io~local-volume/d false Private",
-                "/c /srv true HostToContainer",
-            ]
-        );
-    }
-
-    #[test]
-    fn sub_paths_are_expanded_and_unknown_variables_are_rejected() {
-        let mount = |key: &str, value: &str| -> VolumeMount {
-            serde_json::from_value(json!({"name": "v", "mountPath": "/", key: value})).unwrap()
-        };
-        let lookup = |name: &str| (name == "A").then(|| "x".to_owned());
-        assert_eq!(requested_sub_path(&mount("subPath", "$(A)"), lookup), Ok(Some("$(A)".to_owned())));
-        assert_eq!(requested_sub_path(&mount("subPathExpr", "$(A)/y"), lookup), Ok(Some("x/y".to_owned())));
-        assert!(requested_sub_path(&mount("subPathExpr", "$(A)"), |_| Some("x".repeat(5000))).is_err());
-        assert_eq!(requested_sub_path(&mount("subPathExpr", "$(B)"), lookup), Err("missing value for B".to_owned()));
-        assert_eq!(
-            requested_sub_path(&mount("subPathExpr", "$(C)/$(B)"), lookup),
-            Err("missing value for B, C".to_owned())
-        );
-    }
-
-    #[test]
-    fn a_volume_keeps_the_mode_that_a_container_has_set() {
-        let root = tempfile::tempdir().unwrap();
-        for volume in [json!({"name": "e", "emptyDir": {}}), json!({"name": "c", "configMap": {"name": "x"}})] {
-            let volume: Volume = serde_json::from_value(volume).unwrap();
-            let files = volume.config_map.as_ref().map(|_| Payload::new());
-            let make = || make(root.path(), "u", &volume, files.as_ref(), false, None).unwrap();
-            make();
-            let folder = volume_folder(root.path(), "u", kind(&volume), &volume.name);
-            fs::set_permissions(&folder, Permissions::from_mode(0o1750)).unwrap();
-            make();
-            assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o1750, "{}", volume.name);
-        }
-    }
-
-    #[test]
-    fn an_empty_dir_is_writable_for_every_user() {
-        let root = tempfile::tempdir().unwrap();
-        let volume: Volume = serde_json::from_value(json!({"name": "e", "emptyDir": {}})).unwrap();
-        make(root.path(), "u", &volume, None, false, None).unwrap();
-        let folder = volume_folder(root.path(), "u", "empty-dir", "e");
-        assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
-        let unknown = serde_json::from_value(json!({"name": "u", "emptyDir": {"medium": "HugePages"}})).unwrap();
-        assert_eq!(make(root.path(), "u", &unknown, None, false, None).unwrap_err(), "unknown medium \"HugePages\"");
-    }
-
-    #[tokio::test]
     async fn a_volume_of_another_node_is_not_mounted() {
         let root = tempfile::tempdir().unwrap();
         let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x"}}]);
@@ -627,23 +322,6 @@ mod tests {
         );
         setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
         assert_eq!(fs::read(volume_folder(root.path(), "u1", "downward-api", "d").join("name")).unwrap(), b"p");
-    }
-
-    #[tokio::test]
-    async fn a_volume_can_be_mounted_inside_a_config_map() {
-        let root = tempfile::tempdir().unwrap();
-        let folder = volume_folder(root.path(), "u1", "configmap", "cm");
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(root.path().join("file"), "").unwrap();
-        let pod = pod(
-            json!([{"name": "cm", "configMap": {"name": "x"}}, {"name": "e", "emptyDir": {}},
-                {"name": "f", "hostPath": {"path": root.path().join("file")}}]),
-            json!([{"name": "e", "mountPath": "/app/a/b"}, {"name": "cm", "mountPath": "/app/"},
-                {"name": "e", "mountPath": "/app/a/b/c"}, {"name": "e", "mountPath": "/app-2"},
-                {"name": "e", "mountPath": "/app/d"}, {"name": "f", "mountPath": "/app/f"}]),
-        );
-        mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
-        assert_eq!(["a/b", "d", "a/b/c", "f"].map(|path| folder.join(path).is_dir()), [true, true, false, false]);
     }
 
     #[tokio::test]

@@ -1,0 +1,112 @@
+//! Creates the volumes of a pod that are folders of the node: emptyDirs and volumes with generated files.
+
+use super::kind;
+use crate::volumes::payload::Payload;
+use crate::volumes::{atomic, host_path, mounts, on_node, volume_folder};
+use api_machinery::quantity::Quantity;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Volume};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
+
+/// Mode of a volume's folder: every user may write to it.
+const FOLDER_MODE: u32 = 0o777;
+/// Mode of a memory file system, as the kernel's default. With the sticky bit, users cannot remove files of others.
+const MEMORY_FOLDER_MODE: u32 = 0o1777;
+/// Permissions of the pod's `fsGroup` in an emptyDir.
+const GROUP_MODE: u32 = 0o770;
+/// New files get the group of their folder.
+const SET_GID: u32 = 0o2000;
+
+/// Creates or updates a volume. A hostPath is only checked.
+pub(super) fn make(
+    root: &Path,
+    uid: &str,
+    volume: &Volume,
+    files: Option<&Payload>,
+    in_memory: bool,
+    group: Option<u32>,
+) -> Result<(), String> {
+    if let Some(source) = &volume.host_path {
+        return host_path::check(&on_node(root, Path::new(&source.path)), source.type_.as_deref().unwrap_or_default());
+    }
+    let folder = volume_folder(root, uid, kind(volume), &volume.name);
+    let written = || -> io::Result<()> {
+        let Some(files) = files else {
+            return empty_dir(&folder, volume.empty_dir.as_ref(), group);
+        };
+        if in_memory && volume.config_map.is_none() {
+            fs::create_dir_all(&folder)?;
+            mounts::memory(&folder, MEMORY_FOLDER_MODE, None, None)?;
+        } else {
+            make_folder(&folder, FOLDER_MODE, None)?;
+        }
+        atomic::write(&folder, files, group)
+    };
+    written().map_err(|error| error.to_string())
+}
+
+fn empty_dir(folder: &Path, source: Option<&EmptyDirVolumeSource>, group: Option<u32>) -> io::Result<()> {
+    let mode = source.and_then(|source| source.mode).and_then(|mode| u32::try_from(mode).ok());
+    let for_group = if group.is_some() { GROUP_MODE | SET_GID } else { 0 };
+    match source.and_then(|source| source.medium.as_deref()).unwrap_or_default() {
+        "" => make_folder(folder, mode.unwrap_or(FOLDER_MODE) | for_group, group),
+        "Memory" => {
+            let limit = source.and_then(|source| source.size_limit.as_ref()?.0.parse().ok()).map(Quantity::value);
+            let limit = limit.filter(|bytes| *bytes > 0).and_then(|bytes| u64::try_from(bytes).ok());
+            fs::create_dir_all(folder)?;
+            mounts::memory(folder, mode.unwrap_or(MEMORY_FOLDER_MODE) | for_group, group, limit)
+        }
+        // [`crate::pods::unsupported`] has already rejected other media.
+        other => Err(io::Error::other(format!("unknown medium {other:?}"))),
+    }
+}
+
+/// Creates the folder of a volume. An existing one keeps its mode and group, which containers may have changed.
+pub(crate) fn make_folder(folder: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
+    if folder.exists() {
+        return Ok(());
+    }
+    // It is renamed when it is complete, so an interruption leaves no folder with the wrong mode.
+    let new = folder.with_added_extension("new");
+    mounts::remove(&new)?;
+    fs::create_dir_all(&new)?;
+    if group.is_some() {
+        chown(&new, None, group)?;
+    }
+    fs::set_permissions(&new, Permissions::from_mode(mode))?;
+    fs::rename(new, folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_volume_keeps_the_mode_that_a_container_has_set() {
+        let root = tempfile::tempdir().unwrap();
+        for volume in [json!({"name": "e", "emptyDir": {}}), json!({"name": "c", "configMap": {"name": "x"}})] {
+            let volume: Volume = serde_json::from_value(volume).unwrap();
+            let files = volume.config_map.as_ref().map(|_| Payload::new());
+            let make = || make(root.path(), "u", &volume, files.as_ref(), false, None).unwrap();
+            make();
+            let folder = volume_folder(root.path(), "u", kind(&volume), &volume.name);
+            fs::set_permissions(&folder, Permissions::from_mode(0o1750)).unwrap();
+            make();
+            assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o1750, "{}", volume.name);
+        }
+    }
+
+    #[test]
+    fn an_empty_dir_is_writable_for_every_user() {
+        let root = tempfile::tempdir().unwrap();
+        let volume: Volume = serde_json::from_value(json!({"name": "e", "emptyDir": {}})).unwrap();
+        make(root.path(), "u", &volume, None, false, None).unwrap();
+        let folder = volume_folder(root.path(), "u", "empty-dir", "e");
+        assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
+        let unknown = serde_json::from_value(json!({"name": "u", "emptyDir": {"medium": "HugePages"}})).unwrap();
+        assert_eq!(make(root.path(), "u", &unknown, None, false, None).unwrap_err(), "unknown medium \"HugePages\"");
+    }
+}

@@ -1,0 +1,90 @@
+//! Finds and removes the folders of pods.
+
+use crate::container_setup::ContainerSetup;
+use crate::logs::folders;
+use crate::pods::observed::uid;
+use crate::tasks::blocking;
+use crate::volumes::{SUB_PATHS, VOLUMES, mounts, pod_folder};
+use k8s_openapi::api::core::v1::Pod;
+use std::{fs, io};
+
+/// A folder of a pod, by its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Folder {
+    /// That of its volumes and other files.
+    Pod(String),
+    Logs(String),
+}
+
+impl Folder {
+    pub(crate) fn pod_uid(&self) -> &str {
+        match self {
+            Self::Pod(uid) => uid,
+            Self::Logs(name) => folders::pod_uid(name),
+        }
+    }
+}
+
+impl ContainerSetup {
+    /// Unmounts and removes all files of a pod, including its logs.
+    ///
+    /// # Errors
+    /// A mount remains, or a file cannot be removed.
+    pub async fn remove(&self, pod: &Pod) -> io::Result<()> {
+        self.remove_folder(Folder::Pod(uid(pod).to_owned())).await?;
+        self.remove_folder(Folder::Logs(folders::name(pod))).await
+    }
+
+    /// As [`Self::remove`], for one folder.
+    pub(crate) async fn remove_folder(&self, folder: Folder) -> io::Result<()> {
+        let settings = self.settings().clone();
+        let remove = move || match folder {
+            Folder::Pod(uid) => mounts::remove(&pod_folder(&settings.root, &uid)),
+            Folder::Logs(name) => settings.logs().remove(&name),
+        };
+        blocking(remove).await
+    }
+
+    /// Unmounts and removes the volumes of a pod that has ended. Its logs and termination messages stay.
+    ///
+    /// # Errors
+    /// As [`Self::remove`].
+    pub async fn remove_volumes(&self, pod: &Pod) -> io::Result<()> {
+        let folder = pod_folder(&self.settings().root, uid(pod));
+        let removed = tokio::task::spawn_blocking(move || {
+            // These are mounts of parts of the volumes.
+            mounts::remove(&folder.join(SUB_PATHS))?;
+            mounts::remove(&folder.join(VOLUMES))
+        });
+        removed.await.map_err(io::Error::other)?
+    }
+
+    /// Lists the folders of all pods of this node.
+    pub(crate) async fn folders(&self) -> Vec<Folder> {
+        let (pods, logs) = (pod_folder(&self.settings().root, ""), self.settings().logs());
+        let list = move || {
+            let entries = fs::read_dir(pods).into_iter().flatten().flatten();
+            let uids = entries.filter_map(|entry| entry.file_name().into_string().ok());
+            uids.map(Folder::Pod).chain(logs.list().into_iter().map(Folder::Logs)).collect::<Vec<_>>()
+        };
+        tokio::task::spawn_blocking(list).await.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{self, api::FakeApi};
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn folders_of_volumes_and_logs_are_found_with_their_pods() {
+        let root = tempfile::tempdir().unwrap();
+        let made = ["pods/u1", "logs/n_p_u2"].map(|one| root.path().join(one));
+        made.iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+        let (options, real) = testing::options(root.path());
+        let found = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real).folders().await;
+        assert_eq!(found, [Folder::Pod("u1".to_owned()), Folder::Logs("n_p_u2".to_owned())]);
+        assert_eq!(Vec::from_iter(found.iter().map(Folder::pod_uid)), ["u1", "u2"]);
+    }
+}
