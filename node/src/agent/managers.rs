@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 const STATISTICS: TaskKind = TaskKind { name: "node statistics", on_error: OnError::Log };
 const IMAGES: TaskKind = TaskKind { name: "image garbage collection", on_error: OnError::Log };
+const PULLS: TaskKind = TaskKind { name: "abandoned pulls", on_error: OnError::Log };
 const EVICTION: TaskKind = TaskKind { name: "eviction", on_error: OnError::Log };
 const CSI: TaskKind = TaskKind { name: "CSI drivers", on_error: OnError::Log };
 const SHUTDOWN: TaskKind = TaskKind { name: "node shutdown", on_error: OnError::Log };
@@ -41,6 +42,13 @@ pub(super) fn start(shared: &Arc<Shared>, samples: Samples, supervisor: &Supervi
     spawn(supervisor, SHUTDOWN, move || shutdown::run(Arc::clone(&node)));
     let node = Arc::clone(shared);
     spawn(supervisor, CSI, move || csi(Arc::clone(&node)));
+    let node = Arc::clone(shared);
+    spawn(supervisor, PULLS, move || settle_pulls(Arc::clone(&node)));
+}
+
+async fn settle_pulls(shared: Arc<Shared>) {
+    let Some(setup) = &shared.setup else { return };
+    setup.pulled.keep_settling(shared.runtime.as_ref()).await;
 }
 
 /// Registers CSI drivers, and passes the volumes in use to the heartbeat.

@@ -1,5 +1,7 @@
 //! Tests of the whole agent with a fake runtime and a fake API server.
 
+mod images;
+
 use super::*;
 use crate::pods::config::IMAGE_ANNOTATION;
 use crate::testing::api::{FakeApi, Write};
@@ -409,61 +411,6 @@ async fn a_pod_is_stopped_without_an_update_of_its_volumes() {
     delete(&mut pod);
     api.change("pods", pod);
     assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
-}
-
-/// A server with the pod `p` of the namespace `a`, which pulls its image with credentials.
-fn api_with_private_image() -> FakeApi {
-    let mut owner = pod("p");
-    owner["spec"]["enableServiceLinks"] = json!(false);
-    owner["spec"]["imagePullSecrets"] = json!([{"name": "s"}]);
-    let credentials = k8s_openapi::ByteString(br#"{"docker.io": {"username": "u", "password": "p"}}"#.to_vec());
-    let secret = json!({"metadata": {"name": "s"}, "data": {".dockercfg": credentials}});
-    FakeApi::new([("nodes", node()), ("pods", owner), ("secrets", secret)])
-}
-
-/// A pod with the name of its namespace that never pulls its image.
-fn pod_without_pull(namespace: &str) -> Value {
-    let mut pod = pod(namespace);
-    pod["metadata"]["namespace"] = json!(namespace);
-    pod["spec"]["enableServiceLinks"] = json!(false);
-    pod["spec"]["containers"][0]["imagePullPolicy"] = json!("Never");
-    pod
-}
-
-/// Waits until the container of a pod is `running` or has `ErrImageNeverPull`.
-async fn outcome_without_pull(api: &FakeApi, name: &str) -> &'static str {
-    let outcome = |write: &Write| {
-        let state = write.body["status"]["containerStatuses"][0]["state"].to_string();
-        let is_own = write.path.ends_with(&format!("/pods/{name}/status"));
-        ["running", "ErrImageNeverPull"].into_iter().find(|word| is_own && state.contains(word))
-    };
-    api.until(outcome).await
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_private_image_is_not_available_to_other_namespaces() {
-    let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
-    let _node = start_real_node(&api, &runtime).await;
-    until(|| has_container(&runtime, 0)).await;
-    for (namespace, wanted) in [("a", "running"), ("b", "ErrImageNeverPull")] {
-        api.change("pods", pod_without_pull(namespace));
-        assert_eq!(outcome_without_pull(&api, namespace).await, wanted);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_private_image_stays_private_if_the_agent_ends_during_its_pull() {
-    let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
-    runtime.inject("pull_image", Fault::Hangs);
-    let (folder, first) = start_real_node(&api, &runtime).await;
-    until(|| runtime.was_called("pull_image")).await;
-    runtime.inner.pull_image("web", None).await.unwrap();
-    first.shut_down();
-    first.wait(Duration::from_secs(600)).await;
-
-    let (api, second) = (FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b"))]), Supervisor::new());
-    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &second).await.unwrap();
-    assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
 }
 
 #[tokio::test(start_paused = true)]

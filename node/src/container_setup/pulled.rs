@@ -29,6 +29,8 @@ const INTENTS: &str = "intents";
 const ALL: &str = "*";
 /// Time in which the runtime may still complete a pull that was abandoned.
 const LATE_MAX: Duration = Duration::from_secs(10);
+/// Time between two searches for the images of abandoned pulls.
+const SETTLE_PERIOD: Duration = Duration::from_secs(2);
 
 pub(crate) struct PulledImages {
     folder: PathBuf,
@@ -45,6 +47,15 @@ struct Intent {
     before: BTreeSet<String>,
     #[serde(skip)]
     abandoned_at: OnceLock<Instant>,
+    /// ID of the image that the abandoned pull has left.
+    #[serde(skip)]
+    result: OnceLock<String>,
+}
+
+impl Intent {
+    fn may_have_pulled(&self, image_id: &str) -> bool {
+        self.result.get().map_or_else(|| !self.before.contains(image_id), |id| id == image_id)
+    }
 }
 
 /// A pull in progress. It is abandoned if it is dropped without [`PulledImages::finish`].
@@ -68,7 +79,7 @@ impl PulledImages {
     }
 
     pub(crate) fn may_use(&self, image_id: &str, namespace: &str) -> bool {
-        let may_be_new = self.intents.lock().iter().any(|intent| !intent.before.contains(image_id));
+        let may_be_new = self.intents.lock().iter().any(|intent| intent.may_have_pulled(image_id));
         let folder = self.folder_of(image_id);
         if folder.exists() { [namespace, ALL].iter().any(|name| folder.join(name).exists()) } else { !may_be_new }
     }
@@ -78,7 +89,8 @@ impl PulledImages {
         let pull = {
             let mut intents = self.intents.lock();
             let number = intents.iter().map(|other| other.number + 1).max().unwrap_or(0);
-            let intent = Arc::new(Intent { number, image: image.to_owned(), before, abandoned_at: OnceLock::new() });
+            let (abandoned_at, result) = Default::default();
+            let intent = Arc::new(Intent { number, image: image.to_owned(), before, abandoned_at, result });
             intents.push(Arc::clone(&intent));
             Pull(intent)
         };
@@ -90,7 +102,8 @@ impl PulledImages {
             file.sync_all()?;
             File::open(folder)?.sync_all()
         };
-        blocking(write).await.map(|()| pull)
+        blocking(write).await.inspect_err(|_| self.remove(&pull.0))?;
+        Ok(pull)
     }
 
     /// Records the result of a pull with credentials: the image that now has its name, and its namespace if it has succeeded.
@@ -103,20 +116,35 @@ impl PulledImages {
         self.record(image_id, Some(ALL))
     }
 
-    /// Records the images of abandoned pulls, and removes their intents.
-    pub(crate) async fn settle(&self, runtime: &dyn Runtime) -> io::Result<()> {
+    /// Settles abandoned pulls until the future is dropped.
+    pub(crate) async fn keep_settling(&self, runtime: &dyn Runtime) {
+        loop {
+            self.settle(runtime).await;
+            tokio::time::sleep(SETTLE_PERIOD).await;
+        }
+    }
+
+    /// Records the images of abandoned pulls, and removes their intents. After an error the intent stays for a later call.
+    async fn settle(&self, runtime: &dyn Runtime) {
         let intents = self.intents.lock().clone();
         for intent in intents {
             let Some(abandoned_at) = intent.abandoned_at.get() else { continue };
             let is_over = abandoned_at.elapsed() >= LATE_MAX;
-            // After an error the intent stays, and is settled by a later call.
-            let Ok(found) = runtime.image_status(&intent.image).await else { continue };
-            let new = found.map(|image| image.id).filter(|id| !intent.before.contains(id));
-            if new.is_some() || is_over {
-                self.close(&intent, new.as_deref(), None)?;
+            let is_first_attempt = intent.result.get().is_none();
+            if is_first_attempt {
+                let Ok(found) = runtime.image_status(&intent.image).await else { continue };
+                match found.filter(|image| !intent.before.contains(&image.id)) {
+                    Some(new) => drop(intent.result.set(new.id)),
+                    None if is_over => {}
+                    None => continue,
+                }
+            }
+            if let Err(error) = self.close(&intent, intent.result.get().map(String::as_str), None)
+                && is_first_attempt
+            {
+                tracing::warn!(image = intent.image, %error, "failed to record an abandoned pull; retrying");
             }
         }
-        Ok(())
     }
 
     pub(crate) fn forget(&self, image_id: &str) {
@@ -129,13 +157,17 @@ impl PulledImages {
         if let Some(id) = image_id.filter(|id| !intent.before.contains(*id) || self.folder_of(id).exists()) {
             self.record(id, namespace)?;
         }
+        self.remove(intent);
+        Ok(())
+    }
+
+    fn remove(&self, intent: &Arc<Intent>) {
         let mut intents = self.intents.lock();
         if let Some(position) = intents.iter().position(|other| Arc::ptr_eq(other, intent)) {
             intents.swap_remove(position);
             // A file that is left is settled after the next start.
             let _ = fs::remove_file(self.file_of(intent));
         }
-        Ok(())
     }
 
     fn record(&self, image_id: &str, namespace: Option<&str>) -> io::Result<()> {
@@ -173,6 +205,15 @@ mod tests {
         assert!(PulledImages::new(root.path()).may_use("imported later", "b"));
     }
 
+    #[tokio::test]
+    async fn a_pull_whose_intent_cannot_be_written_locks_no_image() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join(FOLDER), "").unwrap();
+        let images = PulledImages::new(root.path());
+        assert!(images.begin("web", BTreeSet::new()).await.is_err());
+        assert!(images.may_use("imported later", "a"));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn the_image_of_an_abandoned_pull_is_for_no_namespace() {
         let (root, runtime) = (tempfile::tempdir().unwrap(), FakeRuntime::new(Options::default()));
@@ -181,11 +222,11 @@ mod tests {
         for image in ["imported", "late", "never"] {
             drop(images.begin(image, [imported.clone()].into()).await.unwrap());
         }
-        images.settle(&runtime).await.unwrap();
+        images.settle(&runtime).await;
         let late = runtime.pull_image("late", None).await.unwrap();
         assert!(!images.may_use(&late, "a"));
         tokio::time::advance(LATE_MAX).await;
-        images.settle(&runtime).await.unwrap();
+        images.settle(&runtime).await;
         for images in [images, PulledImages::new(root.path())] {
             assert_eq!(
                 [late.as_str(), &imported, "imported later"].map(|id| images.may_use(id, "a")),

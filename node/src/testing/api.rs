@@ -6,8 +6,8 @@ use futures::StreamExt;
 use kube::Client;
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{broadcast, watch};
 
 /// Maximum number of changes that a watch may be behind.
@@ -24,10 +24,11 @@ pub(crate) struct Write {
 #[derive(Clone, Debug)]
 pub(crate) struct FakeApi {
     objects: Arc<[(&'static str, Value)]>,
-    /// Later changes of objects.
+    /// Later watch events, each with its resource.
     changes: broadcast::Sender<(&'static str, Value)>,
     writes: watch::Sender<Vec<Write>>,
     hangs: Arc<AtomicBool>,
+    hanging_path: Arc<OnceLock<&'static str>>,
 }
 
 impl FakeApi {
@@ -38,6 +39,7 @@ impl FakeApi {
             changes: broadcast::Sender::new(CHANGES_MAX),
             writes: watch::Sender::new(Vec::new()),
             hangs: Arc::default(),
+            hanging_path: Arc::default(),
         }
     }
 
@@ -46,9 +48,19 @@ impl FakeApi {
         self.hangs.store(true, Ordering::SeqCst);
     }
 
+    /// Records the writes whose path ends with this text, but does not respond to them.
+    pub(crate) fn hang_at(&self, path: &'static str) {
+        self.hanging_path.set(path).expect("only one path");
+    }
+
     /// Sends a changed object to the watches of its resource.
     pub(crate) fn change(&self, resource: &'static str, object: Value) {
-        self.changes.send((resource, object)).expect("a watch");
+        self.changes.send((resource, json!({"type": "MODIFIED", "object": object}))).expect("a watch");
+    }
+
+    /// Sends the deletion of an object to the watches of its resource.
+    pub(crate) fn remove(&self, resource: &'static str, object: Value) {
+        self.changes.send((resource, json!({"type": "DELETED", "object": object}))).expect("a watch");
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -95,20 +107,22 @@ impl FakeApi {
                 body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
             };
             self.writes.send_modify(|writes| writes.push(write));
+            if self.hanging_path.get().is_some_and(|path| parts.uri.path().ends_with(path)) {
+                std::future::pending::<()>().await;
+            }
             (StatusCode::OK, json!({"metadata": {"name": name, "uid": "u"}}))
         };
         Ok(Response::builder().status(code).body(Body::from(response.to_string())).unwrap())
     }
 
-    /// A watch that sends the objects of [`Self::change`]. Like many kube-apiservers, it cannot send initial events.
+    /// A watch that sends later changes. Like many kube-apiservers, it cannot send initial events.
     fn watch(&self, path: &str) -> Body {
         let resource = path.rsplit('/').next().unwrap_or_default().to_owned();
         let changes = futures::stream::unfold(self.changes.subscribe(), |mut changes| async move {
             let change = changes.recv().await.ok()?;
             Some((change, changes))
         });
-        let changes = changes.filter_map(move |(of, object)| {
-            let event = json!({"type": "MODIFIED", "object": object});
+        let changes = changes.filter_map(move |(of, event)| {
             std::future::ready((of == resource).then(|| Ok::<_, Infallible>(format!("{event}\n"))))
         });
         Body::from_stream(changes)

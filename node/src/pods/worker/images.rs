@@ -62,9 +62,6 @@ impl Worker {
             recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
             return Ok(self.waits_for_image(pod, name, "InvalidImageName", message));
         }
-        if let Some(setup) = &self.shared.setup {
-            setup.pulled.settle(self.shared.runtime.as_ref()).await?;
-        }
         let present = match self.shared.runtime.image_status(image).await {
             Ok(found) => found.is_some_and(|found| self.may_use(pod, &found.id)),
             Err(error) => {

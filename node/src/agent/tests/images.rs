@@ -1,0 +1,101 @@
+//! Access to private images.
+
+use super::*;
+
+/// A server with the pod `p` of the namespace `a`, which pulls its image with credentials.
+fn api_with_private_image() -> FakeApi {
+    let mut owner = pod("p");
+    owner["spec"]["enableServiceLinks"] = json!(false);
+    owner["spec"]["imagePullSecrets"] = json!([{"name": "s"}]);
+    let credentials = k8s_openapi::ByteString(br#"{"docker.io": {"username": "u", "password": "p"}}"#.to_vec());
+    let secret = json!({"metadata": {"name": "s"}, "data": {".dockercfg": credentials}});
+    FakeApi::new([("nodes", node()), ("pods", owner), ("secrets", secret)])
+}
+
+/// A pod with the name of its namespace that never pulls its image.
+fn pod_without_pull(namespace: &str) -> Value {
+    let mut pod = pod(namespace);
+    pod["metadata"]["namespace"] = json!(namespace);
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod["spec"]["containers"][0]["imagePullPolicy"] = json!("Never");
+    pod
+}
+
+/// Waits until the container of a pod is `running` or has `ErrImageNeverPull`.
+async fn outcome_without_pull(api: &FakeApi, name: &str) -> &'static str {
+    let outcome = |write: &Write| {
+        let state = write.body["status"]["containerStatuses"][0]["state"].to_string();
+        let is_own = write.path.ends_with(&format!("/pods/{name}/status"));
+        ["running", "ErrImageNeverPull"].into_iter().find(|word| is_own && state.contains(word))
+    };
+    api.until(outcome).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_private_image_is_not_available_to_other_namespaces() {
+    let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 0)).await;
+    for (namespace, wanted) in [("a", "running"), ("b", "ErrImageNeverPull")] {
+        api.change("pods", pod_without_pull(namespace));
+        assert_eq!(outcome_without_pull(&api, namespace).await, wanted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_private_image_stays_private_if_the_agent_ends_during_its_pull() {
+    let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
+    runtime.inject("pull_image", Fault::Hangs);
+    let (folder, first) = start_real_node(&api, &runtime).await;
+    until(|| runtime.was_called("pull_image")).await;
+    runtime.inner.pull_image("web", None).await.unwrap();
+    first.shut_down();
+    first.wait(Duration::from_secs(600)).await;
+
+    let (api, second) = (FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b"))]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &second).await.unwrap();
+    assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
+}
+
+/// Starts a node whose pull of the private image `web` never ends.
+async fn start_endless_pull() -> (FaultyRuntime, FakeApi, (tempfile::TempDir, Supervisor)) {
+    let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
+    runtime.inject("pull_image", Fault::Hangs);
+    let node = start_real_node(&api, &runtime).await;
+    until(|| runtime.was_called("pull_image")).await;
+    (runtime, api, node)
+}
+
+/// Deletes the pod that pulls, and lets a minute pass.
+async fn abandon_pull(api: &FakeApi) {
+    api.remove("pods", pod("p"));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_pull_does_not_lock_an_image_that_is_imported_later() {
+    let (runtime, api, _node) = start_endless_pull().await;
+    abandon_pull(&api).await;
+    runtime.inner.pull_image("web", None).await.unwrap();
+    api.change("pods", pod_without_pull("b"));
+    assert_eq!(outcome_without_pull(&api, "b").await, "running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pull_that_cannot_be_recorded_locks_only_its_own_image() {
+    let (runtime, api, (folder, _supervisor)) = start_endless_pull().await;
+    // No record can be written below a file, as on a full disk.
+    let records = folder.path().join("pulled-images");
+    std::fs::remove_dir_all(&records).unwrap();
+    std::fs::write(&records, "").unwrap();
+    runtime.inner.pull_image("web", None).await.unwrap();
+    abandon_pull(&api).await;
+    runtime.inner.pull_image("imported", None).await.unwrap();
+    for (namespace, image, wanted) in [("b", "imported", "running"), ("c", "web", "ErrImageNeverPull")] {
+        let mut pod = pod_without_pull(namespace);
+        pod["spec"]["containers"][0]["image"] = json!(image);
+        api.change("pods", pod);
+        let outcome = tokio::time::timeout(Duration::from_secs(600), outcome_without_pull(&api, namespace));
+        assert_eq!(outcome.await, Ok(wanted));
+    }
+}
