@@ -1,6 +1,7 @@
 //! Tests of the whole agent with a fake runtime and a fake API server.
 
 mod images;
+mod readiness;
 
 use super::*;
 use crate::pods::config::IMAGE_ANNOTATION;
@@ -441,31 +442,6 @@ async fn a_running_pod_that_cannot_be_decoded_survives_a_restart_of_the_agent() 
     until(|| !exists("deleted")).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(exists("broken"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_terminating_pod_is_reported_as_not_ready_when_its_readiness_probe_fails() {
-    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
-    let fails = json!({"exec": {"command": ["false"]}});
-    let drain = json!({"preStop": {"sleep": {"seconds": 300}}});
-    pod["spec"]["containers"] = json!([
-        {"name": "a", "image": "web", "lifecycle": drain, "readinessProbe": fails, "livenessProbe": fails},
-        {"name": "b", "image": "web", "lifecycle": drain},
-    ]);
-    run_containers(&runtime, "p", &["a", "b"], "web").await;
-    let containers = runtime.inner.list_containers(None).await.unwrap();
-    let ready = |one: &node_cri::ContainerStatus| json!({"name": one.name, "containerID": format!("fake://{}", one.id), "ready": true});
-    pod["status"]["containerStatuses"] = containers.iter().map(ready).collect();
-    delete(&mut pod);
-    let (api, began) = (FakeApi::new([("nodes", node()), ("pods", pod)]), tokio::time::Instant::now());
-    let _node = start_real_node(&api, &runtime).await;
-    let write = api.until(|write| write.path.ends_with("/pods/p/status").then(|| write.clone())).await;
-    let statuses = &write.body["status"]["containerStatuses"];
-    assert_eq!([&statuses[0]["ready"], &statuses[1]["ready"]], [false, true], "{write:?}");
-    assert_eq!(condition(&write, "Ready").unwrap()["status"], "False");
-    assert!(began.elapsed() >= Duration::from_secs(20), "three probes have failed");
-    assert!(time_until_end(&runtime, "a").await > Duration::from_secs(200), "the hook goes on");
-    assert!(api.writes().iter().all(|write| !write.body.to_string().contains("Liveness")));
 }
 
 #[tokio::test(start_paused = true)]

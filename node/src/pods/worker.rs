@@ -404,10 +404,16 @@ impl Worker {
             false => status::patch(pod, status),
         };
         let Some(patch) = patch else { return Ok(()) };
+        self.patch_status(pod, patch).await
+    }
+
+    /// Fails at once when the pod is gone from the API server, so that a slow response does not delay the end of its containers.
+    async fn patch_status(&self, pod: &Pod, patch: Value) -> Result<(), Failure> {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let (pods, patch) = (self.pods(pod), Patch::Strategic(patch));
         let parameters = PatchParams::default();
-        match tokio::time::timeout(API_MAX, pods.patch_status(name, &parameters, &patch)).await? {
+        let request = tokio::time::timeout(API_MAX, pods.patch_status(name, &parameters, &patch));
+        match self.removed.run_until_cancelled(request).await.ok_or(Failure::Interrupted)?? {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
             Err(error) => Err(error.into()),

@@ -9,24 +9,25 @@ use crate::pods::status;
 use crate::static_pods::is_static;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use tokio_util::sync::CancellationToken;
+use serde_json::json;
+use std::convert::Infallible;
 
 /// Fields of the status that show readiness. The others, such as the phase, change when the containers have stopped.
 const FIELDS: [&str; 3] = ["conditions", "containerStatuses", "initContainerStatuses"];
 
 impl Worker {
-    /// Reports the results of readiness probes until `stopped` is cancelled. A request that was sent is awaited, so that it cannot
-    /// overwrite a later status.
-    pub(super) async fn report_readiness(&self, pod: &Pod, observed: &Observed, stopped: &CancellationToken) {
+    /// Reports the results of readiness probes until the future is dropped.
+    pub(super) async fn report_readiness(&self, pod: &Pod, observed: &Observed) -> Infallible {
         if pod.metadata.deletion_timestamp.is_none() || is_static(pod) || self.shared.setup.is_none() {
-            return;
+            return std::future::pending().await;
         }
-        let mut changes = self.pod.clone();
-        while !stopped.is_cancelled() {
-            let status = changes.borrow_and_update().status.clone();
-            let has_failed = !self.report_if_changed(&Pod { status, ..pod.clone() }, observed).await;
+        let (mut changes, mut pod) = (self.pod.clone(), pod.clone());
+        loop {
+            let newest = changes.borrow_and_update().clone();
+            pod.status.clone_from(&newest.status);
+            pod.metadata.resource_version.clone_from(&newest.metadata.resource_version);
+            let has_failed = !self.report_if_changed(&pod, observed).await;
             tokio::select! {
-                () = stopped.cancelled() => {}
                 () = self.wake.notified() => {}
                 Ok(()) = changes.changed() => {}
                 () = tokio::time::sleep(RETRY), if has_failed => {}
@@ -55,7 +56,11 @@ impl Worker {
         if let Some(fields) = status.as_object_mut() {
             fields.retain(|key, _| FIELDS.contains(&key.as_str()));
         }
-        let written = self.write_status(pod, &status).await;
+        let Some(mut patch) = status::patch(pod, &status) else { return true };
+        // The worker does not wait for this request when the containers have stopped. With this precondition it cannot overwrite a
+        // later status. After a conflict the watch brings the newer pod, which is checked again.
+        patch["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
+        let written = self.patch_status(pod, patch).await;
         let name = pod.metadata.name.as_deref();
         written.inspect_err(|error| tracing::debug!(pod = name, %error, "failed to report readiness; retrying")).is_ok()
     }

@@ -40,16 +40,12 @@ impl Worker {
             .iter()
             .zip(first)
             .map(|((one, grace), is_first)| self.stop_one(pod, observed, one, *grace, is_first, &order));
-        let stopped = CancellationToken::new();
-        let stop_all = async {
-            let _ends_reports = stopped.drop_guard_ref();
-            tokio::select! {
-                // If one fails, the hooks and grace periods of the others continue.
-                results = futures::future::join_all(stops) => Some(results),
-                () = outdated(&mut changes, longest, runs_others) => None,
-            }
+        let results = tokio::select! {
+            // If one fails, the hooks and grace periods of the others continue.
+            results = futures::future::join_all(stops) => Some(results),
+            () = outdated(&mut changes, longest, runs_others) => None,
+            never = self.report_readiness(pod, observed) => match never {},
         };
-        let (results, ()) = tokio::join!(stop_all, self.report_readiness(pod, observed, &stopped));
         match results {
             Some(results) => results.into_iter().collect::<Result<(), Error>>()?,
             // All containers are stopped together now, each with its hook.
