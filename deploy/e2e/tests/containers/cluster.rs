@@ -44,6 +44,8 @@ spec:
 /// A running cluster with one real node.
 pub(crate) struct Cluster {
     process: Option<Process>,
+    /// The last start of the server, in the format of the times in a Lease.
+    started_at: String,
     namespace: String,
     folder: TempDir,
 }
@@ -74,7 +76,7 @@ impl Cluster {
             .tempdir()
             .context("failed to create a temporary directory")?;
         let namespace = format!("raftsman-e2e-{name}-{}", std::process::id());
-        let cluster = Self { process: None, namespace, folder };
+        let cluster = Self { process: None, started_at: String::new(), namespace, folder };
         text("ip", &["netns", "add", &cluster.namespace])?;
         text("nsenter", &[&cluster.enter(), "ip", "link", "set", "lo", "up"])?;
         fs::create_dir(cluster.path("bin"))?;
@@ -116,6 +118,7 @@ impl Cluster {
         command.arg(self.enter()).arg(binary::raftsman()?).arg("server").arg("--data-dir").arg(self.path("data"));
         command.arg("--kubelet-config").arg(self.path("kubelet.yaml"));
         command.args(["--node-name", "real"]).args(further);
+        self.started_at = text("date", &["-u", "+%FT%T.%6NZ"])?.trim().to_owned();
         self.process = Some(Process::start(command, &self.path("server.log"))?);
         Ok(())
     }
@@ -133,12 +136,17 @@ impl Cluster {
         self.process.take().context("the server is not running")?.kill()
     }
 
-    /// Waits until the node is Ready.
+    /// Waits until the running server has reported its node as Ready. At first the API has the status of the previous process.
     pub(crate) fn until_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + STEP_TIMEOUT;
-        let ready = "kubectl get node real -o jsonpath='{.status.conditions[?(@.type==\"Ready\")].status}'";
+        let state = "kubectl -n kube-node-lease get lease/real node/real -o jsonpath='{.items[0].spec.renewTime} \
+            {range .items[1].status.conditions[?(@.type==\"Ready\")]}{.lastHeartbeatTime} {.status}{end}'";
         loop {
-            if self.shell(ready).is_ok_and(|out| out == "True") {
+            // The time of the condition has only whole seconds. The Lease is first renewed together with the first status.
+            if let [renewed, reported, "True"] =
+                self.shell(state).unwrap_or_default().split(' ').collect::<Vec<_>>()[..]
+                && [renewed, reported].iter().all(|time| *time > self.started_at.as_str())
+            {
                 return Ok(());
             }
             self.process.as_mut().context("the server is not running")?.check()?;
