@@ -4,6 +4,7 @@ use crate::config::Settings;
 use crate::pki::Pki;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 #[test]
@@ -19,10 +20,20 @@ fn settings(data_dir: &Path, rest: &str) -> Settings {
     toml::from_str(&format!("data-dir = {data_dir:?}\n{rest}")).unwrap()
 }
 
+/// A port that no other test gets, from a range that the kernel does not assign to sockets. It is not bound for the check: a
+/// process that another test starts at that moment would keep it open.
+fn free_port() -> u16 {
+    const FIRST: u32 = 20_000;
+    const COUNT: u32 = 10_000;
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    let next = |_| FIRST + (std::process::id() + TAKEN.fetch_add(1, Ordering::Relaxed)) % COUNT;
+    let mut ports = (0..COUNT).map(next).map(|port| u16::try_from(port).unwrap());
+    ports.find(|port| std::net::TcpStream::connect(("127.0.0.1", *port)).is_err()).expect("a free port")
+}
+
 /// A server of one member that admits others, on free ports.
 pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member, daemon::Supervisor) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let free_port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let ports = format!("peer-port = {}\njoin-port = {}", free_port(), free_port());
     let config =
         settings(data_dir, &format!("{ports}\nservice-account-issuer = 'https://old.example'")).resolve().unwrap();
