@@ -16,6 +16,8 @@ pub const KUBELET_VERSION: &str = "v1.37.0";
 const IMAGES_MAX: usize = 50;
 /// Maximum number of names of one image in a node's status, as in the kubelet.
 const IMAGE_NAMES_MAX: usize = 5;
+/// A field of `nodeInfo` that older API servers drop.
+const USER_NAMESPACE: &str = "runningInUserNamespace";
 
 /// Facts about the machine and its runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -133,7 +135,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
             "kernelVersion": machine.kernel_version, "osImage": machine.os_image,
             "containerRuntimeVersion": machine.runtime_version, "kubeletVersion": KUBELET_VERSION,
             "kubeProxyVersion": "", "operatingSystem": "linux", "architecture": architecture(),
-            "runningInUserNamespace": machine.in_user_namespace,
+            USER_NAMESPACE: machine.in_user_namespace,
         },
     })
 }
@@ -156,7 +158,9 @@ pub fn differs(current: Option<&Node>, new: &Value) -> bool {
             let new = &new[key];
             // The API server adds fields: compare only those that the agent sets.
             match (new.as_object(), status[key].as_object()) {
-                (Some(new), Some(old)) => new.iter().any(|(name, value)| old.get(name) != Some(value)),
+                (Some(new), Some(old)) => {
+                    new.iter().any(|(name, value)| old.get(name).map_or(name != USER_NAMESPACE, |old| old != value))
+                }
                 _ => status[key] != *new && !(status[key].is_null() && new.as_array().is_some_and(Vec::is_empty)),
             }
         },
@@ -274,5 +278,17 @@ mod tests {
         let failed = status(&options(), &Machine::default(), &bad, Some(&node), now);
         assert!(differs(Some(&node), &failed));
         assert_eq!(failed["conditions"][3]["lastTransitionTime"], "2026-01-01T01:00:00Z");
+    }
+
+    #[test]
+    fn a_field_that_an_older_api_server_drops_is_not_a_change() {
+        let sent = status(&options(), &Machine::default(), &Health::default(), None, Timestamp::UNIX_EPOCH);
+        let stored_without = |key: &str, name: &str| {
+            let mut status = sent.clone();
+            status[key].as_object_mut().unwrap().remove(name).unwrap();
+            serde_json::from_value::<Node>(json!({"status": status})).unwrap()
+        };
+        assert!(!differs(Some(&stored_without("nodeInfo", "runningInUserNamespace")), &sent));
+        assert!(differs(Some(&stored_without("capacity", "cpu")), &sent));
     }
 }
