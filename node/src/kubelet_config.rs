@@ -13,6 +13,7 @@ use api_machinery::codec::{self, Format};
 use api_machinery::quantity::Quantity;
 use node_cri::CgroupDriver;
 use serde_json::Value;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 pub(crate) use fields::Fields;
@@ -42,6 +43,8 @@ pub struct KubeletConfig {
     pub(crate) static_pod_path: Option<PathBuf>,
     /// Parent of the log folders of new pods. Without it, they are in the agent's folder.
     pub pod_logs_dir: Option<PathBuf>,
+    pub cluster_dns: Vec<IpAddr>,
+    pub cluster_domain: Option<String>,
     pub(crate) shutdown: Vec<shutdown::Stage>,
 }
 
@@ -106,6 +109,8 @@ impl KubeletConfig {
         Ok(Self {
             runtime_socket,
             pod_logs_dir,
+            cluster_dns: fields.take("clusterDNS")?.unwrap_or_default(),
+            cluster_domain: fields.text("clusterDomain")?,
             max_pods: fields.take("maxPods")?.filter(|pods| *pods > 0),
             pod_pids_limit: fields.take::<i64>("podPidsLimit")?.filter(|pids| *pids > 0).map(i64::unsigned_abs),
             reserved: reserved(fields)?,
@@ -188,6 +193,7 @@ mod tests {
     fn the_error_names_the_invalid_field() {
         for text in [
             "maxPods: -1",
+            "clusterDNS: [kube-dns]",
             "podLogsDir: pods",
             "podLogsDir: /",
             "cgroupDriver: none",

@@ -121,6 +121,10 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
     let kubelet = config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose()?;
     let mut kubelet = kubelet.unwrap_or_default();
     kubelet.pod_logs_dir = kubelet.pod_logs_dir.or_else(|| default_pod_logs_dir(&config.data_dir));
+    let (cluster_dns, cluster_domain) = dns_of_pods(cluster_dns, !config.cluster_dns.is_empty(), &kubelet);
+    if cluster_dns.is_empty() {
+        tracing::warn!("pods cannot resolve the names of Services: set --cluster-dns");
+    }
     Ok(Options {
         node_name: config.node.name.clone(),
         node_ip: config.advertise_address,
@@ -131,11 +135,19 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
         real: Some(Real {
             root: config.data_dir.join("node"),
             kubelet: kubelet.into(),
-            cluster_domain: "cluster.local".to_owned(),
+            cluster_domain,
             cluster_dns,
             secrets_in_memory: true,
         }),
     })
+}
+
+/// The name servers of pods and their domain. `servers` are those of `--cluster-dns` if `is_from_flag`, or else the built-in one, if
+/// it runs. That one serves only the default domain.
+fn dns_of_pods(servers: Vec<IpAddr>, is_from_flag: bool, kubelet: &node::KubeletConfig) -> (Vec<IpAddr>, String) {
+    let domain = kubelet.cluster_domain.as_deref().filter(|_| is_from_flag || servers.is_empty());
+    let servers = if servers.is_empty() { kubelet.cluster_dns.clone() } else { servers };
+    (servers, domain.unwrap_or("cluster.local").to_owned())
 }
 
 /// A node in the data directory of a packaged service is the node of its machine. Others, such as those of tests, write only to their
@@ -147,6 +159,17 @@ fn default_pod_logs_dir(data_dir: &Path) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_dns_settings_of_the_kubelet_apply_unless_the_built_in_server_runs() {
+        let [own, of_file] = ["192.0.2.1", "192.0.2.2"].map(|ip| vec![ip.parse::<IpAddr>().unwrap()]);
+        let mut kubelet = node::KubeletConfig::default();
+        assert_eq!(dns_of_pods(Vec::new(), false, &kubelet), (Vec::new(), "cluster.local".to_owned()));
+        (kubelet.cluster_dns, kubelet.cluster_domain) = (of_file.clone(), Some("example.test".to_owned()));
+        assert_eq!(dns_of_pods(Vec::new(), false, &kubelet), (of_file, "example.test".to_owned()));
+        assert_eq!(dns_of_pods(own.clone(), true, &kubelet), (own.clone(), "example.test".to_owned()));
+        assert_eq!(dns_of_pods(own.clone(), false, &kubelet), (own, "cluster.local".to_owned()));
+    }
 
     #[test]
     fn only_nodes_in_a_standard_data_directory_log_to_the_folder_of_the_machine() {
