@@ -17,6 +17,8 @@ mod hooks;
 mod images;
 #[path = "containers/kills.rs"]
 mod kills;
+#[path = "containers/kubeadm.rs"]
+mod kubeadm;
 #[path = "containers/kubelet_config.rs"]
 mod kubelet_config;
 #[path = "containers/logs.rs"]

@@ -7,10 +7,12 @@
 //! DATA_DIR/agent/serving.pem   the same for the node's server
 //! DATA_DIR/agent/*.key         keys whose certificates are requested
 //! DATA_DIR/agent/servers       addresses of the API servers, one per line
+//! DATA_DIR/agent/kubelet.yaml  the KubeletConfiguration of a kubeadm cluster
 //! ```
 
 mod certificates;
 mod join;
+mod kubeadm;
 mod link;
 mod request;
 mod servers;
@@ -93,6 +95,9 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     certificates.obtain().await?;
     certificates.keep(supervisor);
     let client = link.client(Identity::Node);
+    if matches!(cluster, Cluster::Kubeadm { .. }) && config.node.kubelet_config.is_none() {
+        config.node.kubelet_config = kubeadm::kubelet_config(client.clone(), &folder).await?;
+    }
     let peers = if is_raftsman {
         let machine = link.client(Identity::Machine);
         config.service_cidr = retry("read the network of Services", async || service_network(&machine).await).await;

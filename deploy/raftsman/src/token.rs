@@ -124,6 +124,11 @@ fn random(characters: usize) -> String {
     (0..characters).map(|_| char::from(ALPHABET[rand::random_range(..ALPHABET.len())])).collect()
 }
 
+/// True if the text is a bootstrap token of Kubernetes: `ID.SECRET`.
+pub(crate) fn is_bearer(text: &str) -> bool {
+    text.split_once('.').is_some_and(|(id, secret)| is_part(id, ID_CHARACTERS) && is_part(secret, SECRET_CHARACTERS))
+}
+
 fn is_part(text: &str, characters: usize) -> bool {
     text.len() == characters && text.bytes().all(|byte| ALPHABET.contains(&byte))
 }
@@ -139,10 +144,7 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self> {
         let parse = || {
-            let (bearer, ca_hash) = text.trim().rsplit_once('.')?;
-            bearer
-                .split_once('.')
-                .filter(|(id, secret)| is_part(id, ID_CHARACTERS) && is_part(secret, SECRET_CHARACTERS))?;
+            let (bearer, ca_hash) = text.trim().rsplit_once('.').filter(|(bearer, _)| is_bearer(bearer))?;
             Some(Self { bearer: bearer.to_owned(), ca_hash: unhex(ca_hash)? })
         };
         parse().context("--token: not a token that `raftsman token create` printed")

@@ -88,9 +88,16 @@ impl Cluster {
 
     /// Starts a server or an agent. The arguments are separated by spaces.
     pub(crate) fn run(&mut self, arguments: &str) -> Result<()> {
+        self.run_without_kubelet_config(&format!(
+            "{arguments} --kubelet-config {}",
+            self.path("kubelet.yaml").display()
+        ))
+    }
+
+    pub(crate) fn run_without_kubelet_config(&mut self, arguments: &str) -> Result<()> {
         let mut command = Command::new("nsenter");
         command.arg(self.enter()).arg(binary::raftsman()?).args(arguments.split_whitespace());
-        command.arg("--data-dir").arg(self.path("data")).arg("--kubelet-config").arg(self.path("kubelet.yaml"));
+        command.arg("--data-dir").arg(self.path("data"));
         self.process = Some(Process::start(command, &self.path("server.log"))?);
         Ok(())
     }

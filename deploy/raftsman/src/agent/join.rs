@@ -1,13 +1,14 @@
 //! The first contact with a cluster: finds its CA and the address of this machine.
 
 use super::certificates::{CA_FILE, authorities};
+use super::kubeadm::{self, KeyHash};
 use super::link::SERVER_NAME;
 use super::retry;
 use super::settings::Cluster;
 use crate::join::{client, hash};
 use crate::token::Token;
 use crate::{files, kubeconfig};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use daemon::Resolver;
 use http::Uri;
 use std::io::ErrorKind;
@@ -22,6 +23,9 @@ const HTTPS_PORT: u16 = 443;
 pub(super) async fn first_contact(cluster: &Cluster, folder: &Path) -> Result<kube::Config> {
     let (server, token) = match cluster {
         Cluster::Other { kubeconfig } => return kubeconfig::read(kubeconfig).await,
+        Cluster::Kubeadm { server, token, hashes } => {
+            return of_kubeadm(server, token.as_deref(), hashes, folder).await;
+        }
         Cluster::Raftsman { server, token } => (server, token),
     };
     let mut config = kube::Config::new(server.clone());
@@ -33,6 +37,18 @@ pub(super) async fn first_contact(cluster: &Cluster, folder: &Path) -> Result<ku
         let token = token.as_ref().context("the first start needs --token, which `raftsman token create` prints")?;
         vec![retry(&format!("connect to {server}"), async || pinned_ca(server, token).await).await?]
     });
+    Ok(config)
+}
+
+async fn of_kubeadm(server: &Uri, token: Option<&str>, hashes: &[KeyHash], folder: &Path) -> Result<kube::Config> {
+    let file = folder.join(CA_FILE);
+    if !file.exists() {
+        ensure!(token.is_some(), "the first start needs --token, which `kubeadm token create` prints");
+        files::write_public(&file, kubeadm::discover_ca(server, hashes).await?.as_bytes())?;
+    }
+    let mut config = kube::Config::new(server.clone());
+    config.auth_info.token = token.map(|token| token.to_owned().into());
+    config.root_cert = Some(authorities(&files::read(&file)?));
     Ok(config)
 }
 

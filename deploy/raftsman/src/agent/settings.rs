@@ -1,13 +1,15 @@
 //! Settings of `raftsman agent`: those of a server that concern its node, and the cluster to join.
 
+use super::kubeadm::KeyHash;
 use crate::config::{PodNetwork, Settings};
 use crate::files;
-use crate::token::Token;
+use crate::token::{Token, is_bearer};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, Args};
 use http::Uri;
+use serde::Deserialize;
 use std::path::{Path, PathBuf};
-use toml::{Table, Value};
+use toml::Table;
 
 pub(crate) const DATA_DIR: &str = "/var/lib/raftsman-agent";
 
@@ -20,6 +22,7 @@ const FLAGS: &[&str] = &[
     "container-runtime-endpoint",
     "data-dir",
     "disable",
+    "discovery-token-ca-cert-hash",
     "kubeconfig",
     "kubelet-config",
     "kubelet-port",
@@ -39,20 +42,33 @@ pub(crate) struct Arguments {
     /// A TOML file with the same names as the flags
     #[arg(long)]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// The settings that select the cluster.
+#[derive(Args, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Target {
     /// A server of the cluster, such as https://192.0.2.1:6443; the agent finds the others
     #[arg(long, value_name = "URL")]
     server: Option<String>,
     /// Join another control plane instead, with the credentials of this node or with those for TLS bootstrapping
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<String>,
-    #[command(flatten)]
-    settings: Settings,
+    /// Join a kubeadm cluster, with the values that `kubeadm token create --print-join-command` printed; may be repeated
+    #[arg(long, value_name = "sha256:HEX", value_delimiter = ',')]
+    discovery_token_ca_cert_hash: Vec<String>,
 }
 
 /// The control plane of an agent.
 pub(super) enum Cluster {
     /// The token is needed only until the agent has its certificate.
     Raftsman { server: Uri, token: Option<Token> },
+    /// The agent replaces `kubeadm join` and the kubelet. The hashes are needed only until it has the CA.
+    Kubeadm { server: Uri, token: Option<String>, hashes: Vec<KeyHash> },
     /// Any control plane. The agent replaces only the kubelet.
     Other { kubeconfig: PathBuf },
 }
@@ -60,9 +76,10 @@ pub(super) enum Cluster {
 fn describe(flag: Arg) -> Arg {
     match flag.get_long().unwrap_or_default() {
         "data-dir" => flag.help(format!("Directory for keys, containers and volumes [default: {DATA_DIR}]")),
-        "token" => {
-            flag.help("The token that `raftsman token create` printed").env("RAFTSMAN_TOKEN").hide_env_values(true)
-        }
+        "token" => flag
+            .help("The token that `raftsman token create` or `kubeadm token create` printed")
+            .env("RAFTSMAN_TOKEN")
+            .hide_env_values(true),
         "advertise-address" => {
             flag.help("Address of this node [default: the one that leads to the server]").visible_alias("node-ip")
         }
@@ -75,37 +92,59 @@ fn describe(flag: Arg) -> Arg {
 impl Arguments {
     pub(super) fn read(self) -> Result<(Cluster, Settings)> {
         let read = |path: &Path| read_file(path).with_context(|| format!("configuration file {}", path.display()));
-        let (server, kubeconfig, file) = self.config.as_deref().map(read).transpose()?.unwrap_or_default();
+        let (target, file) = self.config.as_deref().map(read).transpose()?.unwrap_or_default();
         let mut settings = self.settings.or(file);
         let unset = Table::try_from(Settings::default())?;
         for (name, value) in Table::try_from(&settings)? {
             ensure!(FLAGS.contains(&name.as_str()) || unset.get(&name) == Some(&value), "--{name} is only for servers");
         }
         settings.data_dir = Some(std::path::absolute(settings.data_dir.unwrap_or_else(|| DATA_DIR.into()))?);
-        let token = settings.token.as_deref().map(str::parse).transpose()?;
-        let cluster = match (self.server.or(server), self.kubeconfig.or(kubeconfig)) {
-            (Some(server), None) => {
-                let url = server.parse().ok().filter(|url: &Uri| url.scheme_str() == Some("https"));
-                Cluster::Raftsman {
-                    server: url.with_context(|| format!("--server: {server:?} is not https://HOST:PORT"))?,
-                    token,
-                }
-            }
-            (None, Some(kubeconfig)) if token.is_none() => {
-                settings.pod_network.get_or_insert(PodNetwork::Cni);
-                Cluster::Other { kubeconfig: kubeconfig.into() }
-            }
-            _ => bail!("give either --server and --token, or --kubeconfig"),
-        };
+        let cluster = self.target.or(target).cluster(settings.token.as_deref().map(str::trim))?;
+        if !matches!(cluster, Cluster::Raftsman { .. }) {
+            settings.pod_network.get_or_insert(PodNetwork::Cni);
+        }
         Ok((cluster, settings))
     }
 }
 
-/// Returns `server`, `kubeconfig` and the other settings.
-fn read_file(path: &Path) -> Result<(Option<String>, Option<String>, Settings)> {
+impl Target {
+    const NAMES: [&str; 3] = ["server", "kubeconfig", "discovery-token-ca-cert-hash"];
+
+    fn or(self, other: Self) -> Self {
+        let hashes = Some(self.discovery_token_ca_cert_hash).filter(|hashes| !hashes.is_empty());
+        Self {
+            server: self.server.or(other.server),
+            kubeconfig: self.kubeconfig.or(other.kubeconfig),
+            discovery_token_ca_cert_hash: hashes.unwrap_or(other.discovery_token_ca_cert_hash),
+        }
+    }
+
+    fn cluster(self, token: Option<&str>) -> Result<Cluster> {
+        let hashes: Vec<KeyHash> =
+            self.discovery_token_ca_cert_hash.iter().map(|text| text.parse()).collect::<Result<_>>()?;
+        let server = match (self.server, self.kubeconfig) {
+            (Some(server), None) => server,
+            (None, Some(file)) if token.is_none() && hashes.is_empty() => {
+                return Ok(Cluster::Other { kubeconfig: file.into() });
+            }
+            _ => bail!("give either --server and --token, or --kubeconfig"),
+        };
+        let url = server.parse().ok().filter(|url: &Uri| url.scheme_str() == Some("https"));
+        let server = url.with_context(|| format!("--server: {server:?} is not https://HOST:PORT"))?;
+        if hashes.is_empty() {
+            ensure!(!token.is_some_and(is_bearer), "--token: a token of kubeadm needs --discovery-token-ca-cert-hash");
+            return Ok(Cluster::Raftsman { server, token: token.map(str::parse).transpose()? });
+        }
+        ensure!(token.is_none_or(is_bearer), "--token: not a token that `kubeadm token create` printed");
+        Ok(Cluster::Kubeadm { server, token: token.map(str::to_owned), hashes })
+    }
+}
+
+fn read_file(path: &Path) -> Result<(Target, Settings)> {
     let mut table: Table = files::read(path)?.parse()?;
-    let [server, kubeconfig] = ["server", "kubeconfig"].map(|key| table.remove(key).map(Value::try_into).transpose());
-    Ok((server?, kubeconfig?, table.try_into()?))
+    let target: Table =
+        Target::NAMES.into_iter().filter_map(|name| Some((name.to_owned(), table.remove(name)?))).collect();
+    Ok((target.try_into()?, table.try_into()?))
 }
 
 #[cfg(test)]
@@ -116,7 +155,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
         let config = Some(file.path().to_owned());
-        let arguments = Arguments { config, server: None, kubeconfig: None, settings: Settings::default() };
+        let arguments = Arguments { config, target: Target::default(), settings: Settings::default() };
         arguments.read().map(drop).map_err(|error| error.to_string())
     }
 
@@ -126,10 +165,29 @@ mod tests {
         for (text, error) in [
             ("server = 'https://a:1'\nno-node = true", "--no-node is only for servers"),
             ("server = 'http://a:1'", "--server: \"http://a:1\" is not https://HOST:PORT"),
-            ("token = 'abcdef.0123456789abcdef'", "--token: not a token that `raftsman token create` printed"),
+            (
+                "server = 'https://a:1'\ntoken = 'abcdef.0123456789abcdef.0'",
+                "--token: not a token that `raftsman token create` printed",
+            ),
             (include_str!("../../../packaging/agent.toml"), "give either --server and --token, or --kubeconfig"),
         ] {
             assert_eq!(read(text).unwrap_err(), error);
+        }
+    }
+
+    #[test]
+    fn a_token_of_kubeadm_needs_the_hash_of_the_ca() {
+        let join = |token: &str, hashes: &str| {
+            read(&format!("server = 'https://a:1'\ntoken = '{token}'\ndiscovery-token-ca-cert-hash = [{hashes}]"))
+        };
+        let (valid, hash) = ("abcdef.0123456789abcdef", format!("'sha256:{:064}'", 0));
+        assert_eq!(join(valid, &hash), Ok(()));
+        for (token, hashes, error) in [
+            (valid, "", "--token: a token of kubeadm needs --discovery-token-ca-cert-hash"),
+            (valid, "'md5:00'", "--discovery-token-ca-cert-hash: \"md5:00\" is not sha256:HEX"),
+            ("abcdef", hash.as_str(), "--token: not a token that `kubeadm token create` printed"),
+        ] {
+            assert_eq!(join(token, hashes).unwrap_err(), error);
         }
     }
 }

@@ -184,7 +184,7 @@ pub(crate) struct Settings {
     /// Prefix length of each node's part of the IPv4 network [default: 24]
     #[arg(long)]
     pub(crate) node_cidr_mask_size: Option<u8>,
-    /// Connection to the pods of other nodes [default: auto; cni for an agent with --kubeconfig]
+    /// Connection to the pods of other nodes [default: auto; cni for an agent of another control plane]
     #[arg(long)]
     pub(crate) pod_network: Option<PodNetwork>,
     /// Server from which the images of a registry are pulled first; may be repeated

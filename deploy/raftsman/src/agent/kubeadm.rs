@@ -1,0 +1,92 @@
+//! The steps of `kubeadm join`: finds the CA of a kubeadm cluster, and the settings of its kubelets.
+
+use super::certificates::authorities;
+use super::retry;
+use crate::files;
+use crate::join::{hash, unhex};
+use crate::pki::Facts;
+use anyhow::{Context, Result, anyhow, ensure};
+use api::auth::authority::pem as to_pem;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{Request, Uri};
+use http_body_util::{BodyExt, Limited};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::client::Body;
+use kube::config::Kubeconfig;
+use kube::{Api, Client};
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+/// Limit of the response with that ConfigMap, which comes from a server that is not verified yet.
+const CLUSTER_INFO_BYTES_MAX: usize = 2 << 20;
+const KUBELET_CONFIG_FILE: &str = "kubelet.yaml";
+
+/// SHA-256 of the public key of a CA.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct KeyHash([u8; 32]);
+
+impl FromStr for KeyHash {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let bytes = text.strip_prefix("sha256:").and_then(unhex);
+        bytes.map(Self).with_context(|| format!("--discovery-token-ca-cert-hash: {text:?} is not sha256:HEX"))
+    }
+}
+
+/// Returns the cluster's CAs that have one of these keys, as PEM. The request has no credentials.
+///
+/// # Errors
+/// The cluster has no such CA.
+pub(super) async fn discover_ca(server: &Uri, hashes: &[KeyHash]) -> Result<String> {
+    // The client library logs a warning about this request.
+    tracing::info!(%server, "reading the CA from a server that is not verified yet; its hash is checked");
+    let published = retry(&format!("read cluster-info from {server}"), async || cluster_info(server).await).await;
+    pinned(&published, hashes).with_context(|| format!("failed to verify {server}"))
+}
+
+/// Returns a file with the cluster's KubeletConfiguration, if it has one. It is fetched only once, as by `kubeadm join`, so that
+/// later starts do not need the API server.
+pub(super) async fn kubelet_config(client: Client, folder: &Path) -> Result<Option<PathBuf>> {
+    let file = folder.join(KUBELET_CONFIG_FILE);
+    if !file.exists() {
+        let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
+        let read = async || match maps.get("kubelet-config").await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+            found => Ok(found?.data.and_then(|mut data| data.remove("kubelet"))),
+        };
+        let Some(text) = retry("read the settings of kubelets", read).await else {
+            tracing::warn!("the ConfigMap kube-system/kubelet-config is missing or forbidden; using the defaults");
+            return Ok(None);
+        };
+        files::write_public(&file, text.as_bytes())?;
+    }
+    Ok(Some(file))
+}
+
+async fn cluster_info(server: &Uri) -> Result<ConfigMap> {
+    let mut config = kube::Config::new(server.clone());
+    // Without this empty list the CAs of the machine are loaded, which fails if it has none.
+    (config.accept_invalid_certs, config.root_cert) = (true, Some(Vec::new()));
+    let response = Client::try_from(config)?.send(Request::get(CLUSTER_INFO).body(Body::empty())?).await?;
+    ensure!(response.status().is_success(), "the response is {}", response.status());
+    let body = Limited::new(response.into_body(), CLUSTER_INFO_BYTES_MAX).collect().await;
+    Ok(serde_json::from_slice(&body.map_err(|error| anyhow!(error))?.to_bytes())?)
+}
+
+/// Other CAs of the ConfigMap are left out, since an attacker could have added them. So its signature needs no check.
+fn pinned(cluster_info: &ConfigMap, hashes: &[KeyHash]) -> Result<String> {
+    let text = cluster_info.data.as_ref().and_then(|data| data.get("kubeconfig"));
+    let clusters = Kubeconfig::from_yaml(text.context("cluster-info has no kubeconfig")?)?.clusters;
+    let encoded = clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
+    let published = String::from_utf8(STANDARD.decode(encoded.context("cluster-info has no CA")?)?)?;
+    let is_pinned = |pem: &String| Facts::of(pem).is_ok_and(|ca| hashes.contains(&KeyHash(hash(&ca.public_key))));
+    let trusted: String = authorities(&published).iter().map(|der| to_pem(der)).filter(is_pinned).collect();
+    ensure!(!trusted.is_empty(), "no CA of the cluster matches --discovery-token-ca-cert-hash");
+    Ok(trusted)
+}
+
+#[cfg(test)]
+mod tests;

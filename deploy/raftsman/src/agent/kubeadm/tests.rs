@@ -1,0 +1,63 @@
+use super::*;
+use crate::agent::join::first_contact;
+use crate::agent::settings::Cluster;
+use crate::join::hex;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use rcgen::{CertifiedKey, KeyPair, PublicKeyData};
+use rustls::pki_types::PrivateKeyDer;
+use serde_json::json;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+
+fn certificate(name: &str) -> CertifiedKey<KeyPair> {
+    rcgen::generate_simple_self_signed([name.to_owned()]).unwrap()
+}
+
+/// Serves `cluster-info` with these CAs, in the form of kubeadm. Panics if a client sends a token.
+async fn serve(listener: TcpListener, authorities: String) -> Infallible {
+    let cluster = json!({"name": "", "cluster": {"certificate-authority-data": STANDARD.encode(authorities)}});
+    let kubeconfig = format!("clusters: [{cluster}]\ncontexts: null\ncurrent-context: ''\nusers: null");
+    let body = json!({"data": {"kubeconfig": kubeconfig}}).to_string();
+    let own = certificate("server");
+    let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+    let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key);
+    let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));
+    loop {
+        let connection = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+        let service = hyper::service::service_fn(|request: Request<Incoming>| {
+            assert_eq!((request.uri().path(), request.headers().get("authorization")), (CLUSTER_INFO, None));
+            std::future::ready(Ok::<_, Infallible>(http::Response::new(body.clone())))
+        });
+        let mut server = hyper::server::conn::http1::Builder::new();
+        // The client may disconnect first.
+        let _ = server.keep_alive(false).serve_connection(TokioIo::new(connection), service).await;
+    }
+}
+
+#[tokio::test]
+async fn only_the_cas_with_a_given_hash_are_trusted() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let (folder, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let server: Uri = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let trusted = async |token: Option<&str>, hashes: Vec<KeyHash>| {
+        let cluster = Cluster::Kubeadm { server: server.clone(), token: token.map(str::to_owned), hashes };
+        let config = first_contact(&cluster, folder.path()).await.map_err(|error| error.root_cause().to_string())?;
+        assert!(!config.accept_invalid_certs);
+        Ok::<_, String>(config.root_cert.unwrap())
+    };
+    let [real, added] = ["real", "added"].map(certificate);
+    let right: KeyHash = format!("sha256:{}", hex(&hash(&real.signing_key.subject_public_key_info()))).parse().unwrap();
+    let (wrong, wanted) = (KeyHash([0; 32]), Ok(vec![real.cert.der().to_vec()]));
+    let first_starts = async {
+        let error = trusted(Some("token"), vec![wrong.clone()]).await.unwrap_err();
+        assert_eq!(error, "no CA of the cluster matches --discovery-token-ca-cert-hash");
+        assert_eq!(trusted(Some("token"), vec![wrong, right.clone()]).await, wanted);
+    };
+    tokio::select! {
+        () = first_starts => {}
+        never = serve(listener, added.cert.pem() + &real.cert.pem()) => match never {},
+    }
+    assert_eq!(trusted(None, vec![right]).await, wanted, "a later start needs neither server nor token");
+}
