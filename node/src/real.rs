@@ -110,8 +110,9 @@ async fn try_to_start(
             containerd.ready(&runtime).await?;
             tracing::info!(socket = %containerd.socket().display(), "containerd is ready");
             containerd.importer().import_folder(&images).await;
-            let runtime = runtime.supervised(containerd.importer());
+            let mut runtime = runtime.supervised(containerd.importer());
             if let Some(peers) = network {
+                runtime = runtime.restricting_sources();
                 pod_network::start(peers, &options.node_name, containerd, runtime.clone(), supervisor);
             }
             runtime

@@ -5,6 +5,7 @@
 
 mod convert;
 mod exec;
+mod sources;
 mod watch;
 
 use crate::image::Importer;
@@ -55,6 +56,7 @@ pub struct Client {
     listed_at: Arc<Mutex<Instant>>,
     /// Set for the containerd that the agent runs itself.
     importer: Option<Importer>,
+    restricts_sources: bool,
 }
 
 impl Client {
@@ -75,12 +77,18 @@ impl Client {
             changes: broadcast::Sender::new(CHANGES_MAX),
             listed_at: Arc::new(Mutex::new(Instant::now())),
             importer: None,
+            restricts_sources: false,
         }
     }
 
     /// Marks the runtime as the agent's own containerd, which uses cgroupfs and may be too old for image volumes.
     pub fn supervised(self, importer: Importer) -> Self {
         Self { importer: Some(importer), ..self }
+    }
+
+    /// Lets pods send IPv6 packets only from their own addresses. The runtime must be a containerd.
+    pub fn restricting_sources(self) -> Self {
+        Self { restricts_sources: true, ..self }
     }
 
     fn runtime(&self) -> RuntimeServiceClient<Channel> {
@@ -217,6 +225,9 @@ impl Runtime for Client {
     }
 
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
+        if self.restricts_sources {
+            self.restrict_sources(sandbox).await?;
+        }
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(convert::container_config(config, pod)),

@@ -5,6 +5,12 @@
 use node_cri::image::ImageSource;
 use node_cri::supervise::{Bridge, Containerd, Settings, Tools};
 use node_cri::{Client, ContainerConfig, ContainerState, ContainerStatus, Runtime, SandboxConfig};
+use rustix::net::{AddressFamily, SocketType, sockopt};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::fs::File;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -94,7 +100,10 @@ async fn scenario(directory: &Path) {
         log_path: format!("{name}/0.log"),
         ..ContainerConfig::default()
     };
+    let sources = [found[0].ips[1].as_str(), "fd99::77"];
+    assert_eq!(sources.map(|source| send_from(directory, source)), [Ok(()), Ok(())]);
     let web = client.create_container(&sandbox, &container("web", &[]), &pod).await.unwrap();
+    assert_eq!(sources.map(|source| send_from(directory, source)), [Ok(()), Err(ErrorKind::PermissionDenied)]);
     client.start_container(&web).await.unwrap();
     let page = until(|| async {
         let get = Command::new("/bin/busybox").args(["wget", "-q", "-O", "-", &format!("http://{ip}/")]).output();
@@ -147,10 +156,10 @@ async fn scenario(directory: &Path) {
 }
 
 async fn start(directory: &Path) -> (Client, tokio::task::JoinHandle<()>, CancellationToken) {
-    let cidr = "10.99.0.0/24".parse().unwrap();
+    let ranges = ["10.99.0.0/24", "fd99::/64"].map(|range| range.parse().unwrap()).into();
     let containerd = Containerd::configure(directory, Tools::find().unwrap(), &Settings::default()).unwrap();
-    containerd.use_bridge(&Bridge { ranges: vec![cidr], mtu: 1500, masquerades: true }).unwrap();
-    let client = Client::connect(&containerd.socket());
+    containerd.use_bridge(&Bridge { ranges, mtu: 1500, masquerades: true }).unwrap();
+    let client = Client::connect(&containerd.socket()).restricting_sources();
     let stop = CancellationToken::new();
     #[allow(clippy::disallowed_methods, reason = "the test owns both tasks")]
     let running = {
@@ -160,6 +169,20 @@ async fn start(directory: &Path) -> (Client, tokio::task::JoinHandle<()>, Cancel
     };
     containerd.ready(&client).await.unwrap();
     (client, running, stop)
+}
+
+/// Sends a datagram out of the only pod, in a way that needs no capability.
+fn send_from(directory: &Path, source: &str) -> Result<(), ErrorKind> {
+    let mut namespaces = std::fs::read_dir(directory.join("state/io.containerd.grpc.v1.cri/netns")).unwrap();
+    let namespace = File::open(namespaces.next().unwrap().unwrap().path()).unwrap();
+    let send = || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+        let socket = rustix::net::socket(AddressFamily::INET6, SocketType::DGRAM, None).unwrap();
+        sockopt::set_ip_freebind(&socket, true).unwrap();
+        rustix::net::bind(&socket, &SocketAddr::new(source.parse().unwrap(), 0)).unwrap();
+        UdpSocket::from(socket).send_to(b"?", "[fd99::1]:9").map(drop).map_err(|error| error.kind())
+    };
+    std::thread::scope(|scope| scope.spawn(send).join().unwrap())
 }
 
 async fn listed(client: &Client) -> Option<node_cri::Image> {

@@ -19,6 +19,9 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     let from_pod = chain(policies, |policy| &policy.egress, "saddr", "daddr");
     let to_pod = chain(policies, |policy| &policy.ingress, "daddr", "saddr");
     let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 meta pkttype { broadcast, multicast } drop" };
+    // A pod without an IPv6 address has no rule against forged sources. Its only other route is that for multicast.
+    let has_ipv6 = policies.iter().flat_map(|policy| policy.pods.values().flatten()).any(IpAddr::is_ipv6);
+    let forged = if has_ipv6 { "" } else { "iifname raftsman0 ip6 daddr ff00::/8 drop" };
     let always = "ct state established,related accept
         icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
         iifname raftsman0 ip6 saddr fe80::/10 drop
@@ -30,6 +33,7 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     chain forward {{
         type filter hook forward priority -10;
         {always}
+        {forged}
         {to_all}
         jump from-pod
         jump to-pod
@@ -37,6 +41,7 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     chain input {{
         type filter hook input priority -10;
         {always}
+        {forged}
         ip daddr {LOCAL_V4} th dport 53 accept
         ip6 daddr {LOCAL_V6} th dport 53 accept
         jump from-pod

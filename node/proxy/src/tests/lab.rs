@@ -134,8 +134,8 @@ impl Lab {
     }
 
     /// The names of the hosts that respond to a datagram for a broadcast or multicast address.
-    pub(super) fn responders(&self, from: &str, to: &str) -> Vec<String> {
-        let socket = self.on(from, || UdpSocket::bind("0.0.0.0:0").unwrap());
+    pub(super) fn responders(&self, from: &str, source: &str, to: &str) -> Vec<String> {
+        let socket = self.on(from, || UdpSocket::bind((source, 0)).unwrap());
         socket.set_broadcast(true).and(socket.set_read_timeout(Some(BRIEF))).unwrap();
         socket.send_to(b"?", to).unwrap();
         let mut buffer = [0; 64];

@@ -43,11 +43,24 @@ fn broadcasts_do_not_reach_isolated_pods() {
     // The other sockets are IPv6 sockets, which get no IPv4 multicast packets.
     lab.serve("a", "0.0.0.0:8082");
     let addresses = ["10.42.0.255:8082", "255.255.255.255:8082", "224.0.0.1:8082"];
-    let reaches_a = |address: &str| lab.responders("b", address).contains(&"a".to_owned());
+    let reaches_a = |address: &str| lab.responders("b", "0.0.0.0", address).contains(&"a".to_owned());
     for address in addresses {
         until(|| reaches_a(address).then_some(()).ok_or(address));
     }
     let policy = json!({"pods": {"node": ["10.42.0.2"]}, "ingress": []});
     lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
     assert_eq!(addresses.map(reaches_a), [false; 3]);
+}
+
+#[test]
+fn an_isolated_pod_without_an_ipv6_address_cannot_send_multicast_from_a_forged_one() {
+    let Some(lab) = Lab::new("forged") else { return };
+    // The policy does not know this address.
+    let reaches = |host: &str| lab.responders("b", "fd42::3", "[ff02::1]:8080").contains(&host.to_owned());
+    for host in ["a", "node"] {
+        until(|| reaches(host).then_some(()).ok_or(host));
+    }
+    let policy = json!({"pods": {"node": ["10.42.0.3"]}, "egress": []});
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    assert_eq!(["a", "node"].map(reaches), [false; 2]);
 }
