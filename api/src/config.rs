@@ -25,8 +25,8 @@ pub struct Config {
     pub service_account_audiences: Vec<String>,
     /// Key that signs service account tokens: PKCS#8, ECDSA P-256 or RSA.
     pub service_account_signing_key_pem: Vec<u8>,
-    /// Range of the cluster IPs of services.
-    pub service_cidr: ipnet::IpNet,
+    /// Ranges of the cluster IPs of services.
+    pub service_cidr: crate::registry::alloc::Networks,
     /// Range of the node ports of services.
     pub node_port_range: RangeInclusive<u16>,
     /// Client certificate for requests to kubelets, such as for logs.

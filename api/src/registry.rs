@@ -46,8 +46,8 @@ pub use update::Part;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Range of the cluster addresses of services.
-    pub service_cidr: ipnet::IpNet,
+    /// Ranges of the cluster addresses of services.
+    pub service_cidr: alloc::Networks,
     /// Range of the node ports of services.
     pub node_ports: std::ops::RangeInclusive<u16>,
 }

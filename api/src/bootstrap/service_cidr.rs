@@ -1,4 +1,4 @@
-//! Creates the ServiceCIDR `kubernetes` with the address range in the server's settings.
+//! Creates the ServiceCIDR `kubernetes` with the address ranges in the server's settings.
 
 use super::Bootstrap;
 use crate::registry::{Cx, Part};
@@ -10,10 +10,14 @@ const NAME: &str = "kubernetes";
 
 pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
     let kind = bootstrap.kind("networking.k8s.io", "servicecidrs")?;
-    let cidrs = json!([bootstrap.registry.addresses().cidr().to_string()]);
-    if bootstrap.find(kind, "", NAME).await?.is_none() {
-        let range = json!({"metadata": {"name": NAME}, "spec": {"cidrs": cidrs}});
-        bootstrap.create(kind, range).await?;
+    let cidrs: Value = bootstrap.registry.addresses().cidrs().map(|cidr| cidr.to_string()).collect();
+    match bootstrap.find(kind, "", NAME).await? {
+        None => bootstrap.create(kind, json!({"metadata": {"name": NAME}, "spec": {"cidrs": cidrs}})).await?,
+        Some(found) if extended(&found, &cidrs).is_some() => {
+            let change = |current: &Value| Ok(extended(current, &cidrs).unwrap_or_else(|| current.clone()));
+            bootstrap.registry.update(kind, &bootstrap.cx(""), NAME, Part::Main, change).await?;
+        }
+        Some(_) => {}
     }
     let cx = Cx { subresource: Some("status"), ..bootstrap.cx("") };
     let now = time::format_seconds(cx.now);
@@ -22,6 +26,14 @@ pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
         Err(status) if status.reason != reason::NOT_FOUND => Err(status),
         _ => Ok(()),
     }
+}
+
+/// The object with both ranges, if the cluster has got a second IP family since it was created.
+fn extended(object: &Value, cidrs: &Value) -> Option<Value> {
+    let lacks_second = cidrs.get(1).is_some() && object["spec"]["cidrs"] == json!([cidrs[0]]);
+    let mut object = lacks_second.then(|| object.clone())?;
+    value::set(&mut object, &["spec", "cidrs"], cidrs.clone());
+    Some(object)
 }
 
 /// The object with the condition `Ready`. Returns `None` if it has one, is being deleted, or has other ranges than this

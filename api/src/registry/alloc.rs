@@ -8,12 +8,14 @@
 
 mod addresses;
 mod claims;
+mod networks;
 mod ports;
 mod range;
 pub mod repair;
 
 pub use addresses::{AddressError, Addresses};
 pub use claims::Held;
+pub use networks::{Networks, NetworksError};
 pub use ports::{NodePorts, PortError};
 
 /// The group under which allocated node ports are stored. It is not served.

@@ -25,6 +25,7 @@ use crate::config::{Config, Settings};
 use crate::server::{DEFAULT_LOG_FILTER, nodes, systemd};
 use crate::{backup, check, files, open_files, runtimes};
 use anyhow::{Context, Result, bail, ensure};
+use api::registry::alloc::Networks;
 use api_machinery::machines::AGENT_LABEL;
 use certificates::Certificates;
 use daemon::{OnError, Supervisor, TaskKind, logs, signals};
@@ -121,9 +122,9 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     Ok(())
 }
 
-async fn service_network(client: &Client) -> Result<ipnet::IpNet> {
+async fn service_network(client: &Client) -> Result<Networks> {
     let found = Api::<ServiceCIDR>::all(client.clone()).get("kubernetes").await?;
-    Ok(found.spec.and_then(|spec| spec.cidrs?.into_iter().next()).context("the ServiceCIDR is empty")?.parse()?)
+    Ok(found.spec.and_then(|spec| spec.cidrs).context("the ServiceCIDR is empty")?.join(",").parse()?)
 }
 
 /// Repeats an attempt until it succeeds. An agent may start long before its servers.

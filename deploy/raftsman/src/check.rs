@@ -126,7 +126,8 @@ pub(crate) fn port(flag: &str, address: SocketAddr) -> Finding {
 /// Pods and Services would hide machines that have the same addresses.
 async fn networks(config: &Config) -> Finding {
     let outcome = host::interfaces().await.map_err(|error| error.to_string()).and_then(|interfaces| {
-        let own: Vec<IpNet> = config.pod_pools.iter().map(|pool| pool.network()).chain([config.service_cidr]).collect();
+        let own: Vec<IpNet> =
+            config.pod_pools.iter().map(|pool| pool.network()).chain(config.service_cidr.iter()).collect();
         let foreign = interfaces.iter().filter(|interface| !interface.name.starts_with("raftsman"));
         let overlaps = |network: &&IpNet| own.iter().any(|own| own.contains(*network) || network.contains(own));
         match foreign.flat_map(|interface| &interface.addresses).find(overlaps) {

@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod dual_stack;
 mod etcd;
 mod pods;
 mod settings;
@@ -12,6 +13,7 @@ pub(crate) use pods::PodNetwork;
 pub(crate) use settings::Settings;
 
 use anyhow::{Context, Result, bail};
+use api::registry::alloc::Networks;
 use audit::AuditSettings;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
@@ -72,7 +74,7 @@ pub(crate) struct Config {
     pub(crate) join_port: u16,
     pub(crate) etcd: Option<EtcdSettings>,
     pub(crate) max_cluster_version: u8,
-    pub(crate) service_cidr: ipnet::IpNet,
+    pub(crate) service_cidr: Networks,
     pub(crate) node_ports: RangeInclusive<u16>,
     pub(crate) priority_and_fairness: bool,
     pub(crate) runtime_config: api::runtime_config::RuntimeConfig,
@@ -122,7 +124,7 @@ pub(crate) struct NodeConfig {
     /// Socket of a container runtime that this server does not manage.
     pub(crate) runtime_socket: Option<PathBuf>,
     /// `None` if the cluster chooses it.
-    pub(crate) pod_cidr: Option<ipnet::IpNet>,
+    pub(crate) pod_cidr: Option<Networks>,
     pub(crate) pod_network: PodNetwork,
     pub(crate) mirrors: Vec<node::Mirror>,
     pub(crate) port: u16,
@@ -158,7 +160,7 @@ impl Settings {
         if !initial_cluster.is_empty() && !initial_cluster.iter().any(|(member, _)| *member == name) {
             bail!("--initial-cluster does not name this server, {name:?}");
         }
-        Ok(Config {
+        let config = Config {
             backups: BackupConfig {
                 dir: self.backup_dir.unwrap_or_else(|| data_dir.join("backups")),
                 interval: match &self.backup_interval {
@@ -225,7 +227,9 @@ impl Settings {
                 hollow_nodes: self.hollow_nodes.unwrap_or(0),
             },
             log_format: parse_format(self.log_format.as_deref())?,
-        })
+        };
+        dual_stack::check(&config)?;
+        Ok(config)
     }
 }
 

@@ -48,7 +48,7 @@ struct Response {
     files: BTreeMap<String, String>,
     /// All members of the store: NAME=PEER_URL,...
     initial_cluster: String,
-    service_cidr: ipnet::IpNet,
+    service_cidr: api::registry::alloc::Networks,
     service_node_port_range: String,
     #[serde(default)]
     cluster_cidr: Vec<ipnet::IpNet>,

@@ -77,7 +77,7 @@ async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) 
         slices: factory.informer(supervisor),
         settings: Informer::start(Api::namespaced(client, namespace), named(name), supervisor),
     };
-    let address = host::local_address(config.service_cidr.addr());
+    let address = host::local_address(config.service_cidr.first_address());
     let listen = SocketAddr::new(address, DNS_PORT);
     let dns = node_dns::Options { listen, domain: CLUSTER_DOMAIN.to_owned(), resolv_conf: "/etc/resolv.conf".into() };
     node_dns::start(informers, dns, supervisor).await.with_context(|| format!("cannot serve DNS at {listen}"))?;
@@ -93,7 +93,7 @@ fn proxy_options(config: &Config) -> node_proxy::Options {
         node_name: config.node.name.clone(),
         // Node ports are meant for other machines, also if the API server is not.
         node_addresses: host::primary_address().filter(|_| is_hidden).into_iter().chain([own]).collect(),
-        pod_cidrs: Vec::from_iter(config.node.pod_cidr),
+        pod_cidrs: config.node.pod_cidr.iter().flat_map(|ranges| ranges.iter()).collect(),
         has_foreign_cni: config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some(),
         reserved_ports: reserved_ports(config),
         local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),

@@ -1,9 +1,10 @@
 //! Cluster addresses of services.
 //!
-//! They come from the range in the server's settings. If it is full, or a client requests an address outside of it, the
+//! They come from the server's range for their IP family. If it is full, or a client requests an address outside of it, the
 //! ranges of further ServiceCIDR objects are used once their condition `Ready` is true.
 
 use super::claims::{Claims, Held, MANAGED_BY};
+use super::networks::Networks;
 use super::range::Range;
 use crate::registry::strategy::Claim;
 use api_machinery::value;
@@ -21,7 +22,7 @@ const FURTHER_RANGES_MAX: usize = 64;
 /// Allocates cluster addresses.
 #[derive(Clone, Debug)]
 pub struct Addresses {
-    base: Range,
+    networks: Networks,
     claims: Claims,
     /// ServiceCIDR objects.
     ranges: ResourceStore,
@@ -45,24 +46,24 @@ pub enum AddressError {
 }
 
 impl Addresses {
-    pub(crate) fn new(storage: &Storage, cidr: IpNet) -> Self {
+    pub(crate) fn new(storage: &Storage, networks: Networks) -> Self {
         let resource = Resource::new("networking.k8s.io", "v1", "ipaddresses", "IPAddress", false);
         let ranges = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
         Self {
-            base: Range::new(cidr),
+            networks,
             claims: Claims::new(storage, resource, "IPAddress", labels),
             ranges: storage.resource(ranges.uncached()),
         }
     }
 
-    /// The range in the settings.
-    pub fn cidr(&self) -> IpNet {
-        self.base.cidr()
+    /// The ranges in the settings.
+    pub fn cidrs(&self) -> impl Iterator<Item = IpNet> {
+        self.networks.iter().map(|network| network.trunc())
     }
 
     /// The first address: that of the `kubernetes` service.
     pub fn first(&self) -> IpAddr {
-        self.base.at(1)
+        self.networks.first_address()
     }
 
     /// Claims one address for a service (`namespace/name`). A dry run stores nothing, but fails too if the address is
@@ -76,8 +77,9 @@ impl Addresses {
         owner: &str,
         dry_run: bool,
     ) -> Result<Option<Box<dyn Claim>>, AddressError> {
-        let is_known = self.base.is_usable(address)
-            || self.further_ranges().await?.into_iter().any(|range| range.is_usable(address));
+        let base = self.base(address.is_ipv6());
+        let is_known = Range::new(base).is_usable(address)
+            || self.further_ranges(base).await?.into_iter().any(|range| range.is_usable(address));
         if !is_known {
             return Err(AddressError::OutOfRange);
         }
@@ -100,20 +102,22 @@ impl Addresses {
         }
     }
 
-    /// Claims any free address.
+    /// Claims any free address of this family, or of the only one that the cluster has.
     ///
     /// # Errors
     /// See [`AddressError`].
     pub async fn claim_any(
         &self,
+        is_ipv6: bool,
         owner: &str,
         dry_run: bool,
     ) -> Result<(IpAddr, Option<Box<dyn Claim>>), AddressError> {
-        match self.claim_any_of(self.base, owner, dry_run).await {
+        let base = self.base(is_ipv6);
+        match self.claim_any_of(Range::new(base), owner, dry_run).await {
             Err(AddressError::Full) => {}
             outcome => return outcome,
         }
-        for range in self.further_ranges().await? {
+        for range in self.further_ranges(base).await? {
             match self.claim_any_of(range, owner, dry_run).await {
                 Err(AddressError::Full) => {}
                 outcome => return outcome,
@@ -151,8 +155,14 @@ impl Addresses {
         Err(AddressError::Full)
     }
 
-    /// The ranges of ready ServiceCIDR objects that have the IP family of the settings.
-    async fn further_ranges(&self) -> Result<Vec<Range>, StorageError> {
+    /// The range of this family in the settings, or the only one.
+    fn base(&self, is_ipv6: bool) -> IpNet {
+        self.cidrs().find(|cidr| cidr.addr().is_ipv6() == is_ipv6).unwrap_or_else(|| self.networks.first().trunc())
+    }
+
+    /// The ranges of ready ServiceCIDR objects that have the IP family of `base`.
+    async fn further_ranges(&self, base: IpNet) -> Result<Vec<Range>, StorageError> {
+        let is_further = |cidr: &IpNet| cidr.trunc() != base && cidr.addr().is_ipv4() == base.addr().is_ipv4();
         let mut ranges = Vec::new();
         for stored in self.ranges.list(ListOptions::default()).await?.items {
             let object = stored.decode()?;
@@ -161,17 +171,12 @@ impl Addresses {
             }
             let cidrs = value::items_at(&object, &["spec", "cidrs"]).iter().filter_map(Value::as_str);
             let parsed = cidrs.filter_map(|cidr| cidr.parse::<IpNet>().ok());
-            ranges.extend(parsed.filter(|cidr| self.is_further(*cidr)).map(Range::new));
+            ranges.extend(parsed.filter(is_further).map(Range::new));
             if ranges.len() >= FURTHER_RANGES_MAX {
                 break;
             }
         }
         Ok(ranges)
-    }
-
-    fn is_further(&self, cidr: IpNet) -> bool {
-        let base = self.base.cidr();
-        cidr.trunc() != base && cidr.addr().is_ipv4() == base.addr().is_ipv4()
     }
 
     /// Releases an address of a service once the write that no longer needs it has succeeded.

@@ -18,10 +18,6 @@ impl Range {
         Self(cidr.trunc())
     }
 
-    pub(super) fn cidr(self) -> IpNet {
-        self.0
-    }
-
     /// Number of addresses without the network and broadcast addresses.
     fn size(self) -> u128 {
         let all = 1u128 << u32::from(self.0.max_prefix_len() - self.0.prefix_len()).min(HOST_BITS_MAX);

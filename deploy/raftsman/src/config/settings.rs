@@ -2,6 +2,7 @@
 
 use super::{Component, DATA_DIR, PEER_PORT, PodNetwork};
 use anyhow::{Context, Result};
+use api::registry::alloc::Networks;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
@@ -65,9 +66,9 @@ pub(crate) struct Settings {
     /// Key of that certificate
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd_keyfile: Option<PathBuf>,
-    /// Network for the cluster addresses of services [default: 10.96.0.0/16]
+    /// Networks for the cluster addresses of services, at most one per address family, comma-separated [default: 10.96.0.0/16]
     #[arg(long)]
-    pub(crate) service_cidr: Option<ipnet::IpNet>,
+    pub(crate) service_cidr: Option<Networks>,
     /// Range for the node ports of services [default: 30000-32767]
     #[arg(long)]
     pub(crate) service_node_port_range: Option<String>,
@@ -174,9 +175,9 @@ pub(crate) struct Settings {
     /// Socket of the container runtime (CRI v1) [default: a containerd that this server starts]
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<String>,
-    /// Network for the addresses of this node's pods [default: a part of --cluster-cidr]
+    /// Networks for the addresses of this node's pods, comma-separated [default: parts of --cluster-cidr]
     #[arg(long)]
-    pub(crate) pod_cidr: Option<ipnet::IpNet>,
+    pub(crate) pod_cidr: Option<Networks>,
     /// Networks for the addresses of all pods, at most one per address family [default: 10.42.0.0/16]
     #[arg(long, value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]

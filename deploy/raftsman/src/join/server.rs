@@ -59,7 +59,7 @@ struct Settings {
     bind_address: IpAddr,
     join_address: SocketAddr,
     peer_urls: Vec<String>,
-    service_cidr: ipnet::IpNet,
+    service_cidr: api::registry::alloc::Networks,
     service_node_port_range: String,
     virtual_address: Option<std::net::Ipv4Addr>,
     pod_pools: Vec<controllers::node_ipam::Pool>,

@@ -51,7 +51,7 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, settings: given }: Arguments)
     // The server finds the copy of that file among its keys.
     let settings = Settings { data_dir: Some(data_dir.clone()), encryption_provider_config: None, ..settings };
     let config = settings.resolve()?;
-    cluster.check_service_cidr(config.service_cidr)?;
+    cluster.check_service_cidr(config.service_cidr.first())?;
 
     let pki = keys.adopt(&staging.path().join("pki"))?;
     if let Some(text) = encryption_file {

@@ -72,8 +72,7 @@ impl Certificates {
         let mut names = config.tls_sans.clone();
         names.extend([config.bind_address, config.advertise_address].map(|address| address.to_string()));
         names.extend(config.virtual_address.map(|address| address.to_string()));
-        // The `kubernetes` service has the first address of its network.
-        names.extend(config.service_cidr.hosts().next().map(|address| address.to_string()));
+        names.push(config.service_cidr.first_address().to_string());
         names.push(config.node.name.clone());
         pki.renew_due()?;
         pki.ensure_server(&config.name, &names)?;

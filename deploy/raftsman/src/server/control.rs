@@ -39,7 +39,7 @@ pub(super) async fn start(
         sign_token: Arc::new(move |claims| key.sign(claims).map_err(|error| error.to_string())),
         sign_certificate: Arc::new(move |order| sign(&authority, order).map_err(|error| format!("{error:#}"))),
         pod_pools: config.pod_pools.clone(),
-        service_ranges: vec![config.service_cidr],
+        service_ranges: config.service_cidr.iter().collect(),
         node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
     });
     let handle = api.clone();

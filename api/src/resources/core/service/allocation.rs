@@ -1,6 +1,6 @@
-//! Allocates the cluster IP and node ports of services.
+//! Allocates the cluster IPs and node ports of services.
 
-use super::families::default_families;
+use super::families::{IPV4, IPV6, default_families};
 use super::{INFO, is_headless, needs_cluster_ip, needs_health_check, needs_node_ports, update};
 use crate::registry::Registry;
 use crate::registry::alloc::{AddressError, PortError};
@@ -89,12 +89,14 @@ struct Write<'a> {
 
 impl Write<'_> {
     async fn run(&mut self, spec: &mut Value, old: &Value) -> Result<(), Status> {
-        let primary = if self.registry.addresses().cidr().addr().is_ipv6() { "IPv6" } else { "IPv4" };
-        let errors = default_families(spec, primary);
+        let cidrs = self.registry.addresses().cidrs();
+        let configured: Vec<&str> = cidrs.map(|cidr| if cidr.addr().is_ipv6() { IPV6 } else { IPV4 }).collect();
+        let errors = default_families(spec, old, &configured);
         if !errors.is_empty() {
             return Err(self.invalid(errors));
         }
-        self.claim_address(spec, old).await?;
+        self.claim_given_addresses(spec, old).await?;
+        self.claim_missing_addresses(spec, old, configured.len()).await?;
         let owned: BTreeSet<u16> = node_ports_of(old).collect();
         self.claim_node_ports(spec, &owned).await?;
         self.claim_health_port(spec, &owned).await?;
@@ -105,30 +107,20 @@ impl Write<'_> {
         Ok(())
     }
 
-    async fn claim_address(&mut self, spec: &mut Value, old: &Value) -> Result<(), Status> {
+    /// Claims the addresses that the client has added, and releases those that it has removed.
+    async fn claim_given_addresses(&mut self, spec: &Value, old: &Value) -> Result<(), Status> {
         let addresses = self.registry.addresses();
         let stored: Vec<IpAddr> = addresses_of(old).collect();
-        if !needs_cluster_ip(spec) {
-            for address in stored {
-                self.claims.push(addresses.release_after(address, &self.own));
-            }
+        let kept = if needs_cluster_ip(spec) { list(spec, "clusterIPs").len() } else { 0 };
+        for address in stored.iter().skip(kept) {
+            self.claims.push(addresses.release_after(*address, &self.own));
+        }
+        if !needs_cluster_ip(spec) || is_headless(spec) {
             return Ok(());
         }
-        // Do not allocate for a service that validation will reject.
-        if is_headless(spec) || !stored.is_empty() {
-            return Ok(());
-        }
-        if text(spec, "clusterIP").is_empty() && list(spec, "clusterIPs").is_empty() {
-            let (address, claim) = match addresses.claim_any(&self.own, self.cx.dry_run).await {
-                Ok(claimed) => claimed,
-                Err(error) => return Err(Status::internal_error(format!("failed to allocate a serviceIP: {error}"))),
-            };
-            self.claims.extend(claim);
-            set(spec, "clusterIP", address.to_string());
-            set(spec, "clusterIPs", json!([address.to_string()]));
-            return Ok(());
-        }
-        let wanted: Vec<IpAddr> = addresses_of(spec).take(ADDRESSES_MAX).collect();
+        // Validation rejects a change of the stored addresses.
+        let added = addresses_of(spec).take(ADDRESSES_MAX).skip(stored.len());
+        let wanted: Vec<IpAddr> = added.filter(|address| !stored.contains(address)).collect();
         for address in wanted {
             match addresses.claim(address, &self.own, self.cx.dry_run).await {
                 Ok(claim) => self.claims.extend(claim),
@@ -139,6 +131,31 @@ impl Write<'_> {
                     return Err(self.invalid(Error::invalid(&path, spec["clusterIPs"].clone(), text).into()));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Allocates an address for each family that has none.
+    async fn claim_missing_addresses(
+        &mut self,
+        spec: &mut Value,
+        old: &Value,
+        families_max: usize,
+    ) -> Result<(), Status> {
+        if !needs_cluster_ip(spec) || is_headless(spec) || is_headless(old) {
+            return Ok(());
+        }
+        for index in list(spec, "clusterIPs").len()..list(spec, "ipFamilies").len().min(families_max) {
+            let is_ipv6 = spec["ipFamilies"][index] == IPV6;
+            let (address, claim) = match self.registry.addresses().claim_any(is_ipv6, &self.own, self.cx.dry_run).await
+            {
+                Ok(claimed) => claimed,
+                Err(error) => return Err(Status::internal_error(format!("failed to allocate a serviceIP: {error}"))),
+            };
+            self.claims.extend(claim);
+            let all = [list(spec, "clusterIPs"), &[json!(address.to_string())]].concat();
+            set(spec, "clusterIP", all[0].clone());
+            set(spec, "clusterIPs", all);
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ fn service_defaults_are_those_of_kube_apiserver() {
 fn ip_families_are_those_of_the_cluster_unless_a_headless_service_has_no_selector() {
     let families = |spec: Value, primary: &str| {
         let mut spec = created(&Service, service(spec))["spec"].clone();
-        let errors = messages(super::families::default_families(&mut spec, primary));
+        let errors = messages(super::families::default_families(&mut spec, &Value::Null, &[primary]));
         (spec["ipFamilies"].clone(), spec["ipFamilyPolicy"].clone(), errors)
     };
     let single = json!("SingleStack");

@@ -176,7 +176,7 @@ fn validate_affinity(spec: &Value, path: &Path, errors: &mut ErrorList) {
 }
 
 /// Validates that `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent.
-fn validate_addresses(spec: &Value, path: &Path, errors: &mut ErrorList) {
+pub(super) fn validate_addresses(spec: &Value, path: &Path, errors: &mut ErrorList) {
     if text(spec, "type") == "ExternalName" {
         return;
     }
@@ -332,7 +332,8 @@ fn validate_set_once(new: &Value, old: &Value, key: &'static str, one: &str, pat
     if let (Some(value), Some(stored)) = (values.first(), stored.first())
         && value != stored
     {
-        errors.push(Error::invalid(&key_path.index(0), all(), SET_ONCE));
+        // kube-apiserver shows the addresses also in the error about the families.
+        errors.push(Error::invalid(&key_path.index(0), new["clusterIPs"].clone(), SET_ONCE));
     }
     if values.len() < stored.len() {
         if values.is_empty() {

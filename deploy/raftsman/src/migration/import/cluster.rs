@@ -6,6 +6,7 @@
 use crate::config::{self, Component, Settings};
 use crate::pki::{self, API_SERVICE_IP, Facts};
 use anyhow::{Context, Result, anyhow, ensure};
+use api::registry::alloc::Networks;
 use api_machinery::codec::{self, Format};
 use api_machinery::{meta, value};
 use controllers::node_ipam;
@@ -115,11 +116,13 @@ impl Cluster {
         let [api, manager] = self.flags(node)?;
         api.check_one_etcd()?;
         let mut warnings = api.warnings(&given)?;
-        let stored_cidr = self.get(SERVICE_CIDR)["spec"]["cidrs"][0].as_str().and_then(|cidr| cidr.parse().ok());
-        let service_cidr = stored_cidr.or(api.list::<IpNet>("service-cluster-ip-range")?.first().copied());
+        let stored = value::items_at(self.get(SERVICE_CIDR), &["spec", "cidrs"]).iter();
+        let stored: Vec<IpNet> = stored.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect();
+        let service_cidr = Networks::new(&stored).or(Networks::new(&api.list("service-cluster-ip-range")?)).ok();
         // kubeadm puts the address of the machine after that of the Service.
         let is_own = |ip: &IpAddr| {
-            let is_service = ip.to_string() == API_SERVICE_IP || service_cidr.is_some_and(|cidr| cidr.contains(ip));
+            let is_service =
+                ip.to_string() == API_SERVICE_IP || service_cidr.is_some_and(|cidr| cidr.first().contains(ip));
             !(is_service || ip.is_loopback() || ip.is_unspecified())
         };
         let named = names.iter().filter_map(|name| name.parse().ok()).find(is_own);

@@ -1,3 +1,5 @@
+mod dual_stack;
+
 use crate::auth::UserInfo;
 use crate::auth::authz::Authorizer;
 use crate::auth::user::MASTERS;
@@ -38,7 +40,10 @@ impl Services {
 
     /// Creates a registry in the state before the first start of a server.
     fn empty(range: &str) -> Self {
-        let store = Arc::new(MemoryStore::new());
+        Self::on(Arc::new(MemoryStore::new()), range)
+    }
+
+    fn on(store: Arc<MemoryStore>, range: &str) -> Self {
         let storage = Storage::new(Arc::clone(&store) as _, ContinueKey::new(b"test"));
         let settings = Settings { service_cidr: range.parse().expect("a range"), node_ports: 30_000..=30_001 };
         let table = crate::resources::TABLE;
