@@ -50,9 +50,10 @@ pub fn plan(
         left = others;
         fill(service, &family, &ports, endpoints, same, &mut plan);
     }
-    // Slices for ports that no pod serves any more are reused before new ones are created.
+    // Slices for ports that no pod serves any more are reused before new ones are created. Their family is immutable.
     for spare in left {
-        match plan.create.pop() {
+        let position = plan.create.iter().rposition(|new| new.address_type == spare.address_type);
+        match position.map(|position| plan.create.remove(position)) {
             Some(new) => plan.update.push(EndpointSlice { metadata: spare.metadata.clone(), ..new }),
             None => plan.delete.push(name(&spare.metadata).to_owned()),
         }
@@ -107,9 +108,9 @@ fn wanted(
             wanted.entry((family.clone(), ports)).or_default().push(endpoint);
         }
     }
-    if wanted.is_empty() {
-        // A Service without pods has an empty slice, which shows watchers that the Service was processed.
-        for family in families {
+    // A family without pods has an empty slice, which shows watchers that the Service was processed.
+    for family in families {
+        if !wanted.keys().any(|(other, _)| *other == family) {
             wanted.insert((family, Vec::new()), Vec::new());
         }
     }

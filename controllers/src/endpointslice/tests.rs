@@ -128,3 +128,29 @@ fn a_pod_with_the_services_name_as_subdomain_keeps_its_hostname() {
     let plan = plan::plan(&service(), &[Arc::new(named)], &[], |_| None);
     assert_eq!(plan.create[0].endpoints.as_ref().unwrap()[0].hostname, None);
 }
+
+// proves: NW-08
+#[test]
+fn each_family_has_its_own_slices() {
+    let mut dual = service();
+    dual.spec.as_mut().unwrap().ip_families = Some(vec!["IPv4".to_owned(), "IPv6".to_owned()]);
+    let empty = existing(&plan::plan(&dual, &[], &[], |_| None));
+    let mut both = pod(0, true).as_ref().clone();
+    both.status.as_mut().unwrap().pod_ips =
+        serde_json::from_value(json!([{"ip": "10.0.0.1"}, {"ip": "fd00::1"}])).unwrap();
+    let plan = plan::plan(&dual, &[Arc::new(both)], &empty, |_| None);
+    let show = |slice: &EndpointSlice| {
+        json!([slice.metadata.name, slice.address_type, json!(slice.endpoints)[0]["addresses"]])
+    };
+    let updated: Vec<_> = plan.update.iter().map(show).collect();
+    assert_eq!(updated, [json!(["web-0", "IPv4", ["10.0.0.1"]]), json!(["web-1", "IPv6", ["fd00::1"]])]);
+
+    let plan = plan::plan(&dual, &[pod(0, true)], &empty, |_| None);
+    assert_eq!(
+        (plan.create.len(), sizes(&plan.update), plan.delete.len()),
+        (0, vec![1], 0),
+        "IPv6 keeps its empty slice"
+    );
+    let plan = plan::plan(&service(), &[pod(0, true)], &empty[1..], |_| None);
+    assert_eq!((sizes(&plan.create), plan.update.len(), plan.delete), (vec![1], 0, vec!["web-1".to_owned()]));
+}
