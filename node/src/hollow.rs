@@ -48,6 +48,7 @@ pub async fn start_hollow(
         let options = Options {
             server: server_for(&name, node_ip),
             node_ip,
+            second_ip: None,
             node_name: name,
             server_port: 0,
             labels: [("type".to_owned(), "hollow".to_owned())].into(),

@@ -14,6 +14,8 @@ pub struct Options {
     pub node_name: String,
     /// Address at which other machines reach the node.
     pub node_ip: IpAddr,
+    /// Its address of the other IP family, for node ports and load balancers.
+    pub second_ip: Option<IpAddr>,
     /// Port of the agent's server; 0 if it has none.
     pub server_port: u16,
     /// Labels in addition to those that every node has.

@@ -146,22 +146,28 @@ impl Network {
         self.containerd.use_bridge(&bridge)?;
         if *checked_ranges != own.ranges {
             self.stop_pods_outside(&own.ranges).await.map_err(io::Error::other)?;
-            *checked_ranges = own.ranges;
+            checked_ranges.clone_from(&own.ranges);
         }
-        allow_forwarding().await?;
+        for range in &own.ranges {
+            allow_forwarding(if range.addr().is_ipv4() { "iptables" } else { "ip6tables" }).await?;
+        }
         match filtered {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => routed,
         }
     }
 
-    /// A node that was deleted and has registered again has a new range. Its pods are started again with new addresses.
+    /// A node that was deleted and has registered again has new ranges, or one more. Its pods are started again with new addresses.
     async fn stop_pods_outside(&self, ranges: &[IpNet]) -> Result<(), node_cri::Error> {
         for sandbox in self.runtime.list_pod_sandboxes(None).await?.into_iter().filter(|sandbox| sandbox.ready) {
             let status = self.runtime.pod_sandbox_status(&sandbox.id).await?;
             let mut addresses = status.ips.iter().filter_map(|address| address.parse::<IpAddr>().ok());
-            if addresses.any(|address| !ranges.iter().any(|range| range.contains(&address))) {
-                tracing::info!(pod = sandbox.name, "stopping a pod whose address is not in the range of this node");
+            let lacks_family = (1..ranges.len()).contains(&status.ips.len());
+            if lacks_family || addresses.any(|address| !ranges.iter().any(|range| range.contains(&address))) {
+                tracing::info!(
+                    pod = sandbox.name,
+                    "stopping a pod whose addresses do not match the ranges of this node"
+                );
                 self.runtime.stop_pod_sandbox(&sandbox.id).await?;
             }
         }
@@ -170,15 +176,15 @@ impl Network {
 }
 
 /// Accepts the packets of pods if iptables drops forwarded packets by default, as it does on machines with Docker.
-async fn allow_forwarding() -> io::Result<()> {
-    if find_program("iptables").is_none() {
+async fn allow_forwarding(program: &str) -> io::Result<()> {
+    if find_program(program).is_none() {
         return Ok(());
     }
-    let rules = programs::run("iptables", &["-w", "-S", "FORWARD"]).await?;
+    let rules = programs::run(program, &["-w", "-S", "FORWARD"]).await?;
     for direction in ["-i", "-o"] {
         let arguments = ["-w", "-A", "FORWARD", direction, BRIDGE, "-j", "ACCEPT"];
         if rules.contains("-P FORWARD DROP") && !rules.contains(&arguments[1..].join(" ")) {
-            programs::run("iptables", &arguments).await?;
+            programs::run(program, &arguments).await?;
         }
     }
     Ok(())

@@ -22,6 +22,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
     let options = Options {
         node_name: "n1".to_owned(),
         node_ip: "192.0.2.1".parse().unwrap(),
+        second_ip: None,
         server_port: 0,
         labels: Default::default(),
         capacity: HollowOptions::default().capacity,

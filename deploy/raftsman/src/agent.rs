@@ -102,6 +102,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     let peers = if is_raftsman {
         let machine = link.client(Identity::Machine);
         config.service_cidr = retry("read the network of Services", async || service_network(&machine).await).await;
+        crate::network::add_second_family(&mut config).await?;
         spawn(supervisor, "tunnels", tunnel::run(link, given_server, known_servers, listen));
         let volumes = [(config.node.name.clone(), Some(config.data_dir.join("node/storage")))];
         node::provisioner::start(machine.clone(), volumes.into(), supervisor);

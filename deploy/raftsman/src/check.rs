@@ -51,6 +51,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let mut settings = arguments.settings.or(file);
     if arguments.agent {
         settings.data_dir.get_or_insert_with(|| agent::DATA_DIR.into());
+        settings.advertise_address = settings.advertise_address.or(settings.node_ip.first().copied());
         settings.bind_address.get_or_insert(Ipv4Addr::UNSPECIFIED.into());
     }
     let config = settings.resolve()?;

@@ -118,6 +118,8 @@ pub(crate) struct BackupConfig {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeConfig {
     pub(crate) name: String,
+    /// The node's address in the other family than that of the advertised address.
+    pub(crate) second_ip: Option<IpAddr>,
     pub(crate) kubelet_config: Option<PathBuf>,
     /// True to run containers here if the machine can.
     pub(crate) is_wanted: bool,
@@ -217,6 +219,7 @@ impl Settings {
                     Some(name) => name,
                     None => default_node_name()?,
                 },
+                second_ip: dual_stack::second_ip(&self.node_ip, own)?,
                 kubelet_config: self.kubelet_config,
                 is_wanted: !self.no_node,
                 runtime_socket: self.container_runtime_endpoint.as_deref().map(parse_socket).transpose()?,

@@ -1,13 +1,13 @@
 //! Starts and removes the network services of a real node. They read from the API server with the identity of the machine.
 
 use crate::config::{Component, Config, PodNetwork};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use api_client::{Informer, InformerFactory, isolation};
 use daemon::Supervisor;
 use kube::api::WatchParams;
 use kube::{Api, Client};
 use node_proxy::{firewall, host};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 const CLUSTER_DOMAIN: &str = "cluster.local";
 const DNS_PORT: u16 = 53;
@@ -22,6 +22,30 @@ pub(crate) async fn start(client: Client, config: &Config, supervisor: &Supervis
         None
     });
     if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() }
+}
+
+/// Finds the second address of the node if Services have both IP families. A node without one has no node ports in that family.
+///
+/// # Errors
+/// The machine has no IPv6.
+pub(crate) async fn add_second_family(config: &mut Config) -> Result<()> {
+    if !config.service_cidr.is_dual_stack() {
+        return Ok(());
+    }
+    ensure!(
+        std::fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6").is_ok_and(|text| text.trim() == "0"),
+        "Services have both IP families, but IPv6 is disabled on this machine (net.ipv6.conf.default.disable_ipv6)"
+    );
+    config.node.second_ip = match (config.node.second_ip, config.advertise_address) {
+        (Some(given), _) => Some(given),
+        (None, IpAddr::V4(own)) if own.is_loopback() => Some(Ipv6Addr::LOCALHOST.into()),
+        (None, IpAddr::V6(own)) if own.is_loopback() => Some(Ipv4Addr::LOCALHOST.into()),
+        (None, own) => outside_address(own.is_ipv4()).await,
+    };
+    if config.node.second_ip.is_none() {
+        tracing::warn!("this node has no address of the second IP family for node ports; --node-ip sets one");
+    }
+    Ok(())
 }
 
 /// Removes the rules, addresses and routes of a stopped node, unless another node of this machine uses them.
@@ -66,7 +90,7 @@ async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) 
             service_cidrs: factory.informer(supervisor),
             nodes: Informer::start(Api::all(client.clone()), named(&config.node.name), supervisor),
         };
-        node_proxy::start(informers, proxy_options(config), supervisor);
+        node_proxy::start(informers, proxy_options(config).await, supervisor);
     }
     if !is_enabled(Component::Dns) {
         return Ok(None);
@@ -84,15 +108,27 @@ async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) 
     Ok(Some(address))
 }
 
-fn proxy_options(config: &Config) -> node_proxy::Options {
+/// The source of the default route. If its link has no such address, the kernel selects one that is useless for other machines.
+async fn outside_address(is_ipv6: bool) -> Option<IpAddr> {
+    let address = host::primary_address(is_ipv6)?;
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    let interfaces = node::pod_network::host::interfaces().await.ok()?;
+    let own = interfaces.iter().filter(|interface| interface.name.starts_with("raftsman"));
+    let is_own = own.flat_map(|interface| &interface.addresses).any(|network| network.addr() == address);
+    (!is_own && !is_link_local && !address.is_loopback()).then_some(address)
+}
+
+async fn proxy_options(config: &Config) -> node_proxy::Options {
     let ip = config.advertise_address;
     let is_hidden = ip.is_loopback() || ip.is_unspecified();
     let own = if ip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { ip };
+    // Node ports are meant for other machines, also if the API server is not.
+    let primary_v4 = host::primary_address(false).filter(|_| is_hidden);
+    let primary_v6 = if is_hidden && config.service_cidr.is_dual_stack() { outside_address(true).await } else { None };
     node_proxy::Options {
         mode: config.proxy_mode,
         node_name: config.node.name.clone(),
-        // Node ports are meant for other machines, also if the API server is not.
-        node_addresses: host::primary_address().filter(|_| is_hidden).into_iter().chain([own]).collect(),
+        node_addresses: [primary_v4, primary_v6, Some(own), config.node.second_ip].into_iter().flatten().collect(),
         pod_cidrs: config.node.pod_cidr.iter().flat_map(|ranges| ranges.iter()).collect(),
         has_foreign_cni: config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some(),
         reserved_ports: reserved_ports(config),

@@ -61,6 +61,38 @@ impl Endpoints {
                 ready.extend(slices::ready(&slice).map(|(ip, _)| SocketAddr::new(ip, port)));
             }
         }
+        // Otherwise a pod that cannot be reached would be tried twice.
+        if let Some([first, _]) = service.spec.as_ref()?.cluster_ips.as_deref() {
+            ready.retain(|endpoint| endpoint.is_ipv6() == first.contains(':'));
+        }
         Some(ready)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_client::{Informer, Key};
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_the_first_family_of_a_service_is_used() {
+        let informers = Informers {
+            ingresses: Informer::detached(),
+            classes: Informer::detached(),
+            services: Informer::detached(),
+            slices: Informer::detached(),
+            secrets: Informer::detached(),
+        };
+        let service = json!({"metadata": {"namespace": "n", "name": "web"},
+            "spec": {"clusterIPs": ["fd96::5", "10.96.0.5"], "ports": [{"port": 80}]}});
+        informers.services.apply(from_value(service).unwrap());
+        for (family, address) in [("IPv4", "10.42.0.2"), ("IPv6", "fd42::2")] {
+            let slice = json!({"metadata": {"namespace": "n", "name": family, "labels": {"kubernetes.io/service-name": "web"}},
+                "addressType": family, "ports": [{"port": 8080}], "endpoints": [{"addresses": [address]}]});
+            informers.slices.apply(from_value(slice).unwrap());
+        }
+        let target = Target { service: Key::new("n", "web"), port: from_value(json!({"number": 80})).unwrap() };
+        assert_eq!(Endpoints::new(informers).select(&target), ["[fd42::2]:8080".parse::<SocketAddr>().unwrap()]);
     }
 }

@@ -32,11 +32,12 @@ pub fn local_address(like: IpAddr) -> IpAddr {
     if like.is_ipv4() { LOCAL_V4.into() } else { LOCAL_V6.into() }
 }
 
-/// The source address of the machine's default route.
-pub fn primary_address() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+/// The source address of the machine's default route for one family.
+pub fn primary_address(is_ipv6: bool) -> Option<IpAddr> {
     // Selects a route to an address for documentation, and sends nothing.
-    socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
+    let target = if is_ipv6 { ([0x3fff_u16, 0, 0, 0, 0, 0, 0, 1], 9).into() } else { ([203_u8, 0, 113, 1], 9).into() };
+    let socket = UdpSocket::bind(node_sockets::any_address_for(target)).ok()?;
+    socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 

@@ -154,7 +154,7 @@ impl Heartbeat {
         if !is_due && !object::differs(current, &status) {
             return Ok(());
         }
-        let patch = Patch::Strategic(json!({ "status": status }));
+        let patch = Patch::Strategic(object::status_patch(current, &status));
         match self.nodes.patch_status(name, &PatchParams::default(), &patch).await {
             Ok(node) => {
                 self.record_transitions(&transitions(current, &status));

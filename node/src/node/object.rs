@@ -118,14 +118,14 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
         let before = transition(current, &condition["type"], &condition["status"]);
         condition["lastTransitionTime"] = json!(before.unwrap_or_else(|| seconds(now)));
     }
+    let ips = std::iter::once(options.node_ip).chain(options.second_ip);
+    let mut addresses: Vec<Value> = ips.map(|ip| json!({ "type": "InternalIP", "address": ip.to_string() })).collect();
+    addresses.push(json!({ "type": "Hostname", "address": options.node_name }));
     json!({
         "capacity": resources(&options.capacity),
         "allocatable": allocatable,
         "conditions": conditions,
-        "addresses": [
-            { "type": "InternalIP", "address": options.node_ip.to_string() },
-            { "type": "Hostname", "address": options.node_name },
-        ],
+        "addresses": addresses,
         "images": images(&health.images),
         "volumesInUse": health.volumes_in_use.as_ref().map_or_else(|| json!(in_use), |names| json!(names)),
         "daemonEndpoints": { "kubeletEndpoint": { "Port": options.server_port } },
@@ -168,6 +168,20 @@ pub fn differs(current: Option<&Node>, new: &Value) -> bool {
         let same = |old: &Value| ["type", "status", "reason", "message"].iter().all(|key| old[key] == wanted[key]);
         !status["conditions"].as_array().into_iter().flatten().any(same)
     })
+}
+
+/// The strategic merge patch that sets this status. Addresses are merged by their type, so a list with two of one type has to be
+/// replaced.
+pub fn status_patch(current: Option<&Node>, status: &Value) -> Value {
+    let stored = current.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
+    let had_two = stored.filter(|address| address.type_ == "InternalIP").count() > 1;
+    let mut patch = json!({ "status": status });
+    if let Some(addresses) = patch["status"]["addresses"].as_array_mut()
+        && (had_two || addresses.iter().filter(|address| address["type"] == "InternalIP").count() > 1)
+    {
+        addresses.push(json!({ "$patch": "replace" }));
+    }
+    patch
 }
 
 /// Lists the largest images first, each with some of its names.
@@ -225,11 +239,27 @@ mod tests {
         Options {
             node_name: "n1".into(),
             node_ip: "192.0.2.1".parse().unwrap(),
+            second_ip: None,
             server_port: 10250,
             server: None,
             labels: [("role".to_owned(), "x".to_owned())].into(),
             real: None,
             capacity: crate::HollowOptions::default().capacity,
+        }
+    }
+
+    #[test]
+    fn the_addresses_are_replaced_if_the_node_has_or_had_two() {
+        let [one, two] = [None, "2001:db8::1".parse().ok()].map(|second_ip| {
+            let options = Options { second_ip, ..options() };
+            status(&options, &Machine::default(), &Health::default(), None, Timestamp::UNIX_EPOCH)
+        });
+        assert_eq!(two["addresses"][1], json!({"type": "InternalIP", "address": "2001:db8::1"}));
+        for (old, new, is_replaced) in [(&one, &one, false), (&one, &two, true), (&two, &one, true)] {
+            let node: Node = serde_json::from_value(json!({"status": old})).unwrap();
+            let patch = status_patch(Some(&node), new);
+            let addresses = patch["status"]["addresses"].as_array().unwrap();
+            assert_eq!(addresses.contains(&json!({"$patch": "replace"})), is_replaced);
         }
     }
 

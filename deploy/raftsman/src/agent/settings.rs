@@ -27,6 +27,7 @@ const FLAGS: &[&str] = &[
     "kubelet-config",
     "kubelet-port",
     "log-format",
+    "node-ip",
     "node-name",
     "pod-network",
     "proxy-mode",
@@ -80,9 +81,7 @@ fn describe(flag: Arg) -> Arg {
             .help("The token that `raftsman token create` or `kubeadm token create` printed")
             .env("RAFTSMAN_TOKEN")
             .hide_env_values(true),
-        "advertise-address" => {
-            flag.help("Address of this node [default: the one that leads to the server]").visible_alias("node-ip")
-        }
+        "advertise-address" => flag.help("Address of this node [default: the one that leads to the server]"),
         "bind-address" => flag.help("Address on which the node agent is served [default: that of this node]"),
         name if FLAGS.contains(&name) => flag,
         _ => flag.hide(true),
@@ -93,7 +92,7 @@ impl Arguments {
     pub(super) fn read(self) -> Result<(Cluster, Settings)> {
         let read = |path: &Path| read_file(path).with_context(|| format!("configuration file {}", path.display()));
         let (target, file) = self.config.as_deref().map(read).transpose()?.unwrap_or_default();
-        let mut settings = self.settings.or(file);
+        let mut settings = with_node_ip(self.settings).or(with_node_ip(file));
         let unset = Table::try_from(Settings::default())?;
         for (name, value) in Table::try_from(&settings)? {
             ensure!(FLAGS.contains(&name.as_str()) || unset.get(&name) == Some(&value), "--{name} is only for servers");
@@ -138,6 +137,12 @@ impl Target {
         ensure!(token.is_none_or(is_bearer), "--token: not a token that `kubeadm token create` printed");
         Ok(Cluster::Kubeadm { server, token: token.map(str::to_owned), hashes })
     }
+}
+
+/// The first address of `--node-ip` is the advertised one, as for kubelet.
+fn with_node_ip(mut settings: Settings) -> Settings {
+    settings.advertise_address = settings.advertise_address.or(settings.node_ip.first().copied());
+    settings
 }
 
 fn read_file(path: &Path) -> Result<(Target, Settings)> {

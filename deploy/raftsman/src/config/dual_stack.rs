@@ -1,8 +1,21 @@
 //! Checks the settings of a cluster whose Services have addresses of both IP families.
 
 use super::{Component, Config, PodNetwork};
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use controllers::node_ipam;
+use std::net::IpAddr;
+
+/// The second address of `--node-ip`.
+pub(super) fn second_ip(given: &[IpAddr], advertised: IpAddr) -> Result<Option<IpAddr>> {
+    match *given {
+        [first, ..] if first != advertised => {
+            bail!("--node-ip: the first address must be the advertised one, {advertised}")
+        }
+        [] | [_] => Ok(None),
+        [first, second] if first.is_ipv4() != second.is_ipv4() && !second.is_unspecified() => Ok(Some(second)),
+        _ => bail!("--node-ip: expected one address, or one of each IP family"),
+    }
+}
 
 pub(super) fn check(config: &Config) -> Result<()> {
     if !config.service_cidr.is_dual_stack() {
@@ -40,6 +53,15 @@ mod tests {
     /// The error, or nothing.
     fn resolve(text: &str) -> String {
         toml::from_str::<Settings>(text).unwrap().resolve().err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_node_has_the_advertised_address_and_one_of_the_other_family() {
+        let error = |addresses: &str| resolve(&format!("bind-address = '192.0.2.1'\nnode-ip = [{addresses}]"));
+        assert_eq!(["'192.0.2.1'", "'192.0.2.1', '2001:db8::1'"].map(error), ["", ""]);
+        for addresses in ["'192.0.2.2'", "'192.0.2.1', '192.0.2.2'", "'192.0.2.1', '::'", "'192.0.2.1', '::1', '::2'"] {
+            assert!(error(addresses).starts_with("--node-ip: "), "{addresses}");
+        }
     }
 
     // proves: NW-08

@@ -166,6 +166,10 @@ pub(crate) struct Settings {
     /// This node's name [default: the host's name]
     #[arg(long)]
     pub(crate) node_name: Option<String>,
+    /// Addresses of this node, one per family: the advertised one, and a second one [default: that of the default route]
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) node_ip: Vec<IpAddr>,
     /// Run no containers here
     #[arg(long)]
     pub(crate) no_node: bool,
@@ -303,6 +307,7 @@ impl Settings {
             audit_log_format: self.audit_log_format.or(other.audit_log_format),
             audit_log_mode: self.audit_log_mode.or(other.audit_log_mode),
             node_name: self.node_name.or(other.node_name),
+            node_ip: if self.node_ip.is_empty() { other.node_ip } else { self.node_ip },
             kubelet_config: self.kubelet_config.or(other.kubelet_config),
             no_node: self.no_node || other.no_node,
             container_runtime_endpoint: self.container_runtime_endpoint.or(other.container_runtime_endpoint),

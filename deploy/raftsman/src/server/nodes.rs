@@ -44,6 +44,9 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: 
         };
     volumes::start(config, api, engine.is_some(), &hollow, supervisor)?;
     let Some(engine) = engine else { return Ok(()) };
+    let mut config = config.clone();
+    crate::network::add_second_family(&mut config).await?;
+    let config = &config;
     super::network::start_ingress(config, api, supervisor);
     let cluster_dns = crate::network::start(machine(api, &config.node.name), config, supervisor).await;
     let options =
@@ -128,6 +131,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
     Ok(Options {
         node_name: config.node.name.clone(),
         node_ip: config.advertise_address,
+        second_ip: config.node.second_ip,
         server_port: 0,
         labels: [(MODE_LABEL.to_owned(), mode.unwrap_or_default())].into(),
         capacity: Capacity::read(&config.data_dir)?,

@@ -37,6 +37,8 @@ pub(super) fn containerd(
     can_lower_oom: bool,
 ) -> String {
     let quoted = |path: PathBuf| Value::from(path.to_string_lossy()).to_string();
+    // With the bridge, the first address of a pod is from the first range of its node. containerd's default is IPv4.
+    let first_address = if network == Path::new(INSTALLED_CNI[1]) { "ipv4" } else { "cni" };
     format!(
         r#"version = 2
 root = {root}
@@ -64,6 +66,7 @@ restrict_oom_score_adj = {restrict_oom}
 bin_dir = {plugins}
 conf_dir = {network}
 max_conf_num = 1
+ip_pref = "{first_address}"
 
 [plugins."io.containerd.grpc.v1.cri".registry]
 config_path = {hosts}
