@@ -9,6 +9,8 @@ mod attacks;
 mod cluster;
 #[path = "containers/confinement.rs"]
 mod confinement;
+#[path = "containers/dual_stack.rs"]
+mod dual_stack;
 #[path = "containers/failures.rs"]
 mod failures;
 #[path = "containers/hooks.rs"]

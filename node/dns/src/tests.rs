@@ -113,6 +113,26 @@ async fn services_endpoints_and_pods_have_the_records_of_the_specification() {
     assert_eq!(ask(&resolver, "web@", TYPE::A, Udp).await, "NameError");
 }
 
+// proves: NW-08
+#[tokio::test]
+async fn the_pods_of_a_headless_service_have_records_of_both_families() {
+    let (informers, resolver) = cluster();
+    let slice = json!({"metadata": {"namespace": "ns", "name": "db-y", "labels": {"kubernetes.io/service-name": "db"}},
+        "addressType": "IPv6", "ports": [{"name": "sql", "port": 5432}],
+        "endpoints": [{"addresses": ["fd42::2"], "hostname": "db-0"}]});
+    informers.slices.apply(from_value(slice).unwrap());
+    let reverse = format!("2.{}2.4.d.f.ip6.arpa", "0.".repeat(27));
+    for (name, kind, wanted) in [
+        ("db@", TYPE::AAAA, "fd42::2"),
+        ("db-0.db@", TYPE::A, "10.42.0.2"),
+        ("db-0.db@", TYPE::AAAA, "fd42::2"),
+        ("db@", TYPE::SRV, "10-42-0-3.db@:5432 db-0.db@:5432"),
+        (&reverse, TYPE::PTR, "db-0.db@"),
+    ] {
+        assert_eq!(ask(&resolver, name, kind, Udp).await, wanted, "{name} {kind:?}");
+    }
+}
+
 #[tokio::test]
 async fn stub_domains_are_forwarded_to_a_server_that_responds() {
     let (informers, resolver) = cluster();
