@@ -259,7 +259,7 @@ impl ContainerSetup {
 
     /// The addresses for fields such as `status.podIP`.
     pub(crate) fn addresses(&self, pod: &Pod, pod_ips: &[String]) -> Addresses {
-        let host = vec![self.options.node_ip.to_string()];
+        let host = self.options.node_ips();
         let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
         Addresses { pod_ips: if on_host { host.clone() } else { pod_ips.to_vec() }, host_ips: host }
     }

@@ -29,6 +29,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// The addresses of the node, one for each of its IP families.
+    pub(crate) fn node_ips(&self) -> Vec<String> {
+        std::iter::once(self.node_ip).chain(self.second_ip).map(|ip| ip.to_string()).collect()
+    }
+
     /// Resources that pods may request together.
     pub(crate) fn allocatable(&self) -> Capacity {
         self.real.as_ref().map_or_else(|| self.capacity.clone(), |real| real.kubelet.allocatable(&self.capacity))

@@ -118,8 +118,8 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
         let before = transition(current, &condition["type"], &condition["status"]);
         condition["lastTransitionTime"] = json!(before.unwrap_or_else(|| seconds(now)));
     }
-    let ips = std::iter::once(options.node_ip).chain(options.second_ip);
-    let mut addresses: Vec<Value> = ips.map(|ip| json!({ "type": "InternalIP", "address": ip.to_string() })).collect();
+    let ips = options.node_ips().into_iter();
+    let mut addresses: Vec<Value> = ips.map(|ip| json!({ "type": "InternalIP", "address": ip })).collect();
     addresses.push(json!({ "type": "Hostname", "address": options.node_name }));
     json!({
         "capacity": resources(&options.capacity),

@@ -25,7 +25,8 @@ const WAITING_BYTES_MAX: usize = 16 << 10;
 /// Inputs of the status besides the runtime's state and the plan.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
-    pub host_ip: String,
+    /// The addresses of the node.
+    pub host_ips: Vec<String>,
     /// Reason and message of each container that cannot start yet, by name.
     pub waiting: BTreeMap<String, (String, String)>,
     /// Containers whose readiness probe has not succeeded.
@@ -97,12 +98,11 @@ pub fn status(
         status.insert("conditions".into(), json!([]));
         return Value::Object(status);
     }
-    status.insert("hostIP".into(), json!(context.host_ip));
-    status.insert("hostIPs".into(), json!([{ "ip": context.host_ip }]));
-    let ips = builder.ips(&old);
-    status.insert("podIP".into(), ips.first().map_or(Value::Null, |ip| json!(ip)));
-    let listed: Vec<Value> = ips.iter().map(|ip| json!({ "ip": ip })).collect();
-    status.insert("podIPs".into(), if listed.is_empty() { Value::Null } else { json!(listed) });
+    for (first, all, ips) in [("hostIP", "hostIPs", &context.host_ips), ("podIP", "podIPs", &builder.ips(&old))] {
+        status.insert(first.into(), json!(ips.first()));
+        let listed: Vec<Value> = ips.iter().map(|ip| json!({ "ip": ip })).collect();
+        status.insert(all.into(), if listed.is_empty() { Value::Null } else { json!(listed) });
+    }
     status.insert("conditions".into(), builder.conditions(&old, phase, &init, &main, now));
     let (resources, allocated) = resources::of_pod(spec);
     // Quota and scheduler count the old resources until the new ones are applied.
@@ -306,7 +306,7 @@ impl StatusBuilder<'_> {
     /// The pod's addresses, which stay in the status after the pod has ended.
     fn ips(&self, old: &PodStatus) -> Vec<String> {
         if self.spec.host_network == Some(true) {
-            return vec![self.context.host_ip.clone()];
+            return self.context.host_ips.clone();
         }
         if let Some(sandbox) = self.observed.sandbox().filter(|sandbox| !sandbox.ips.is_empty()) {
             return sandbox.ips.clone();

@@ -126,10 +126,11 @@ impl Worker {
         removed: CancellationToken,
     ) -> Self {
         let context = status::Context {
-            host_ip: shared.options.node_ip.to_string(),
+            host_ips: shared.options.node_ips(),
             runtime: shared.runtime_name.clone(),
             ..status::Context::default()
         };
+        let probes = Probes::new(shared.options.node_ip.to_string());
         Self {
             shared,
             pod,
@@ -138,7 +139,7 @@ impl Worker {
             began_at: Timestamp::now(),
             backoff: Backoff::default(),
             health: Health { rejection, ..Health::default() },
-            probes: Probes::new(context.host_ip.clone()),
+            probes,
             context,
             volumes: storage::State::default(),
             has_removed_volumes: false,
@@ -346,7 +347,7 @@ impl Worker {
     fn target(&self, observed: &Observed, id: &str) -> Target {
         Target {
             container_id: id.to_owned(),
-            pod_ip: probes::address(observed, &self.context.host_ip),
+            pod_ip: probes::address(observed, &self.shared.options.node_ip.to_string()),
             runtime: Arc::clone(&self.shared.runtime),
         }
     }

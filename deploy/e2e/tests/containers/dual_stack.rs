@@ -66,6 +66,7 @@ fn scenario(first: &Cluster, second: &Cluster) -> Result<()> {
     let client = first.until_some("kubectl get pod client -o jsonpath={.status.podIPs[*].ip}", |out| {
         out.split_once(' ').map(|(v4, v6)| format!("[::ffff:{v4}]\n[{v6}]\n"))
     })?;
+    first.until("kubectl get pod client -o jsonpath={.status.hostIPs[*].ip}", "192.0.2.1 2001:db8::1")?;
     first.until(&request(CLUSTER_IPS, 10), &client).context("Service")?;
     let node_ports = request("192.0.2.2:30080 [2001:db8::2]:30080", 10);
     first.until(&node_ports, "[::ffff:192.0.2.1]\n[2001:db8::1]\n").context("node ports and masquerading")?;
