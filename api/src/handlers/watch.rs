@@ -62,7 +62,9 @@ impl Call<'_> {
         let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
         let body = WatchBody::new(watch, encoder, self.handlers.closing.clone()).of_custom(custom);
-        let mut response = respond::with_body(StatusCode::OK, Body::boxed(body).occupying(selector_bytes));
+        let kept = Some(body.kept());
+        let mut response =
+            respond::with_body(StatusCode::OK, Body::boxed(body).occupying(selector_bytes).keeping(kept));
         if self.wants_websocket() {
             return self.watch_over_websocket(response.into_body(), output.encoding);
         }

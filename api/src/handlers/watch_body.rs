@@ -6,6 +6,7 @@ use super::negotiate::Encoding;
 use super::watch_custom::CustomEvents;
 use super::{partial, protobuf, table};
 use crate::http::BoxError;
+use crate::http::body::Kept;
 use crate::registry::Kind;
 use crate::registry::form::Form;
 use api_machinery::partial::MetaVersion;
@@ -17,7 +18,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -62,13 +64,28 @@ pub(super) struct WatchBody {
     /// Events of one wake-up that did not fit into the previous frames; empty while the watch is idle. They are encoded
     /// when their frame is sent, so that a slow client does not keep encoded events in memory.
     rest: std::vec::IntoIter<Arc<WatchItem>>,
+    unshared: Arc<Unshared>,
     done: bool,
+}
+
+/// The latest [`Watch::unshared_bytes`]. It is 0 while the watch waits for events, so it counts for clients that do not read.
+#[derive(Default)]
+struct Unshared(AtomicUsize);
+
+impl Kept for Unshared {
+    fn kept_bytes(&self) -> usize {
+        self.0.load(Relaxed)
+    }
 }
 
 impl WatchBody {
     pub(super) fn new(watch: Watch, encoder: Option<Encoder>, closing: CancellationToken) -> Self {
-        let rest = Vec::new().into_iter();
-        Self { watch, custom: None, encoder, closing: Box::pin(closing.cancelled_owned()), rest, done: false }
+        let (rest, closing) = (Vec::new().into_iter(), Box::pin(closing.cancelled_owned()));
+        Self { watch, custom: None, encoder, closing, rest, unshared: Arc::default(), done: false }
+    }
+
+    pub(super) fn kept(&self) -> Weak<dyn Kept> {
+        Arc::<Unshared>::downgrade(&self.unshared)
     }
 
     pub(super) fn of_custom(self, custom: Option<Box<CustomEvents>>) -> Self {
@@ -88,6 +105,7 @@ impl WatchBody {
             Some(custom) => custom.poll_batch(&mut self.watch, cx, &mut items),
             None => self.watch.poll_batch(cx, &mut items),
         };
+        self.unshared.0.store(self.watch.unshared_bytes(), Relaxed);
         match polled {
             Poll::Ready(more) => {
                 self.done = !more;

@@ -11,8 +11,8 @@ use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
@@ -59,7 +59,7 @@ impl Call<'_> {
         body: Body,
         split: Split,
     ) -> Result<Response<Body>, Status> {
-        let (occupied_bytes, unsent) = (body.occupied_bytes(), Arc::new(Unsent::default()));
+        let (occupied_bytes, unsent) = (body.occupied_bytes(), Arc::new(Unsent::of(&body)));
         let kept = Arc::downgrade(&unsent);
         let messages = stream::try_unfold(Messages { body, split, frame: Bytes::new(), unsent }, Messages::next);
         let messages = stream::iter(first.map(Ok)).chain(messages).boxed();
@@ -80,22 +80,31 @@ struct Messages {
 impl Messages {
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         while self.frame.is_empty() {
-            self.unsent.0.store(0, Relaxed);
+            self.unsent.frame_bytes.store(0, Relaxed);
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             self.frame = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
-            self.unsent.0.store(self.frame.len(), Relaxed);
+            self.unsent.frame_bytes.store(self.frame.len(), Relaxed);
         }
         Ok(Some(((self.split)(&mut self.frame), self)))
     }
 }
 
-/// The size of the frame that is being sent. It counts as memory of the connection.
-#[derive(Default)]
-struct Unsent(AtomicUsize);
+/// The frame that is being sent, and what the body keeps. They count as memory of the connection.
+struct Unsent {
+    frame_bytes: AtomicUsize,
+    of_body: Option<Weak<dyn Kept>>,
+}
+
+impl Unsent {
+    fn of(body: &Body) -> Self {
+        Self { frame_bytes: AtomicUsize::new(0), of_body: body.kept() }
+    }
+}
 
 impl Kept for Unsent {
     fn kept_bytes(&self) -> usize {
-        self.0.load(Relaxed)
+        let of_body = self.of_body.as_ref().and_then(Weak::upgrade).map_or(0, |kept| kept.kept_bytes());
+        self.frame_bytes.load(Relaxed) + of_body
     }
 }
 

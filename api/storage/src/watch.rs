@@ -38,6 +38,9 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
+/// Memory of one read of the store's history, of which the store returns one revision at a time: 1 MiB of objects and 1 MiB of
+/// their previous states, each exceeded by a large object.
+const HISTORY_STEP_BYTES: usize = 4 * 1024 * 1024;
 
 /// An open watch. Dropping it ends it.
 pub struct Watch {
@@ -50,6 +53,8 @@ pub struct Watch {
     timer: Option<Timer>,
     /// A bookmark is to be sent as soon as the watch has caught up.
     bookmark_due: bool,
+    /// True if the latest poll returned items from the store's history.
+    has_history_step: bool,
 }
 
 /// The watched resource and scope; shared by all states.
@@ -103,6 +108,7 @@ impl Watch {
             ready,
             timer: Timer::new(options.bookmarks, options.timeout),
             bookmark_due: false,
+            has_history_step: false,
         })
     }
 
@@ -110,6 +116,11 @@ impl Watch {
     /// [`Stream`] interface may not have returned all of them yet.
     pub fn revision(&self) -> i64 {
         self.revision
+    }
+
+    /// Estimated memory that the watch and its latest items keep until the next poll, and share with no other watch.
+    pub fn unshared_bytes(&self) -> usize {
+        if self.has_history_step { HISTORY_STEP_BYTES } else { 0 }
     }
 
     /// Appends all items that are ready to `items`, so that the caller can send them in one write. Returns `Ready(false)`
@@ -120,6 +131,7 @@ impl Watch {
             return Poll::Ready(true);
         }
         let before = items.len();
+        self.has_history_step = false;
         let due = self.timer.as_mut().map_or(Due::Nothing, |timer| timer.poll(context));
         match due {
             Due::Nothing => {}
@@ -169,7 +181,12 @@ impl Watch {
                 Ok(history) => self.state = State::History(Box::new(history)),
                 Err(error) => self.fail(&error, items),
             },
-            State::History(_) => return self.step_history(context, items),
+            State::History(_) => {
+                let before = items.len();
+                let polled = self.step_history(context, items);
+                self.has_history_step = items.len() > before;
+                return polled;
+            }
             State::Live(_) => return self.step_live(context, items),
         }
         Poll::Ready(true)

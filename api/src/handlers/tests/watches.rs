@@ -6,6 +6,8 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
+use std::sync::Arc;
+use store_client::MemoryStore;
 
 /// A watch that is being read.
 pub(super) struct Events {
@@ -196,4 +198,22 @@ async fn metadata_alone_is_watched() {
         assert_eq!(object["apiVersion"], api_version);
         assert_eq!(object["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
     }
+}
+
+#[tokio::test]
+async fn a_watch_on_the_history_counts_as_memory_until_its_client_asks_for_more() {
+    let store = Arc::new(MemoryStore::new());
+    let writer = Server::on(Arc::clone(&store), |registry| registry).await;
+    let first = writer.post(MAPS, &map("a")).await.expect(201);
+    writer.post(MAPS, &map("b")).await.expect(201);
+    // The cache of this server begins after both writes.
+    let server = Server::on(store, |registry| registry).await;
+    let revision = first["metadata"]["resourceVersion"].as_str().expect("a revision");
+    let mut events = Events::open(&server, &format!("{MAPS}?watch=1&resourceVersion={revision}"), "*/*").await;
+    let kept = events.body.kept();
+    let kept_bytes = || kept.as_ref().and_then(|kept| kept.upgrade()).map_or(0, |kept| kept.kept_bytes());
+    events.expect("ADDED", "b").await;
+    assert_eq!(kept_bytes(), 4 * 1024 * 1024);
+    assert!(futures::poll!(events.body.frame()).is_pending());
+    assert_eq!(kept_bytes(), 0);
 }
