@@ -34,6 +34,7 @@ mod update;
 mod watch;
 mod watch_body;
 mod watch_custom;
+mod watch_table;
 mod websocket;
 
 use self::negotiate::Output;

@@ -27,6 +27,7 @@ use crate::admission::dynamic::Dynamic;
 use crate::admission::{Plugins, Quotas};
 use crate::auth::authz::Authorizer;
 use crate::custom::Definitions;
+use crate::outbound::turns::WatchTurns;
 use crate::runtime_config::RuntimeConfig;
 use crate::snapshot::Snapshot;
 use alloc::{Addresses, NodePorts};
@@ -71,6 +72,8 @@ pub struct Registry {
     /// Memory of the decoded objects of all requests.
     memory: Memory,
     lane: Lane,
+    /// Lets the watches of a user generate one frame of tables at a time.
+    pub(crate) table_turns: WatchTurns,
 }
 
 impl Registry {
@@ -95,6 +98,7 @@ impl Registry {
             plugins: Arc::default(),
             name_generator: metadata::generate_name,
             memory: Memory::default(),
+            table_turns: WatchTurns::default(),
             lane: Lane::default(),
         }
     }

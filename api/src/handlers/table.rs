@@ -17,6 +17,9 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::task::coop::consume_budget;
 
+/// A list yields to other tasks when it has parsed objects of this length.
+const YIELD_BYTES: usize = 256 * 1024;
+
 const SCALE_COLUMNS: &[Column] =
     &[Column::NAME, Column::new("Desired", "integer"), Column::new("Available", "integer"), Column::AGE];
 
@@ -70,12 +73,17 @@ impl Rows<'_> {
     pub(super) async fn page(&self, page: &ListPage) -> Result<BytesMut, StorageError> {
         let mut out = BytesMut::with_capacity(2048 + page.items.len() * 1024);
         table::write_head_with(self.version, &self.columns(), &list_body::meta(page), &mut out);
-        let default = self.default_of(page)?;
+        let (default, mut parsed_bytes) = (self.default_of(page)?, 0);
         for (at, item) in page.items.iter().enumerate() {
             if at > 0 {
                 out.put_u8(b',');
             }
             self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out)?;
+            parsed_bytes += item.json_bytes_max();
+            if parsed_bytes >= YIELD_BYTES {
+                parsed_bytes = 0;
+                tokio::task::yield_now().await;
+            }
             consume_budget().await;
         }
         table::write_tail(&mut out);

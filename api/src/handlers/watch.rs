@@ -4,6 +4,7 @@ use super::list::{parse_revision, validate_watch};
 use super::negotiate::{self, Encoding, View};
 use super::watch_body::{EncodedView, Encoder, WatchBody};
 use super::watch_custom::CustomEvents;
+use super::watch_table::TableFrames;
 use super::{Call, table};
 use crate::http::{Body, respond};
 use ::http::header::CONTENT_TYPE;
@@ -58,10 +59,12 @@ impl Call<'_> {
         let selector_bytes = options.predicate.memory_bytes() + selected.memory_bytes();
         let custom =
             CustomEvents::new(&self.handlers.registry, self.shown, selected, !matches!(output.view, View::Partial(_)));
+        let tables =
+            matches!(output.view, View::Table(_)).then(|| TableFrames::new(&self.handlers.registry, &self.cx.user));
         let is_wire = custom.is_none() && output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
         let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
-        let body = WatchBody::new(watch, encoder, self.handlers.closing.clone()).of_custom(custom);
+        let body = WatchBody::new(watch, encoder, self.handlers.closing.clone()).of_custom(custom).of_tables(tables);
         let kept = Some(body.kept());
         let mut response =
             respond::with_body(StatusCode::OK, Body::boxed(body).occupying(selector_bytes).keeping(kept));

@@ -1,9 +1,10 @@
 //! The body of a watch. Events that are ready are sent together, and all watchers share the bytes of an event.
 //!
-//! A watch has no task and no buffer of its own: while idle it costs no more than its connection.
+//! An idle watch has no task and no buffer of its own: it costs no more than its connection.
 
 use super::negotiate::Encoding;
 use super::watch_custom::CustomEvents;
+use super::watch_table::TableFrames;
 use super::{partial, protobuf, table};
 use crate::http::BoxError;
 use crate::http::body::Kept;
@@ -30,6 +31,7 @@ const JOINED_BYTES_MAX: usize = 16 * 1024;
 const PROTOBUF: EncodingKey = EncodingKey("protobuf");
 
 /// Encodes events that are not sent as they are stored.
+#[derive(Clone)]
 pub(super) struct Encoder {
     /// The kind in the path.
     pub(super) kind: Arc<Kind>,
@@ -38,6 +40,7 @@ pub(super) struct Encoder {
 }
 
 /// Representation of the objects in events.
+#[derive(Clone, Copy)]
 pub(super) enum EncodedView {
     /// The object as it is stored.
     Object,
@@ -60,6 +63,7 @@ pub(super) struct WatchBody {
     watch: Watch,
     custom: Option<Box<CustomEvents>>,
     encoder: Option<Encoder>,
+    tables: Option<Box<TableFrames>>,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Events of one wake-up that did not fit into the previous frames; empty while the watch is idle. They are encoded
     /// when their frame is sent, so that a slow client does not keep encoded events in memory.
@@ -81,7 +85,7 @@ impl Kept for Unshared {
 impl WatchBody {
     pub(super) fn new(watch: Watch, encoder: Option<Encoder>, closing: CancellationToken) -> Self {
         let (rest, closing) = (Vec::new().into_iter(), Box::pin(closing.cancelled_owned()));
-        Self { watch, custom: None, encoder, closing, rest, unshared: Arc::default(), done: false }
+        Self { watch, custom: None, encoder, tables: None, closing, rest, unshared: Arc::default(), done: false }
     }
 
     pub(super) fn kept(&self) -> Weak<dyn Kept> {
@@ -90,6 +94,10 @@ impl WatchBody {
 
     pub(super) fn of_custom(self, custom: Option<Box<CustomEvents>>) -> Self {
         Self { custom, ..self }
+    }
+
+    pub(super) fn of_tables(self, tables: Option<Box<TableFrames>>) -> Self {
+        Self { tables, ..self }
     }
 
     /// The next events, at least one; `false` when the watch is over.
@@ -142,8 +150,20 @@ impl http_body::Body for WatchBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
-        if !ready!(this.poll_events(cx)) {
-            return Poll::Ready(None);
+        loop {
+            if let Some(tables) = &mut this.tables
+                && let Some(frame) = ready!(tables.poll(cx))
+            {
+                return Poll::Ready(Some(frame.map(Frame::data).map_err(BoxError::from)));
+            }
+            if !ready!(this.poll_events(cx)) {
+                return Poll::Ready(None);
+            }
+            let (Some(tables), Some(encoder)) = (&mut this.tables, &mut this.encoder) else { break };
+            tables.begin(encoder.clone(), &mut this.rest);
+            if let EncodedView::Table { first, .. } = &mut encoder.view {
+                *first = false;
+            }
         }
         let Some(first) = this.rest.next() else { return Poll::Ready(None) };
         let first = this.encode(&first);
@@ -169,7 +189,7 @@ impl http_body::Body for WatchBody {
 }
 
 impl Encoder {
-    fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {
+    pub(super) fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {
         let encoding = self.encoding;
         let kind = &*self.kind;
         let is_protobuf = encoding == Encoding::Protobuf;

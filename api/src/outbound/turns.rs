@@ -16,7 +16,14 @@ pub(crate) const USER_QUEUE_MAX: usize = 1024;
 
 /// The queues of the users. Each running or waiting call has a reference to its queue.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<HashMap<String, Arc<Semaphore>>>);
+pub(crate) struct Turns<const CALLS: usize = USER_CALLS_MAX, const QUEUE: usize = USER_QUEUE_MAX>(
+    Mutex<HashMap<String, Arc<Semaphore>>>,
+);
+
+/// One turn at a time, for the work of open watches. The limit of requests bounds these queues.
+///
+/// Wait only in a task of its own: a body that is not polled, because its client does not read, would keep its turn.
+pub(crate) type WatchTurns = Turns<1, { usize::MAX }>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoTurn {
@@ -24,10 +31,15 @@ pub(crate) enum NoTurn {
     Timeout,
 }
 
-impl Turns {
+impl<const CALLS: usize, const QUEUE: usize> Turns<CALLS, QUEUE> {
     /// Waits until the user may begin a call, which lasts until the result is dropped.
     pub(crate) async fn take(&self, user: &UserInfo, timeout: Duration) -> Result<OwnedSemaphorePermit, NoTurn> {
-        let queue = self.join(user.owner())?;
+        self.take_by_key(user.owner(), timeout).await
+    }
+
+    /// As [`Self::take`], for queues that are not those of users.
+    pub(crate) async fn take_by_key(&self, key: &str, timeout: Duration) -> Result<OwnedSemaphorePermit, NoTurn> {
+        let queue = self.join(key)?;
         tokio::time::timeout(timeout, queue.acquire_owned()).await.ok().and_then(Result::ok).ok_or(NoTurn::Timeout)
     }
 
@@ -36,8 +48,8 @@ impl Turns {
         if !queues.contains_key(owner) {
             queues.retain(|_, queue| Arc::strong_count(queue) > 1);
         }
-        let queue = queues.entry(owner.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(USER_CALLS_MAX)));
-        if Arc::strong_count(queue) > USER_QUEUE_MAX { Err(NoTurn::QueueFull) } else { Ok(Arc::clone(queue)) }
+        let queue = queues.entry(owner.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(CALLS)));
+        if Arc::strong_count(queue) > QUEUE { Err(NoTurn::QueueFull) } else { Ok(Arc::clone(queue)) }
     }
 }
 
@@ -47,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_queue_is_limited_and_is_forgotten_when_it_is_empty() {
-        let turns = Turns::default();
+        let turns: Turns = Turns::default();
         let calls: Vec<_> = (0..USER_QUEUE_MAX).map(|_| turns.join("a").unwrap()).collect();
         assert!(turns.join("b").is_ok());
         assert_eq!(turns.join("a").unwrap_err(), NoTurn::QueueFull);

@@ -1,12 +1,16 @@
 //! WATCH.
 
 use super::{MAPS, Server, map};
+use crate::handlers::table::Rows;
 use ::http::Method;
+use api_machinery::partial::MetaVersion;
+use api_machinery::table::IncludeObject;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 use store_client::MemoryStore;
 
 /// A watch that is being read.
@@ -216,4 +220,40 @@ async fn a_watch_on_the_history_counts_as_memory_until_its_client_asks_for_more(
     assert_eq!(kept_bytes(), 4 * 1024 * 1024);
     assert!(futures::poll!(events.body.frame()).is_pending());
     assert_eq!(kept_bytes(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn table_watches_of_a_user_take_turns_and_only_large_objects_wait_for_the_slow_lane() {
+    let mut server = Server::start().await;
+    server.post(MAPS, &map("small")).await.expect(201);
+    server.post(MAPS, &json!({"metadata": {"name": "large"}, "data": {"k": "x".repeat(100_000)}})).await.expect(201);
+    let open = async |server: &Server, name: &str| {
+        let path = format!("{MAPS}?watch=1&fieldSelector=metadata.name%3D{name}");
+        Events::open(server, &path, "application/json;as=Table;v=v1;g=meta.k8s.io").await
+    };
+    // The paused clock advances only when the watch cannot go on.
+    let has_row = async |events: &mut Events| {
+        let event = tokio::time::timeout(Duration::from_secs(1), events.next()).await;
+        event.is_ok_and(|event| event.expect("an event")["object"]["rows"][0].is_object())
+    };
+    let (mut large, mut small) = (open(&server, "large").await, open(&server, "small").await);
+    server.user = Arc::new(crate::auth::UserInfo::new("other", ["dev"]));
+    let mut of_other = open(&server, "small").await;
+    let slots = server.handlers.registry().lane().fill();
+    assert!(!has_row(&mut large).await && !has_row(&mut small).await);
+    assert!(has_row(&mut of_other).await);
+    drop(slots);
+    assert!(has_row(&mut small).await, "a watch that is not read keeps no turn");
+    assert!(has_row(&mut large).await);
+}
+
+#[tokio::test]
+async fn the_table_of_a_list_yields_after_a_large_object() {
+    let server = Server::start().await;
+    server.post(MAPS, &json!({"metadata": {"name": "a"}, "data": {"k": "x".repeat(300_000)}})).await.expect(201);
+    let kind = server.handlers.registry().kinds().stored("", "configmaps").expect("a kind");
+    let page = kind.store().expect("a store").list(api_storage::ListOptions::default()).await.expect("a page");
+    let (version, include) = (MetaVersion::V1, IncludeObject::None);
+    let rows = Rows { kind, version, of_scales: false, include, now: jiff::Timestamp::UNIX_EPOCH };
+    assert!(futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page)))).is_pending());
 }

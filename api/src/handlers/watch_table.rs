@@ -1,0 +1,53 @@
+//! Encodes the events of a watch as tables. Each row parses an object, and an open watch has no seat. So the watches of a user
+//! take turns, and large objects are parsed in the slow lane.
+
+use super::watch_body::Encoder;
+use crate::auth::UserInfo;
+use crate::registry::Registry;
+use api_storage::WatchItem;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::task::{JoinError, JoinSet};
+
+/// Length of the objects that are parsed in one turn. A longer object has its own turn, in the slow lane.
+const TURN_BYTES_MAX: usize = 32 * 1024;
+
+pub(super) struct TableFrames {
+    registry: Arc<Registry>,
+    user: Arc<UserInfo>,
+    /// The task that encodes the next frame, if there is one.
+    running: JoinSet<Bytes>,
+}
+
+impl TableFrames {
+    pub(super) fn new(registry: &Arc<Registry>, user: &Arc<UserInfo>) -> Box<Self> {
+        Box::new(Self { registry: Arc::clone(registry), user: Arc::clone(user), running: JoinSet::new() })
+    }
+
+    /// Begins to encode a frame of the first of `events`, at least one.
+    pub(super) fn begin(&mut self, mut encoder: Encoder, events: &mut std::vec::IntoIter<Arc<WatchItem>>) {
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        while let Some(next_bytes) = events.as_slice().first().map(|item| item.wire_bytes_max())
+            && (items.is_empty() || bytes + next_bytes <= TURN_BYTES_MAX)
+        {
+            bytes += next_bytes;
+            items.extend(events.next());
+        }
+        let mut encode =
+            move || Bytes::from(items.iter().map(|item| encoder.encode(item)).collect::<Vec<_>>().concat());
+        let (registry, user) = (Arc::clone(&self.registry), Arc::clone(&self.user));
+        self.running.spawn(async move {
+            let _turn = registry.table_turns.take(&user, Duration::MAX).await;
+            // Other tasks and the network are served between two turns.
+            tokio::task::yield_now().await;
+            if bytes > TURN_BYTES_MAX { registry.lane().run(encode).await } else { encode() }
+        });
+    }
+
+    /// The frame that has been begun; `None` if there is none.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, JoinError>>> {
+        self.running.poll_join_next(cx)
+    }
+}
