@@ -5,6 +5,7 @@
 
 use super::Custom;
 use super::resource::FINGERPRINT_KEY;
+use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Object, Registry};
 use api_machinery::codec::NESTING_DEPTH_MAX;
 use api_machinery::status::Status;
@@ -16,8 +17,20 @@ use std::sync::Arc;
 
 /// Objects are decoded and sent to a webhook together until they have this length.
 const BATCH_BYTES: usize = 256 * 1024;
+/// The same limit for their memory, which can be 90 times their length.
+const BATCH_DECODED_BYTES: usize = 4 * 1024 * 1024;
 /// Nesting of a stored object. It can still be decoded as a part of a ConversionReview.
 const DEPTH_MAX: usize = NESTING_DEPTH_MAX - 3;
+
+/// Objects that are converted together.
+#[derive(Default)]
+struct Batch<'a> {
+    items: Vec<&'a mut Arc<Stored>>,
+    objects: Vec<Value>,
+    memory: Vec<Reserved>,
+    bytes: usize,
+    decoded_bytes: usize,
+}
 
 impl Custom {
     /// The object in this version, if that needs no work.
@@ -88,38 +101,45 @@ impl Registry {
     /// As [`Self::show`], in place.
     pub(crate) async fn show_all(&self, kind: &Kind, items: &mut [Arc<Stored>]) -> Result<(), Status> {
         let Some(custom) = kind.custom() else { return Ok(()) };
-        let (mut batch, mut bytes, count) = (Vec::new(), 0, items.len());
+        let (mut batch, count) = (Batch::default(), items.len());
         for (at, item) in items.iter_mut().enumerate() {
             match custom.shown(item) {
                 Some(shown) => *item = shown,
-                None => {
-                    bytes += item.json_bytes_max();
-                    batch.push(item);
-                }
+                None => self.add_to(&mut batch, kind, custom, item)?,
             }
-            if bytes >= BATCH_BYTES || at + 1 == count && !batch.is_empty() {
+            let is_full = batch.bytes >= BATCH_BYTES || batch.decoded_bytes >= BATCH_DECODED_BYTES;
+            if is_full || at + 1 == count && !batch.items.is_empty() {
                 self.show_batch(kind, custom, std::mem::take(&mut batch)).await?;
-                bytes = 0;
                 tokio::task::yield_now().await;
             }
         }
         Ok(())
     }
 
-    async fn show_batch(&self, kind: &Kind, custom: &Custom, batch: Vec<&mut Arc<Stored>>) -> Result<(), Status> {
-        let (mut objects, mut memory) = (Vec::new(), Vec::new());
-        for stored in &batch {
-            let (mut object, reserved) = self.decode(kind, stored)?;
-            let own = meta::api_version(&object);
-            let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
-            // A newer schema may see an embedded resource in other data. The object must remain readable, so that it can be repaired.
-            let _ = version.conform(&mut object);
-            version.structure().set_defaults(&mut object);
-            objects.push(object);
-            memory.push(reserved);
-        }
-        custom.convert(self, &mut objects, &kind.api_version).await?;
-        for (stored, object) in batch.into_iter().zip(objects) {
+    fn add_to<'a>(
+        &self,
+        batch: &mut Batch<'a>,
+        kind: &Kind,
+        custom: &Custom,
+        stored: &'a mut Arc<Stored>,
+    ) -> Result<(), Status> {
+        let (mut object, decoded_bytes, reserved) = self.decode_measured(kind, stored)?;
+        let own = meta::api_version(&object);
+        let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
+        // A newer schema may see an embedded resource in other data. The object must remain readable, so that it can be repaired.
+        let _ = version.conform(&mut object);
+        version.structure().set_defaults(&mut object);
+        batch.bytes += stored.json_bytes_max();
+        batch.decoded_bytes += decoded_bytes;
+        batch.items.push(stored);
+        batch.objects.push(object);
+        batch.memory.push(reserved);
+        Ok(())
+    }
+
+    async fn show_batch(&self, kind: &Kind, custom: &Custom, mut batch: Batch<'_>) -> Result<(), Status> {
+        custom.convert(self, &mut batch.objects, &kind.api_version).await?;
+        for (stored, object) in batch.items.into_iter().zip(batch.objects) {
             let view = stored.add_view(custom.version.view_key, &object, &custom.version.fields(&object));
             *stored = view.map_err(|error| kind.status(&error, meta::name(&object)))?;
         }

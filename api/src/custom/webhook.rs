@@ -15,6 +15,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of a response: a batch that ends with the largest object, which may grow. The conversion fails beyond it.
 const RESPONSE_BYTES_MAX: usize = 6 * 1024 * 1024;
+/// A response that is longer than its request by more than this factor has the memory limit of a client's request.
+const GROWTH_MAX: usize = 2;
 
 const KIND: &str = "ConversionReview";
 
@@ -47,12 +49,13 @@ impl Webhook {
         let uid = uuid::Uuid::new_v4().to_string();
         let body = codec::encode(&json!({"kind": KIND, "apiVersion": self.api_version,
             "request": {"uid": uid, "desiredAPIVersion": desired, "objects": objects}}));
+        let request_bytes = body.len();
         let client = self.client.get_or_init(|| outbound::Client::of(&self.config));
         let body = client
             .post(registry, body, TIMEOUT, RESPONSE_BYTES_MAX)
             .await
             .map_err(|error| format!("failed: {error}"))?;
-        let mut review = codec::decode(codec::Format::Json, &body).map_err(|error| format!("failed: {error}"))?.value;
+        let mut review = decode(&body, request_bytes).map_err(|error| format!("failed: {error}"))?;
         self.check(&review, &uid).map_err(|error| format!("failed: {error}"))?;
         let converted = value::items_mut(&mut review, &["response", "convertedObjects"]);
         if converted.len() != objects.len() {
@@ -88,6 +91,16 @@ impl Webhook {
     }
 }
 
+/// Decodes a response. The limit of a client's request is too low for one that only returns what was sent: a single object can
+/// reach that limit, and has got defaults and managedFields since.
+fn decode(body: &[u8], request_bytes: usize) -> Result<Value, codec::DecodeError> {
+    let bytes = body.iter().filter(|byte| !byte.is_ascii_whitespace()).count();
+    match bytes <= GROWTH_MAX * request_bytes {
+        true => codec::decode_json(body),
+        false => codec::decode(codec::Format::Json, body).map(|decoded| decoded.value),
+    }
+}
+
 /// Replaces an object with its converted form. Of the metadata, a webhook can change only labels and annotations.
 fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(), String> {
     if meta::api_version(&converted) != desired {
@@ -113,6 +126,13 @@ fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_response_may_need_more_memory_than_a_request_unless_it_has_grown_much() {
+        let body = format!("[{}{{}}]", "{},".repeat(60_000));
+        assert!(decode(body.as_bytes(), body.len()).is_ok());
+        assert_eq!(decode(body.as_bytes(), body.len() / 3).err(), Some(codec::DecodeError::TooLarge));
+    }
 
     #[test]
     fn a_webhook_can_change_labels_but_no_other_metadata() {

@@ -44,10 +44,15 @@ impl Registry {
     /// # Errors
     /// 429 if the objects of other requests use all of the memory.
     pub(crate) fn decode(&self, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
+        self.decode_measured(kind, stored).map(|(object, _, memory)| (object, memory))
+    }
+
+    /// As [`Self::decode`]. Also returns the approximate memory in bytes that the object uses.
+    pub(crate) fn decode_measured(&self, kind: &Kind, stored: &Stored) -> Result<(Value, usize, Reserved), Status> {
         let (object, bytes) = stored.decode_measured().map_err(|error| kind.status(&error, stored.name()))?;
         // A larger object must not be rejected while no other request is in flight.
         let memory = self.memory.reserve(2 * bytes.min(DECODED_BYTES_MAX))?;
-        Ok((object, memory))
+        Ok((object, bytes, memory))
     }
 }
 

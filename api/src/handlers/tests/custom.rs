@@ -48,6 +48,15 @@ impl Server {
         server
     }
 
+    async fn with_converted_hats(webhook: &testing::Server) -> Self {
+        let mut definition = definition("example.com", "hats");
+        definition["spec"]["conversion"] = json!({"strategy": "Webhook",
+            "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": webhook.config("/")}});
+        let server = Self::start().await;
+        server.define(&definition).await;
+        server
+    }
+
     async fn define(&self, definition: &Value) {
         self.post(DEFINITIONS, definition).await.expect(201);
         self.sync_definitions().await;
@@ -324,4 +333,15 @@ async fn only_long_policies_wait_for_the_slow_lane() {
         "validations": [{"expression": expression}]});
     server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
     expect_slow_lane(&server, Method::POST, HATS).await;
+}
+
+#[tokio::test]
+async fn short_objects_that_need_much_memory_are_converted_one_by_one() {
+    let webhook = testing::Server::start(convert).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    for name in ["a", "b"] {
+        server.post(HATS, &hat(name, json!({"open": {"list": vec![json!({}); 28_000]}}))).await.expect(201);
+    }
+    assert_eq!(server.get(HATS_V2).await.expect(200)["items"].as_array().unwrap().len(), 2);
+    assert_eq!(webhook.take().len(), 2);
 }
