@@ -5,6 +5,8 @@
 
 use super::Custom;
 use super::resource::FINGERPRINT_KEY;
+use crate::auth::UserInfo;
+use crate::outbound::turns::NoTurn;
 use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Object, Registry};
 use api_machinery::codec::NESTING_DEPTH_MAX;
@@ -13,12 +15,18 @@ use api_machinery::{meta, value};
 use api_storage::{ListPage, Predicate, Stored};
 use serde_json::Value;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinSet;
 
 /// Objects are decoded and sent to a webhook together until they have this length.
 const BATCH_BYTES: usize = 256 * 1024;
 /// The same limit for their memory, which can be 90 times their length.
 const BATCH_DECODED_BYTES: usize = 4 * 1024 * 1024;
+/// Longest wait of a watch for a conversion of another one. Then it ends with 429, and its client resumes it.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Nesting of a stored object. It can still be decoded as a part of a ConversionReview.
 const DEPTH_MAX: usize = NESTING_DEPTH_MAX - 3;
 
@@ -39,6 +47,18 @@ impl Custom {
             true => Some(Arc::clone(stored)),
             false => stored.view(self.version.view_key),
         }
+    }
+
+    /// Waits until no other watch of the user converts objects, and no other watch at all converts one of `items`.
+    async fn turns(&self, user: &UserInfo, items: &[Arc<Stored>]) -> Result<Vec<OwnedSemaphorePermit>, NoTurn> {
+        let mut turns = vec![self.version.user_turns.take(user, TURN_WAIT_MAX).await?];
+        // In ascending order, so that two watches never wait for each other.
+        let revisions: BTreeSet<i64> =
+            items.iter().filter(|item| self.shown(item).is_none()).map(|item| item.resource_version()).collect();
+        for revision in revisions {
+            turns.push(self.version.revision_turns.take_by_key(&revision.to_string(), TURN_WAIT_MAX).await?);
+        }
+        Ok(turns)
     }
 
     /// Converts objects to a version of the definition, and prunes them by its schema.
@@ -98,8 +118,33 @@ impl Registry {
         Ok(())
     }
 
+    /// As [`Self::show`], for the events of a watch. Watches have no seats and all get an event at the same time. So they take
+    /// turns, and all but the first find the result with the object.
+    pub(crate) async fn show_events(
+        self: &Arc<Self>,
+        kind: &Arc<Kind>,
+        user: &Arc<UserInfo>,
+        mut items: Vec<Arc<Stored>>,
+    ) -> Result<Vec<Arc<Stored>>, Status> {
+        if let Some(shown) = items.iter().map(|item| kind.custom()?.shown(item)).collect::<Option<Vec<_>>>() {
+            return Ok(shown);
+        }
+        let (registry, kind, user) = (Arc::clone(self), Arc::clone(kind), Arc::clone(user));
+        let mut task = JoinSet::<Result<_, Status>>::new();
+        task.spawn(async move {
+            let Some(custom) = kind.custom() else { return Ok(items) };
+            let turns = custom.turns(&user, &items).await;
+            let _turns =
+                turns.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?;
+            registry.show_all(&kind, &mut items).await?;
+            Ok(items)
+        });
+        let outcome = task.join_next().await.expect("the set has a task");
+        outcome.map_err(|error| failure(format!("failed to convert events: {error}")))?
+    }
+
     /// As [`Self::show`], in place.
-    pub(crate) async fn show_all(&self, kind: &Kind, items: &mut [Arc<Stored>]) -> Result<(), Status> {
+    async fn show_all(&self, kind: &Kind, items: &mut [Arc<Stored>]) -> Result<(), Status> {
         let Some(custom) = kind.custom() else { return Ok(()) };
         let (mut batch, count) = (Batch::default(), items.len());
         for (at, item) in items.iter_mut().enumerate() {

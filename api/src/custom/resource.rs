@@ -6,6 +6,7 @@ use super::spec::{Spec, VersionSpec};
 use super::strategy::TEMPLATE;
 use super::webhook::Webhook;
 use crate::discovery::preference;
+use crate::outbound::turns::WatchTurns;
 use crate::registry::strategy::{SelectableFields, Subresource};
 use crate::registry::{Info, Kind};
 use crate::resources::value::{text, texts};
@@ -59,6 +60,10 @@ pub(super) struct Version {
     pub(super) api_version: String,
     /// Identifies objects that were converted to this version, under this state of the definition.
     pub(super) view_key: u64,
+    /// Lets the watches of a user convert one batch of events to this version at a time.
+    pub(super) user_turns: WatchTurns,
+    /// Lets one watch at a time convert the objects of a revision.
+    pub(super) revision_turns: WatchTurns,
     schema: OnceLock<Arc<Schema>>,
     fingerprint: OnceLock<String>,
     columns: OnceLock<Columns>,
@@ -142,6 +147,8 @@ impl Version {
             api_version: gvk.api_version(),
             gvk,
             view_key: rand::random(),
+            user_turns: WatchTurns::default(),
+            revision_turns: WatchTurns::default(),
             schema: OnceLock::new(),
             fingerprint: OnceLock::new(),
             columns: OnceLock::new(),

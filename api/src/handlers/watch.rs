@@ -57,8 +57,13 @@ impl Call<'_> {
         };
         let selected = self.custom_predicate()?;
         let selector_bytes = options.predicate.memory_bytes() + selected.memory_bytes();
-        let custom =
-            CustomEvents::new(&self.handlers.registry, self.shown, selected, !matches!(output.view, View::Partial(_)));
+        let custom = CustomEvents::new(
+            &self.handlers.registry,
+            self.shown,
+            &self.cx.user,
+            selected,
+            !matches!(output.view, View::Partial(_)),
+        );
         let tables =
             matches!(output.view, View::Table(_)).then(|| TableFrames::new(&self.handlers.registry, &self.cx.user));
         let is_wire = custom.is_none() && output.encoding == Encoding::Json && matches!(view, EncodedView::Object);

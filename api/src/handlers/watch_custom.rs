@@ -1,8 +1,9 @@
 //! The events of a watch of a custom kind: converted to its version, then filtered by the selectable fields of that version.
 
+use crate::auth::UserInfo;
 use crate::registry::{Kind, Registry};
 use api_machinery::status::Status;
-use api_storage::{EventKind, Predicate, Watch, WatchItem};
+use api_storage::{EventKind, Predicate, Stored, Watch, WatchItem};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::pin::Pin;
@@ -24,6 +25,7 @@ pub(super) struct CustomEvents {
 struct Conversion {
     registry: Arc<Registry>,
     kind: Arc<Kind>,
+    user: Arc<UserInfo>,
     selected: Predicate,
 }
 
@@ -32,12 +34,19 @@ impl CustomEvents {
     pub(super) fn new(
         registry: &Arc<Registry>,
         kind: &Arc<Kind>,
+        user: &Arc<UserInfo>,
         selected: Predicate,
         needs_content: bool,
     ) -> Option<Box<Self>> {
         let retired = Box::pin(kind.custom()?.retired().clone().cancelled_owned());
-        let conversion = (needs_content || !selected.matches_all())
-            .then(|| Arc::new(Conversion { registry: Arc::clone(registry), kind: Arc::clone(kind), selected }));
+        let conversion = (needs_content || !selected.matches_all()).then(|| {
+            Arc::new(Conversion {
+                registry: Arc::clone(registry),
+                kind: Arc::clone(kind),
+                user: Arc::clone(user),
+                selected,
+            })
+        });
         Some(Box::new(Self { conversion, running: None, retired, has_failed: false }))
     }
 
@@ -66,19 +75,23 @@ impl CustomEvents {
 }
 
 impl Conversion {
+    /// The state before an event, if the selector needs it.
+    fn previous<'a>(&self, item: &'a WatchItem) -> Option<&'a Arc<Stored>> {
+        item.previous().filter(|_| !self.selected.matches_all())
+    }
+
     async fn apply(self: Arc<Self>, items: Items) -> Result<Items, Status> {
-        let mut objects: Vec<_> = items.iter().filter_map(|item| item.object().cloned()).collect();
-        self.registry.show_all(&self.kind, &mut objects).await?;
+        let objects: Vec<_> = items.iter().filter_map(|item| item.object().cloned()).collect();
+        let previous: Vec<_> = items.iter().filter_map(|item| self.previous(item).cloned()).collect();
+        let objects = self.registry.show_events(&self.kind, &self.user, objects).await?;
+        let mut previous = self.registry.show_events(&self.kind, &self.user, previous).await?.into_iter();
         let (mut objects, mut events) = (objects.into_iter(), Items::with_capacity(items.len()));
         for item in items {
             let Some((stored, shown)) = item.object().and_then(|stored| Some((stored, objects.next()?))) else {
                 events.push(item);
                 continue;
             };
-            let before = match item.previous().filter(|_| !self.selected.matches_all()) {
-                Some(previous) => self.registry.show(&self.kind, Arc::clone(previous)).await?,
-                None => Arc::clone(&shown),
-            };
+            let before = self.previous(&item).and_then(|_| previous.next()).unwrap_or_else(|| Arc::clone(&shown));
             events.push(match (self.selected.matches(&before), self.selected.matches(&shown)) {
                 // All watches share the encoding of an unchanged event.
                 (true, true) if Arc::ptr_eq(stored, &shown) => item,

@@ -3,6 +3,7 @@
 use super::watches::Events;
 use super::webhooks::rules;
 use super::{Reply, Server};
+use crate::auth::UserInfo;
 use crate::custom::controller;
 use crate::outbound::testing;
 use ::http::Method;
@@ -344,4 +345,23 @@ async fn short_objects_that_need_much_memory_are_converted_one_by_one() {
     }
     assert_eq!(server.get(HATS_V2).await.expect(200)["items"].as_array().unwrap().len(), 2);
     assert_eq!(webhook.take().len(), 2);
+}
+
+#[tokio::test]
+async fn watches_of_all_users_share_one_conversion_even_if_the_first_is_not_read() {
+    let webhook = testing::Server::start(convert).await;
+    let mut server = Server::with_converted_hats(&webhook).await;
+    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
+    let mut watches = Vec::new();
+    for user in ["joe", "joe", "jane", "jim"] {
+        server.user = Arc::new(UserInfo::new(user, ["dev"]));
+        watches.push(Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await);
+    }
+    for events in &mut watches {
+        assert!(futures::poll!(Box::pin(events.next())).is_pending());
+    }
+    for events in watches.iter_mut().rev() {
+        assert_eq!(events.expect("ADDED", "a").await["spec"], json!({"colour": "red"}));
+    }
+    assert_eq!(webhook.take().len(), 1);
 }
