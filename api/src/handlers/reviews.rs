@@ -47,7 +47,7 @@ impl Call<'_> {
         match self.kind.info.kind.as_str() {
             "TokenReview" => self.review_token(spec).await,
             "SelfSubjectReview" => Ok(json!({"userInfo": review::user_info(&self.cx.user)})),
-            "SelfSubjectAccessReview" => Ok(review::access(authorizer, &self.cx.user, spec).await),
+            "SelfSubjectAccessReview" => Ok(review::access(authorizer, &self.cx.user, &self.cx.user, spec).await),
             "SelfSubjectRulesReview" => match value::str_or_empty(spec, &["namespace"]) {
                 "" => Err(Status::bad_request("no namespace on request")),
                 namespace => Ok(review::rules(authorizer, &self.cx.user, namespace)),
@@ -58,9 +58,9 @@ impl Call<'_> {
                     let why = format!("spec.resourceAttributes.namespace must match namespace: {namespace}");
                     return Err(Status::bad_request(why));
                 }
-                Ok(review::access(authorizer, &review::subject(spec), spec).await)
+                Ok(review::access(authorizer, &self.cx.user, &review::subject(spec), spec).await)
             }
-            _ => Ok(review::access(authorizer, &review::subject(spec), spec).await),
+            _ => Ok(review::access(authorizer, &self.cx.user, &review::subject(spec), spec).await),
         }
     }
 

@@ -169,6 +169,7 @@ async fn decide(view: &View<'_>, access: &Access) -> Decision {
         access.service_account.as_ref().map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
     let user = account.as_ref().unwrap_or(view.request.cx.user);
     let attributes = Attributes {
+        caller: view.request.cx.user,
         subresource: &access.subresource,
         namespace: &access.namespace,
         path: &access.path,

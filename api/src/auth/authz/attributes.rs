@@ -9,6 +9,8 @@ use api_machinery::status;
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes<'a> {
     pub user: &'a UserInfo,
+    /// The user who asks, and in whose queue a call of a webhook waits. Reviews and policies can ask about another `user`.
+    pub caller: &'a UserInfo,
     /// The API verb, or the HTTP method in lower case if the path is not a resource.
     pub verb: &'a str,
     pub group: &'a str,
@@ -30,6 +32,7 @@ impl<'a> Attributes<'a> {
     pub fn of_request(user: &'a UserInfo, info: &'a RequestInfo) -> Self {
         Self {
             user,
+            caller: user,
             verb: info.verb().as_str(),
             group: info.group(),
             version: info.version(),
@@ -46,6 +49,7 @@ impl<'a> Attributes<'a> {
     pub fn on_object(user: &'a UserInfo, verb: &'a str, group: &'a str, resource: &'a str, name: &'a str) -> Self {
         Self {
             user,
+            caller: user,
             verb,
             group,
             version: "*",

@@ -32,8 +32,8 @@ pub fn subject(spec: &Value) -> UserInfo {
     }
 }
 
-/// The status of a SubjectAccessReview, SelfSubjectAccessReview or LocalSubjectAccessReview of this user.
-pub async fn access(authorizer: &Authorizer, user: &UserInfo, spec: &Value) -> Value {
+/// The status of a SubjectAccessReview, SelfSubjectAccessReview or LocalSubjectAccessReview that `caller` sends about `user`.
+pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo, spec: &Value) -> Value {
     let none = Value::Null;
     let resource = spec.get("resourceAttributes").filter(|value| !value.is_null());
     let path = spec.get("nonResourceAttributes").filter(|value| !value.is_null());
@@ -41,6 +41,7 @@ pub async fn access(authorizer: &Authorizer, user: &UserInfo, spec: &Value) -> V
     let fields = field_selector(&on["fieldSelector"]);
     let attributes = Attributes {
         user,
+        caller,
         verb: text(on, "verb"),
         group: text(on, "group"),
         version: text(on, "version"),

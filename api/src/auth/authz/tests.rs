@@ -240,21 +240,21 @@ fn binding_a_role_requires_its_permissions_or_the_verb_bind() {
 // proves: SE-13
 #[tokio::test]
 async fn access_reviews_evaluate_any_user_and_rules_reviews_list_the_rules_of_the_user() {
-    let authorizer = authorizer();
+    let (authorizer, caller) = (authorizer(), crate::auth::UserInfo::default());
     let spec = json!({"user": "jane", "groups": ["dev"],
         "resourceAttributes": {"verb": "get", "resource": "pods", "subresource": "log", "namespace": "b"}});
     assert_eq!(
-        review::access(&authorizer, &review::subject(&spec), &spec).await,
+        review::access(&authorizer, &caller, &review::subject(&spec), &spec).await,
         json!({"allowed": true,
             "reason": "RBAC: allowed by ClusterRoleBinding \"viewers\" of ClusterRole \"view\" to Group \"dev\""})
     );
     let path = json!({"user": "joe", "nonResourceAttributes": {"verb": "get", "path": "/metrics"}});
-    assert_eq!(review::access(&authorizer, &review::subject(&path), &path).await, json!({"allowed": false}));
+    assert_eq!(review::access(&authorizer, &caller, &review::subject(&path), &path).await, json!({"allowed": false}));
     let on = json!({"verb": "list", "resource": "pods", "fieldSelector": {"rawSelector": "x"},
         "labelSelector": {"requirements": [{"key": "a", "operator": "Near"}]}});
     let unreadable = json!({"user": "nobody", "resourceAttributes": on});
     assert_eq!(
-        review::access(&authorizer, &review::subject(&unreadable), &unreadable).await["evaluationError"],
+        review::access(&authorizer, &caller, &review::subject(&unreadable), &unreadable).await["evaluationError"],
         "spec.resourceAttributes.fieldSelector ignored due to parse error; spec.resourceAttributes.labelSelector \
          ignored due to parse error"
     );

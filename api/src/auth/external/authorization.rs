@@ -174,13 +174,13 @@ impl Webhook {
     }
 
     pub(crate) async fn authorize(&self, attributes: &Attributes<'_>) -> Opinion {
-        self.ask(attributes.user, spec(attributes)).await.unwrap_or_else(|error| {
+        self.ask(attributes.caller, spec(attributes)).await.unwrap_or_else(|error| {
             tracing::warn!(error, "failed to call an authorization webhook");
             Opinion { allows: self.denies_on_failure.then_some(false), reason: String::new(), error }
         })
     }
 
-    async fn ask(&self, user: &UserInfo, mut spec: Value) -> Result<Opinion, String> {
+    async fn ask(&self, caller: &UserInfo, mut spec: Value) -> Result<Opinion, String> {
         let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(&spec)).collect();
         if conditions.contains(&Ok(false)) {
             return Ok(Opinion::default());
@@ -194,7 +194,7 @@ impl Webhook {
             return Ok(known);
         }
         let responses = self.responses.load(Relaxed);
-        let _turn = match self.turns.take(user, self.timeout).await {
+        let _turn = match self.turns.take(caller, self.timeout).await {
             Ok(turn) => turn,
             Err(NoTurn::Timeout) if self.responses.load(Relaxed) == responses => {
                 return Err(crate::outbound::Error::Timeout.to_string());
@@ -225,7 +225,7 @@ impl Webhook {
 
 /// The spec of a SubjectAccessReview. It has no label selector, so the webhook decides about all labels.
 fn spec(attributes: &Attributes<'_>) -> Value {
-    let Attributes { user, verb, group, version, resource, subresource, name, namespace, path, field_selector } =
+    let Attributes { user, verb, group, version, resource, subresource, name, namespace, path, field_selector, .. } =
         *attributes;
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
     if !attributes.is_resource() {

@@ -277,3 +277,15 @@ async fn a_user_who_waits_too_long_gets_the_failure_policy_only_if_the_webhook_r
         tokio::time::resume();
     }
 }
+
+#[tokio::test]
+async fn an_access_review_waits_in_the_queue_of_its_caller() {
+    let (_server, webhook) = webhook_that_hangs_for_accounts().await;
+    let (caller, subject) = (UserInfo::new("joe", ["dev"]), UserInfo::new("jane", ["dev"]));
+    let _turns = webhook.occupy(&subject).await;
+    let authorizer = crate::auth::authz::Authorizer::default();
+    authorizer.set_chain(Some(vec![Link::Webhook(webhook)]));
+    let spec = json!({"resourceAttributes": {"verb": "get", "resource": "pods"}});
+    let status = crate::auth::authz::review::access(&authorizer, &caller, &subject, &spec).await;
+    assert_eq!(status, json!({"allowed": true}));
+}

@@ -267,7 +267,8 @@ async fn access_reviews_of_nodes_agree_with_the_authorization_of_their_requests(
     cluster.create("p", "n1", json!({"imagePullSecrets": [{"name": "s"}]})).await;
     let ask = async |on: Value| {
         let spec = json!({"user": "system:node:n1", "groups": [NODES], "resourceAttributes": on});
-        review::access(&cluster.authorizer, &review::subject(&spec), &spec).await
+        let node = review::subject(&spec);
+        review::access(&cluster.authorizer, &node, &node, &spec).await
     };
     let secret = |name: &str| json!({"verb": "get", "resource": "secrets", "namespace": "a", "name": name});
     assert_eq!(ask(secret("s")).await, json!({"allowed": true}));
