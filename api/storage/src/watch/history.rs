@@ -1,6 +1,6 @@
 //! A watch on the store's history, for events that are no longer in the cache's window and for uncached resources.
 
-use super::Source;
+use super::{HISTORY_STEP_BYTES, Source};
 use crate::cache::change::ObjectChange;
 use crate::encryption::Reader;
 use crate::error::StorageError;
@@ -95,6 +95,9 @@ impl History {
                 return Poll::Ready(Err(expired));
             }
             Some(WatchEvent::Canceled { .. }) => Step::Broken,
+            Some(WatchEvent::Events { events, revision }) if is_too_large(&events) => {
+                return Poll::Ready(Err(StorageError::WatchExpired { requested: delivered, oldest: revision }));
+            }
             Some(WatchEvent::Events { events, .. }) => {
                 let now = Instant::now();
                 let mut last = delivered;
@@ -116,6 +119,15 @@ impl History {
     }
 }
 
+/// True if a watch must not keep these events for its client, which has to list again. etcd sends up to 1,000 revisions at a time,
+/// whatever their size. A single revision is always delivered.
+fn is_too_large(events: &[Event]) -> bool {
+    let revision = |event: Option<&Event>| Some(event?.kv.as_ref()?.mod_revision);
+    let values = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
+    revision(events.first()) != revision(events.last())
+        && values.map(|kv| kv.value.len()).sum::<usize>() > HISTORY_STEP_BYTES
+}
+
 /// Converts an event of the store.
 fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<ObjectChange>, StorageError> {
     let kv = event.kv.as_ref().expect("an event of the store has a key");
@@ -132,4 +144,22 @@ fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<Obj
     }
     let object = reader.read(kv)?;
     Ok(Some(ObjectChange::put(object, previous.filter(|_| !created), created, now)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store_types::KeyValue;
+
+    #[test]
+    fn several_revisions_in_one_response_must_fit_the_memory_that_a_watch_counts() {
+        let update = |mod_revision, bytes| {
+            let kv = Some(KeyValue { mod_revision, value: vec![0; bytes].into(), ..Default::default() });
+            Event { prev_kv: kv.clone(), kv, ..Default::default() }
+        };
+        let quarter = HISTORY_STEP_BYTES / 4;
+        assert!(!is_too_large(&[update(1, quarter), update(2, quarter)]));
+        assert!(is_too_large(&[update(1, quarter), update(2, quarter + 1)]));
+        assert!(!is_too_large(&[update(1, HISTORY_STEP_BYTES)]));
+    }
 }
