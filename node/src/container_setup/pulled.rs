@@ -147,7 +147,11 @@ impl PulledImages {
         }
     }
 
+    /// Removes the record of a deleted image. It stays if a pull may bring the image back: the image would count as imported.
     pub(crate) fn forget(&self, image_id: &str) {
+        if self.intents.lock().iter().any(|intent| intent.before.contains(image_id)) {
+            return;
+        }
         // Fails for an image without a record.
         let _ = fs::remove_dir_all(self.folder_of(image_id));
     }
@@ -203,6 +207,17 @@ mod tests {
         images.record_public("new").unwrap();
         assert!(images.may_use("new", "b"));
         assert!(PulledImages::new(root.path()).may_use("imported later", "b"));
+    }
+
+    #[tokio::test]
+    async fn an_image_stays_private_if_it_is_deleted_while_it_is_pulled_again() {
+        let root = tempfile::tempdir().unwrap();
+        let images = PulledImages::new(root.path());
+        images.finish(images.begin("web", BTreeSet::new()).await.unwrap(), Some("id"), Some("a")).unwrap();
+        let pull = images.begin("web", ["id".to_owned()].into()).await.unwrap();
+        images.forget("id");
+        images.finish(pull, Some("id"), Some("a")).unwrap();
+        assert!(images.may_use("id", "a") && !images.may_use("id", "b"));
     }
 
     #[tokio::test]
