@@ -32,7 +32,7 @@ impl Nodes {
     pub(super) fn of_servers(&self, api: &[Arc<EndpointSlice>]) -> Vec<IngressLoadBalancerIngress> {
         let servers: HashSet<_> = api.iter().flat_map(|slice| slices::ready(slice)).map(|(ip, _)| ip).collect();
         let is_server = |ip: &&IpAddr| servers.contains(*ip) || (servers.is_empty() && ip.is_loopback());
-        let addresses = self.0.iter().flat_map(|node| &node.addresses).filter(is_server).take(ADDRESSES_MAX);
+        let addresses = self.0.iter().filter_map(|node| node.addresses.iter().find(is_server)).take(ADDRESSES_MAX);
         addresses.map(|ip| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..Default::default() }).collect()
     }
 

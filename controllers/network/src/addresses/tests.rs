@@ -54,3 +54,12 @@ fn reserved_ports_are_also_reserved_for_udp() {
     let service = from_value(json!({"spec": {"ports": [{"port": 8472, "protocol": "UDP"}]}})).unwrap();
     assert!(assign_ports(vec![service], &[8472], &[])[0].1.is_some());
 }
+
+#[test]
+fn a_server_on_the_loopback_address_is_published_in_one_family() {
+    let addresses = ["127.0.0.1", "::1"].map(|address| json!({"type": "InternalIP", "address": address}));
+    let node = json!({"metadata": {"name": "a"},
+        "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}});
+    let published = Nodes::new(&[std::sync::Arc::new(from_value(node).unwrap())]).of_servers(&[]);
+    assert_eq!(Vec::from_iter(published.iter().map(|ingress| ingress.ip.as_deref())), [Some("127.0.0.1")]);
+}
