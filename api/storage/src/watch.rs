@@ -39,7 +39,8 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
 /// Memory of one read of the store's history, of which the store returns one revision at a time: 1 MiB of objects and 1 MiB of
-/// their previous states, each exceeded by a large object.
+/// their previous states, each exceeded by a large object. etcd returns up to 1,000 revisions of any size, which count if they are
+/// larger.
 const HISTORY_STEP_BYTES: usize = 4 * 1024 * 1024;
 
 /// An open watch. Dropping it ends it.
@@ -53,8 +54,8 @@ pub struct Watch {
     timer: Option<Timer>,
     /// A bookmark is to be sent as soon as the watch has caught up.
     bookmark_due: bool,
-    /// True if the latest poll returned items from the store's history.
-    has_history_step: bool,
+    /// See [`Self::unshared_bytes`].
+    unshared_bytes: usize,
 }
 
 /// The watched resource and scope; shared by all states.
@@ -108,7 +109,7 @@ impl Watch {
             ready,
             timer: Timer::new(options.bookmarks, options.timeout),
             bookmark_due: false,
-            has_history_step: false,
+            unshared_bytes: 0,
         })
     }
 
@@ -120,7 +121,7 @@ impl Watch {
 
     /// Estimated memory that the watch and its latest items keep until the next poll, and share with no other watch.
     pub fn unshared_bytes(&self) -> usize {
-        if self.has_history_step { HISTORY_STEP_BYTES } else { 0 }
+        self.unshared_bytes
     }
 
     /// Appends all items that are ready to `items`, so that the caller can send them in one write. Returns `Ready(false)`
@@ -131,7 +132,7 @@ impl Watch {
             return Poll::Ready(true);
         }
         let before = items.len();
-        self.has_history_step = false;
+        self.unshared_bytes = 0;
         let due = self.timer.as_mut().map_or(Due::Nothing, |timer| timer.poll(context));
         match due {
             Due::Nothing => {}
@@ -181,12 +182,7 @@ impl Watch {
                 Ok(history) => self.state = State::History(Box::new(history)),
                 Err(error) => self.fail(&error, items),
             },
-            State::History(_) => {
-                let before = items.len();
-                let polled = self.step_history(context, items);
-                self.has_history_step = items.len() > before;
-                return polled;
-            }
+            State::History(_) => return self.step_history(context, items),
             State::Live(_) => return self.step_live(context, items),
         }
         Poll::Ready(true)
@@ -230,8 +226,14 @@ impl Watch {
         let State::History(history) = &mut self.state else {
             return Poll::Ready(true);
         };
+        let before = items.len();
         match std::task::ready!(history.poll(context, &self.source, self.revision, items)) {
-            Ok(Step::Delivered(revision)) => self.revision = revision.max(self.revision),
+            Ok(Step::Delivered { revision, bytes }) => {
+                self.revision = revision.max(self.revision);
+                if items.len() > before {
+                    self.unshared_bytes = bytes.max(HISTORY_STEP_BYTES);
+                }
+            }
             Ok(Step::CaughtUp(revision)) => {
                 self.revision = revision.max(self.revision);
                 if std::mem::take(&mut self.bookmark_due) {

@@ -1,6 +1,6 @@
 //! A watch on the store's history, for events that are no longer in the cache's window and for uncached resources.
 
-use super::{HISTORY_STEP_BYTES, Source};
+use super::Source;
 use crate::cache::change::ObjectChange;
 use crate::encryption::Reader;
 use crate::error::StorageError;
@@ -63,8 +63,8 @@ pub(crate) struct History {
 
 /// Result of [`History::poll`].
 pub(crate) enum Step {
-    /// Items up to this revision were appended.
-    Delivered(i64),
+    /// Items up to this revision were appended. They keep the response of the store in memory, whose objects have `bytes`.
+    Delivered { revision: i64, bytes: usize },
     /// All events up to this revision have been delivered.
     CaughtUp(i64),
     /// The store ended the watch; it can be resumed.
@@ -88,16 +88,13 @@ impl History {
     ) -> Poll<Result<Step, StorageError>> {
         let step = match std::task::ready!(self.handle.poll_next_unpin(context)) {
             None => Step::Broken,
-            Some(WatchEvent::Created { .. }) => Step::Delivered(delivered),
+            Some(WatchEvent::Created { .. }) => Step::Delivered { revision: delivered, bytes: 0 },
             Some(WatchEvent::Progress { revision }) => Step::CaughtUp(revision),
             Some(WatchEvent::Canceled { compact_revision, .. }) if compact_revision > 0 => {
                 let expired = StorageError::WatchExpired { requested: delivered, oldest: compact_revision };
                 return Poll::Ready(Err(expired));
             }
             Some(WatchEvent::Canceled { .. }) => Step::Broken,
-            Some(WatchEvent::Events { events, revision }) if is_too_large(&events) => {
-                return Poll::Ready(Err(StorageError::WatchExpired { requested: delivered, oldest: revision }));
-            }
             Some(WatchEvent::Events { events, .. }) => {
                 let now = Instant::now();
                 let mut last = delivered;
@@ -112,20 +109,12 @@ impl History {
                         items.extend(change.item_for(&source.scope.predicate));
                     }
                 }
-                Step::Delivered(last)
+                let objects = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
+                Step::Delivered { revision: last, bytes: objects.map(|kv| kv.value.len()).sum() }
             }
         };
         Poll::Ready(Ok(step))
     }
-}
-
-/// True if a watch must not keep these events for its client, which has to list again. etcd sends up to 1,000 revisions at a time,
-/// whatever their size. A single revision is always delivered.
-fn is_too_large(events: &[Event]) -> bool {
-    let revision = |event: Option<&Event>| Some(event?.kv.as_ref()?.mod_revision);
-    let values = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
-    revision(events.first()) != revision(events.last())
-        && values.map(|kv| kv.value.len()).sum::<usize>() > HISTORY_STEP_BYTES
 }
 
 /// Converts an event of the store.
@@ -144,22 +133,4 @@ fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<Obj
     }
     let object = reader.read(kv)?;
     Ok(Some(ObjectChange::put(object, previous.filter(|_| !created), created, now)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use store_types::KeyValue;
-
-    #[test]
-    fn several_revisions_in_one_response_must_fit_the_memory_that_a_watch_counts() {
-        let update = |mod_revision, bytes| {
-            let kv = Some(KeyValue { mod_revision, value: vec![0; bytes].into(), ..Default::default() });
-            Event { prev_kv: kv.clone(), kv, ..Default::default() }
-        };
-        let quarter = HISTORY_STEP_BYTES / 4;
-        assert!(!is_too_large(&[update(1, quarter), update(2, quarter)]));
-        assert!(is_too_large(&[update(1, quarter), update(2, quarter + 1)]));
-        assert!(!is_too_large(&[update(1, HISTORY_STEP_BYTES)]));
-    }
 }

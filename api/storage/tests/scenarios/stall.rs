@@ -34,7 +34,9 @@ async fn a_stalled_watcher_blocks_no_other_and_misses_no_event() {
     for revision in &revisions {
         assert_eq!(next_text(&mut stalled).await, format!("MODIFIED a@{revision}"));
     }
+    assert!(stalled.unshared_bytes() > OBJECTS << 20, "this store returns all revisions at once, as etcd does");
     assert_silent(&mut stalled).await;
+    assert_eq!(stalled.unshared_bytes(), 0);
     let last = fixture.delete("a").await.resource_version();
     assert_eq!(next_text(&mut lively).await, format!("DELETED a@{last}"));
     assert_eq!(next_text(&mut stalled).await, format!("DELETED a@{last}"));
