@@ -26,7 +26,7 @@ impl TableFrames {
         Box::new(Self { registry: Arc::clone(registry), user: Arc::clone(user), running: JoinSet::new() })
     }
 
-    /// Begins to encode a frame of the first of `events`, at least one.
+    /// Takes the events for one turn from `events`, at least one, and begins to encode them as a frame.
     pub(super) fn begin(&mut self, mut encoder: Encoder, events: &mut std::vec::IntoIter<Arc<WatchItem>>) {
         let (mut items, mut bytes) = (Vec::new(), 0);
         while let Some(next_bytes) = events.as_slice().first().map(|item| item.wire_bytes_max())

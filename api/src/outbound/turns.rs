@@ -1,4 +1,5 @@
-//! Limits the calls of webhooks that one user causes with requests that take no seats, such as watches and `exec`.
+//! Limits the work that one user causes with requests that take no seats, such as watches and `exec`: calls of webhooks, and the
+//! conversion of events.
 //!
 //! The calls of a [`Client`](super::Client) wait in one queue. Here each user first waits behind only their own calls.
 

@@ -38,9 +38,9 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// Memory of one read of the store's history, of which the store returns one revision at a time: 1 MiB of objects and 1 MiB of
-/// their previous states, each exceeded by a large object. etcd returns up to 1,000 revisions of any size, which count if they are
-/// larger.
+/// Least memory that a watch counts while it has items from the history. Our store returns one revision at a time, but keeps the
+/// rest of its read: about 1 MiB of objects and 1 MiB of previous states, more if one is large. A larger response of etcd counts
+/// with its real size.
 const HISTORY_STEP_BYTES: usize = 4 * 1024 * 1024;
 
 /// An open watch. Dropping it ends it.

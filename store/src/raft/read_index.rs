@@ -4,7 +4,7 @@
 //! Reads that arrive during a request wait and share the next one. An index is never used for reads that arrived after it was
 //! requested: a leader that was paused may have been replaced since (etcd bug 20418).
 //!
-//! A request costs the members as much CPU time as a dozen reads. While many reads wait together, requests are therefore spaced
+//! A request needs calls between the members, which cost more than a read. While many reads wait together, requests are therefore spaced
 //! out ([`Pace`]), so that more reads share each one.
 
 use openraft::ReadPolicy;
