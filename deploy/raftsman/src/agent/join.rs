@@ -3,6 +3,7 @@
 use super::certificates::{CA_FILE, authorities};
 use super::kubeadm::{self, KeyHash};
 use super::link::SERVER_NAME;
+use super::request::Identity;
 use super::retry;
 use super::settings::Cluster;
 use crate::join::{client, hash};
@@ -30,13 +31,18 @@ pub(super) async fn first_contact(cluster: &Cluster, folder: &Path) -> Result<ku
     };
     let mut config = kube::Config::new(server.clone());
     config.tls_server_name = Some(SERVER_NAME.to_owned());
-    config.auth_info.token = token.as_ref().map(|token| token.bearer.clone().into());
-    config.root_cert = Some(if folder.join(CA_FILE).exists() {
+    let trusted = if folder.join(CA_FILE).exists() {
         authorities(&files::read(&folder.join(CA_FILE))?)
     } else {
         let token = token.as_ref().context("the first start needs --token, which `raftsman token create` prints")?;
         vec![retry(&format!("connect to {server}"), async || pinned_ca(server, token).await).await?]
-    });
+    };
+    if let Some(token) = token
+        && may_send_token(trusted.iter().any(|ca| hash(ca) == token.ca_hash), folder)?
+    {
+        config.auth_info.token = Some(token.bearer.clone().into());
+    }
+    config.root_cert = Some(trusted);
     Ok(config)
 }
 
@@ -46,10 +52,29 @@ async fn of_kubeadm(server: &Uri, token: Option<&str>, hashes: &[KeyHash], folde
         ensure!(token.is_some(), "the first start needs --token, which `kubeadm token create` prints");
         files::write_public(&file, kubeadm::discover_ca(server, hashes).await?.as_bytes())?;
     }
-    let mut config = kube::Config::new(server.clone());
-    config.auth_info.token = token.map(|token| token.to_owned().into());
-    config.root_cert = Some(authorities(&files::read(&file)?));
+    let (mut config, trusted) = (kube::Config::new(server.clone()), authorities(&files::read(&file)?));
+    if let Some(token) = token
+        && may_send_token(trusted.iter().any(|ca| kubeadm::is_pinned(ca, hashes)), folder)?
+    {
+        config.auth_info.token = Some(token.to_owned().into());
+    }
+    config.root_cert = Some(trusted);
     Ok(config)
+}
+
+/// False for a token whose hash is not that of a saved CA: it may belong to another cluster. A node that has joined runs without it,
+/// because its settings still have the first token after the CA was replaced.
+///
+/// # Errors
+/// The node would need the token.
+fn may_send_token(has_saved_ca: bool, folder: &Path) -> Result<bool> {
+    if !has_saved_ca {
+        let problem = format!("the token is for another CA than {}", folder.join(CA_FILE).display());
+        let has_joined = folder.join(Identity::Node.name()).with_extension("pem").exists();
+        ensure!(has_joined, "{problem}: delete {} to join another cluster", folder.display());
+        tracing::warn!("{problem}; it is not used");
+    }
+    Ok(has_saved_ca)
 }
 
 /// Takes the CA from a TLS handshake, without sending the token. The inner error is that of a server of another cluster.
@@ -78,4 +103,34 @@ pub(super) async fn own_address(server: &Uri) -> Result<IpAddr> {
 async fn resolve(server: &Uri) -> Result<Vec<SocketAddr>> {
     let host = server.host().unwrap_or_default().trim_matches(['[', ']']);
     Ok(Resolver::new(1).resolve(host, server.port_u16().unwrap_or(HTTPS_PORT)).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::join::hex;
+    use rcgen::PublicKeyData;
+
+    #[tokio::test]
+    async fn a_token_is_not_sent_to_the_servers_of_another_saved_ca() {
+        let [own, other] = ["own", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+        let (server, bearer) = (Uri::from_static("https://127.0.0.1:1"), "abcdef.0123456789abcdef".to_owned());
+        let key_hash = format!("sha256:{}", hex(&hash(&own.signing_key.subject_public_key_info())));
+        let token = Token { bearer: bearer.clone(), ca_hash: hash(own.cert.der()) };
+        for cluster in [
+            Cluster::Raftsman { server: server.clone(), token: Some(token) },
+            Cluster::Kubeadm { server, token: Some(bearer), hashes: vec![key_hash.parse().unwrap()] },
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let sends_token = async |saved: String| {
+                std::fs::write(folder.path().join(CA_FILE), saved).unwrap();
+                first_contact(&cluster, folder.path()).await.map(|config| config.auth_info.token.is_some())
+            };
+            assert!(sends_token(other.cert.pem() + &own.cert.pem()).await.unwrap());
+            let error = sends_token(other.cert.pem()).await.unwrap_err().to_string();
+            assert!(error.starts_with("the token is for another CA"), "{error}");
+            std::fs::write(folder.path().join("node.pem"), "").unwrap();
+            assert!(!sends_token(other.cert.pem()).await.unwrap());
+        }
+    }
 }

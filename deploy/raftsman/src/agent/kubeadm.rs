@@ -36,15 +36,29 @@ impl FromStr for KeyHash {
     }
 }
 
-/// Returns the cluster's CAs that have one of these keys, as PEM. The request has no credentials.
+/// Returns the cluster's CAs that have one of these keys, as PEM, once the server has shown a certificate of them. The requests have
+/// no credentials.
 ///
 /// # Errors
 /// The cluster has no such CA.
 pub(super) async fn discover_ca(server: &Uri, hashes: &[KeyHash]) -> Result<String> {
     // The client library logs a warning about this request.
     tracing::info!(%server, "reading the CA from a server that is not verified yet; its hash is checked");
-    let published = retry(&format!("read cluster-info from {server}"), async || cluster_info(server).await).await;
-    pinned(&published, hashes).with_context(|| format!("failed to verify {server}"))
+    let attempt = async || {
+        let trusted = pinned(&cluster_info(server, Vec::new()).await?, hashes);
+        // The hash covers only the key. An attacker can put it into a certificate with another name, which verifies no server.
+        if let Ok(pem) = &trusted {
+            cluster_info(server, authorities(pem)).await.context("failed to connect with the published CA")?;
+        }
+        Ok(trusted)
+    };
+    let trusted = retry(&format!("read cluster-info from {server}"), attempt).await;
+    trusted.with_context(|| format!("failed to verify {server}"))
+}
+
+/// True if the certificate, which is DER, has one of these keys.
+pub(super) fn is_pinned(ca: &[u8], hashes: &[KeyHash]) -> bool {
+    Facts::of(&to_pem(ca)).is_ok_and(|ca| hashes.contains(&KeyHash(hash(&ca.public_key))))
 }
 
 /// Returns a file with the cluster's KubeletConfiguration, if it has one. It is fetched only once, as by `kubeadm join`, so that
@@ -66,10 +80,11 @@ pub(super) async fn kubelet_config(client: Client, folder: &Path) -> Result<Opti
     Ok(Some(file))
 }
 
-async fn cluster_info(server: &Uri) -> Result<ConfigMap> {
+/// Without `authorities` the server is not verified.
+async fn cluster_info(server: &Uri, authorities: Vec<Vec<u8>>) -> Result<ConfigMap> {
     let mut config = kube::Config::new(server.clone());
-    // Without this empty list the CAs of the machine are loaded, which fails if it has none.
-    (config.accept_invalid_certs, config.root_cert) = (true, Some(Vec::new()));
+    // Without a list the CAs of the machine are loaded, which fails if it has none.
+    (config.accept_invalid_certs, config.root_cert) = (authorities.is_empty(), Some(authorities));
     let response = Client::try_from(config)?.send(Request::get(CLUSTER_INFO).body(Body::empty())?).await?;
     ensure!(response.status().is_success(), "the response is {}", response.status());
     let body = Limited::new(response.into_body(), CLUSTER_INFO_BYTES_MAX).collect().await;
@@ -82,8 +97,8 @@ fn pinned(cluster_info: &ConfigMap, hashes: &[KeyHash]) -> Result<String> {
     let clusters = Kubeconfig::from_yaml(text.context("cluster-info has no kubeconfig")?)?.clusters;
     let encoded = clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
     let published = String::from_utf8(STANDARD.decode(encoded.context("cluster-info has no CA")?)?)?;
-    let is_pinned = |pem: &String| Facts::of(pem).is_ok_and(|ca| hashes.contains(&KeyHash(hash(&ca.public_key))));
-    let trusted: String = authorities(&published).iter().map(|der| to_pem(der)).filter(is_pinned).collect();
+    let trusted: String =
+        authorities(&published).iter().filter(|ca| is_pinned(ca, hashes)).map(|ca| to_pem(ca)).collect();
     ensure!(!trusted.is_empty(), "no CA of the cluster matches --discovery-token-ca-cert-hash");
     Ok(trusted)
 }

@@ -68,7 +68,7 @@ struct Target {
 pub(super) enum Cluster {
     /// The token is needed only until the agent has its certificate.
     Raftsman { server: Uri, token: Option<Token> },
-    /// The agent replaces `kubeadm join` and the kubelet. The hashes are needed only until it has the CA.
+    /// The agent replaces `kubeadm join` and the kubelet. Token and hashes are needed only until it has its certificate.
     Kubeadm { server: Uri, token: Option<String>, hashes: Vec<KeyHash> },
     /// Any control plane. The agent replaces only the kubelet.
     Other { kubeconfig: PathBuf },

@@ -1,4 +1,5 @@
 use super::*;
+use crate::agent::certificates::CA_FILE;
 use crate::agent::join::first_contact;
 use crate::agent::settings::Cluster;
 use crate::join::hex;
@@ -15,17 +16,26 @@ fn certificate(name: &str) -> CertifiedKey<KeyPair> {
     rcgen::generate_simple_self_signed([name.to_owned()]).unwrap()
 }
 
-/// Serves `cluster-info` with these CAs, in the form of kubeadm. Panics if a client sends a token.
-async fn serve(listener: TcpListener, authorities: String) -> Infallible {
+fn key_hash(ca: &CertifiedKey<KeyPair>) -> KeyHash {
+    format!("sha256:{}", hex(&hash(&ca.signing_key.subject_public_key_info()))).parse().unwrap()
+}
+
+async fn listen() -> (TcpListener, Uri) {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
+    (listener, server)
+}
+
+/// Serves `cluster-info` with these CAs, in the form of kubeadm, until a handshake fails. Panics if a client sends a token.
+async fn serve(listener: TcpListener, own: &CertifiedKey<KeyPair>, authorities: String) {
     let cluster = json!({"name": "", "cluster": {"certificate-authority-data": STANDARD.encode(authorities)}});
     let kubeconfig = format!("clusters: [{cluster}]\ncontexts: null\ncurrent-context: ''\nusers: null");
     let body = json!({"data": {"kubeconfig": kubeconfig}}).to_string();
-    let own = certificate("server");
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
     let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key);
     let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));
-    loop {
-        let connection = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+    while let Ok(connection) = tls.accept(listener.accept().await.unwrap().0).await {
         let service = hyper::service::service_fn(|request: Request<Incoming>| {
             assert_eq!((request.uri().path(), request.headers().get("authorization")), (CLUSTER_INFO, None));
             std::future::ready(Ok::<_, Infallible>(http::Response::new(body.clone())))
@@ -38,17 +48,15 @@ async fn serve(listener: TcpListener, authorities: String) -> Infallible {
 
 #[tokio::test]
 async fn only_the_cas_with_a_given_hash_are_trusted() {
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let (folder, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let server: Uri = format!("https://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let (folder, (listener, server)) = (tempfile::tempdir().unwrap(), listen().await);
     let trusted = async |token: Option<&str>, hashes: Vec<KeyHash>| {
         let cluster = Cluster::Kubeadm { server: server.clone(), token: token.map(str::to_owned), hashes };
         let config = first_contact(&cluster, folder.path()).await.map_err(|error| error.root_cause().to_string())?;
         assert!(!config.accept_invalid_certs);
         Ok::<_, String>(config.root_cert.unwrap())
     };
-    let [real, added] = ["real", "added"].map(certificate);
-    let right: KeyHash = format!("sha256:{}", hex(&hash(&real.signing_key.subject_public_key_info()))).parse().unwrap();
+    let [real, added] = ["127.0.0.1", "added"].map(certificate);
+    let right = key_hash(&real);
     let (wrong, wanted) = (KeyHash([0; 32]), Ok(vec![real.cert.der().to_vec()]));
     let first_starts = async {
         let error = trusted(Some("token"), vec![wrong.clone()]).await.unwrap_err();
@@ -57,7 +65,19 @@ async fn only_the_cas_with_a_given_hash_are_trusted() {
     };
     tokio::select! {
         () = first_starts => {}
-        never = serve(listener, added.cert.pem() + &real.cert.pem()) => match never {},
+        () = serve(listener, &real, added.cert.pem() + &real.cert.pem()) => panic!("a handshake has failed"),
     }
     assert_eq!(trusted(None, vec![right]).await, wanted, "a later start needs neither server nor token");
+}
+
+#[tokio::test]
+async fn a_ca_is_not_saved_unless_the_server_has_a_certificate_of_it() {
+    let (folder, (listener, server)) = (tempfile::tempdir().unwrap(), listen().await);
+    let [real, impostor] = ["127.0.0.1"; 2].map(certificate);
+    let cluster = Cluster::Kubeadm { server, token: Some("token".to_owned()), hashes: vec![key_hash(&real)] };
+    tokio::select! {
+        _ = first_contact(&cluster, folder.path()) => panic!("the agent has not waited for the real server"),
+        () = serve(listener, &impostor, real.cert.pem()) => {}
+    }
+    assert!(!folder.path().join(CA_FILE).exists());
 }
