@@ -1,4 +1,4 @@
-//! `raftsman stop-containers`: stops the containers of a server, which keep running when it stops.
+//! `raftsman stop-containers`: stops the containers of a server, which keep running when it stops, and unmounts their volumes.
 
 use crate::config::{PodNetwork, Settings};
 use crate::server::{DEFAULT_LOG_FILTER, etcd};
@@ -7,7 +7,8 @@ use anyhow::{Context, Result};
 use clap::Args;
 use daemon::logs;
 use node::Tools;
-use std::fs::File;
+use node::volumes::mounts;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 /// Flags of `raftsman stop-containers`.
@@ -37,7 +38,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let stopped = runtimes::one()?.block_on(node::stop_containers(&directory, tools, has_installed_cni));
     let removed = remove_network();
     println!("stopped {} pods", stopped.context("not all containers could be stopped")?);
-    removed
+    unmount_volumes(&data_dir.join("node")).and(removed)
+}
+
+/// Unmounts the volumes of pods and those that CSI drivers have staged, as a reboot does. Otherwise their data would be deleted with
+/// the data directory.
+fn unmount_volumes(node: &Path) -> Result<()> {
+    // These two folders themselves can be disks of the machine.
+    let entries = ["pods", "plugins"].into_iter().flat_map(|name| fs::read_dir(node.join(name))).flatten();
+    let unmounted: Vec<_> = entries.map(|entry| mounts::unmount_all(&entry?.path())).collect();
+    let all: std::io::Result<()> = unmounted.into_iter().collect();
+    all.with_context(|| format!("failed to unmount the volumes in {}", node.display()))
 }
 
 fn remove_network() -> Result<()> {
@@ -50,4 +61,28 @@ fn lock(data_dir: &Path) -> Result<File> {
     let (owner, path) =
         folders.find(|(_, folder)| data_dir.join(folder).is_dir()).unwrap_or(("a server", "store/lock"));
     files::lock(&data_dir.join(path), || format!("{owner} is running on {}", data_dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_are_unmounted_but_the_disks_of_the_machine_are_not() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let node = tempfile::tempdir().unwrap();
+        let points = ["storage", "pods", "pods/u1/volumes/a", "plugins/kubernetes.io/csi/b/globalmount"];
+        let points = points.map(|point| node.path().join(point));
+        for point in &points {
+            fs::create_dir_all(point).unwrap();
+            mounts::memory(point, 0o700, None, None).unwrap();
+        }
+        let unmounted = unmount_volumes(node.path());
+        let left = points.map(|point| mounts::is_mounted(&point).unwrap());
+        mounts::unmount_all(node.path()).unwrap();
+        unmounted.unwrap();
+        assert_eq!(left, [true, true, false, false]);
+    }
 }

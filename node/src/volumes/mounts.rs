@@ -41,6 +41,16 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
 /// A mount remains, in which case nothing is removed, or a file cannot be removed.
 pub fn remove(folder: &Path) -> io::Result<()> {
     let folder = &as_listed(folder);
+    unmount_all(folder)?;
+    tree::remove(folder)
+}
+
+/// Unmounts everything at and below the path.
+///
+/// # Errors
+/// A mount remains.
+pub fn unmount_all(folder: &Path) -> io::Result<()> {
+    let folder = &as_listed(folder);
     // Unmount the deepest first. Several mounts can cover the same folder: repeat until none is left, but not more often
     // than there were mounts.
     let mut left = below(&fs::read(MOUNTS)?, folder);
@@ -57,7 +67,7 @@ pub fn remove(folder: &Path) -> io::Result<()> {
     if let Some(path) = left.first() {
         return Err(io::Error::other(format!("{} is still mounted", path.display())));
     }
-    tree::remove(folder)
+    Ok(())
 }
 
 /// The path as the kernel's list has it, without symbolic links in its parent folders.
