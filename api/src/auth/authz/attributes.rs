@@ -11,6 +11,8 @@ pub struct Attributes<'a> {
     pub user: &'a UserInfo,
     /// The user who asks, and in whose queue a call of a webhook waits. Reviews and policies can ask about another `user`.
     pub caller: &'a UserInfo,
+    /// True for an access review. Kubelets and extension API servers send them for their clients, so they have a second queue.
+    pub is_review: bool,
     /// The API verb, or the HTTP method in lower case if the path is not a resource.
     pub verb: &'a str,
     pub group: &'a str,
@@ -33,6 +35,7 @@ impl<'a> Attributes<'a> {
         Self {
             user,
             caller: user,
+            is_review: false,
             verb: info.verb().as_str(),
             group: info.group(),
             version: info.version(),
@@ -50,6 +53,7 @@ impl<'a> Attributes<'a> {
         Self {
             user,
             caller: user,
+            is_review: false,
             verb,
             group,
             version: "*",

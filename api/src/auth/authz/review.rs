@@ -42,6 +42,7 @@ pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo,
     let attributes = Attributes {
         user,
         caller,
+        is_review: true,
         verb: text(on, "verb"),
         group: text(on, "group"),
         version: text(on, "version"),

@@ -3,7 +3,6 @@
 use super::cache::Cache;
 use super::remote::Remote;
 use super::{Expression, Files, Settings};
-use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
 use crate::outbound::turns::{NoTurn, Turns};
 use api_machinery::cel::Type;
@@ -47,7 +46,8 @@ pub(crate) struct Webhook {
     other_time: Duration,
     denies_on_failure: bool,
     cache: Cache<Opinion>,
-    turns: Turns,
+    request_turns: Turns,
+    review_turns: Turns,
     /// Number of successful calls.
     responses: AtomicU64,
 }
@@ -168,19 +168,25 @@ impl Webhook {
             other_time: cache_time(config.cache_unauthorized_requests, &config.unauthorized_ttl, "30s")?,
             denies_on_failure: config.failure_policy == "Deny",
             cache: Cache::new(),
-            turns: Turns::default(),
+            request_turns: Turns::default(),
+            review_turns: Turns::default(),
             responses: AtomicU64::new(0),
         })
     }
 
     pub(crate) async fn authorize(&self, attributes: &Attributes<'_>) -> Opinion {
-        self.ask(attributes.caller, spec(attributes)).await.unwrap_or_else(|error| {
+        self.ask(attributes).await.unwrap_or_else(|error| {
             tracing::warn!(error, "failed to call an authorization webhook");
             Opinion { allows: self.denies_on_failure.then_some(false), reason: String::new(), error }
         })
     }
 
-    async fn ask(&self, caller: &UserInfo, mut spec: Value) -> Result<Opinion, String> {
+    fn turns(&self, is_review: bool) -> &Turns {
+        if is_review { &self.review_turns } else { &self.request_turns }
+    }
+
+    async fn ask(&self, attributes: &Attributes<'_>) -> Result<Opinion, String> {
+        let mut spec = spec(attributes);
         let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(&spec)).collect();
         if conditions.contains(&Ok(false)) {
             return Ok(Opinion::default());
@@ -194,7 +200,7 @@ impl Webhook {
             return Ok(known);
         }
         let responses = self.responses.load(Relaxed);
-        let _turn = match self.turns.take(caller, self.timeout).await {
+        let _turn = match self.turns(attributes.is_review).take(attributes.caller, self.timeout).await {
             Ok(turn) => turn,
             Err(NoTurn::Timeout) if self.responses.load(Relaxed) == responses => {
                 return Err(crate::outbound::Error::Timeout.to_string());
@@ -247,9 +253,10 @@ fn spec(attributes: &Attributes<'_>) -> Value {
 
 #[cfg(test)]
 impl Webhook {
-    /// Takes all turns of a user.
-    pub(super) async fn occupy(&self, user: &UserInfo) -> impl Sized + use<> {
-        let turns = (0..crate::outbound::turns::USER_CALLS_MAX).map(|_| self.turns.take(user, Duration::ZERO));
+    /// Takes all turns of a user in one of the two queues.
+    pub(super) async fn occupy(&self, user: &crate::auth::UserInfo, is_review: bool) -> impl Sized + use<> {
+        let turns =
+            (0..crate::outbound::turns::USER_CALLS_MAX).map(|_| self.turns(is_review).take(user, Duration::ZERO));
         futures::future::try_join_all(turns).await.unwrap()
     }
 }

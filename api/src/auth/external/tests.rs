@@ -266,7 +266,7 @@ async fn a_user_who_waits_too_long_gets_the_failure_policy_only_if_the_webhook_r
     for (does_respond, allows) in [(true, Some(false)), (false, None)] {
         let (_server, webhook) = webhook_that_hangs_for_accounts().await;
         let user = UserInfo::new("joe", ["dev"]);
-        let _turns = webhook.occupy(&user).await;
+        let _turns = webhook.occupy(&user, false).await;
         let mut waiting = Box::pin(ask_for_watch(&webhook, user));
         assert!(futures::poll!(&mut waiting).is_pending());
         if does_respond {
@@ -282,10 +282,30 @@ async fn a_user_who_waits_too_long_gets_the_failure_policy_only_if_the_webhook_r
 async fn an_access_review_waits_in_the_queue_of_its_caller() {
     let (_server, webhook) = webhook_that_hangs_for_accounts().await;
     let (caller, subject) = (UserInfo::new("joe", ["dev"]), UserInfo::new("jane", ["dev"]));
-    let _turns = webhook.occupy(&subject).await;
+    let _turns = (webhook.occupy(&subject, false).await, webhook.occupy(&subject, true).await);
     let authorizer = crate::auth::authz::Authorizer::default();
     authorizer.set_chain(Some(vec![Link::Webhook(webhook)]));
     let spec = json!({"resourceAttributes": {"verb": "get", "resource": "pods"}});
     let status = crate::auth::authz::review::access(&authorizer, &caller, &subject, &spec).await;
     assert_eq!(status, json!({"allowed": true}));
+}
+
+#[tokio::test]
+async fn access_reviews_do_not_delay_the_requests_of_their_caller() {
+    let (_server, webhook) = webhook_that_hangs_for_accounts().await;
+    let authorizer = crate::auth::authz::Authorizer::default();
+    authorizer.set_chain(Some(vec![Link::Webhook(webhook)]));
+    let (caller, subject) = (UserInfo::new("joe", ["dev"]), UserInfo::service_account("a", "b", ""));
+    let spec = json!({"resourceAttributes": {"verb": "get", "resource": "pods"}});
+    let review = || crate::auth::authz::review::access(&authorizer, &caller, &subject, &spec);
+    let mut flood: Vec<_> = (0..USER_QUEUE_MAX).map(|_| Box::pin(tokio::task::unconstrained(review()))).collect();
+    for call in &mut flood {
+        assert!(futures::poll!(call).is_pending());
+    }
+    let request = Attributes::on_object(&caller, "get", "", "pods", "");
+    tokio::select! {
+        biased;
+        _ = futures::future::join_all(flood) => panic!("the request has waited for the reviews"),
+        is_allowed = authorizer.permits(&request) => assert!(is_allowed),
+    }
 }
