@@ -34,7 +34,7 @@ pub use pool::Body;
 /// Time limit for connecting, including the lookup of the host name and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent calls of one client that read a whole response. Further ones wait, within their time limit.
-const CALLS_MAX: usize = 128;
+pub(crate) const CALLS_MAX: usize = 128;
 /// Those of them that have read more than [`LARGE_BYTES`]. Further ones pause reading.
 const LARGE_CALLS_MAX: usize = 4;
 const LARGE_BYTES: usize = 128 << 10;

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -239,10 +240,20 @@ impl Tokens {
     /// # Errors
     /// See [`TokenError`].
     pub async fn verify(&self, token: &str, audiences: &[String]) -> Result<Verified, TokenError> {
+        self.verify_from(None, token, audiences).await
+    }
+
+    /// As [`Self::verify`]. A call of the token webhook waits in the queue of the client's address; TokenReviews have none.
+    pub(crate) async fn verify_from(
+        &self,
+        client: Option<IpAddr>,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<Verified, TokenError> {
         match self.verify_own(token, audiences).await {
             Err(own @ (TokenError::Foreign | TokenError::Invalid(_))) => {
                 let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
-                let outcome = Box::pin(self.external().verify(token, wanted, &self.audiences)).await;
+                let outcome = Box::pin(self.external().verify(client, token, wanted, &self.audiences)).await;
                 outcome.map_err(|error| if error == TokenError::Foreign { own } else { error })
             }
             outcome => outcome,

@@ -49,7 +49,7 @@ impl Authenticator {
         let token = bearer_token(headers).or(websocket_token);
         headers.remove(AUTHORIZATION);
         let reason = match (token, certificate) {
-            (Some(token), _) => match self.tokens.verify(&token, &[]).await {
+            (Some(token), _) => match self.tokens.verify_from(Some(peer.address.ip()), &token, &[]).await {
                 Ok(verified) => {
                     metrics::authenticated();
                     peer.usage.set_user(&verified.user);

@@ -190,7 +190,7 @@ fn measured<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usi
 }
 
 /// The part of an address that a client cannot choose freely: for IPv6, the first 64 bits.
-fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) if !address.is_loopback() => {
             Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into()

@@ -6,19 +6,26 @@ use super::remote::Remote;
 use super::{Files, Settings};
 use crate::auth::UserInfo;
 use crate::auth::tokens::{TokenError, Verified, common_audiences};
+use crate::http::connections::network;
+use crate::outbound;
+use crate::outbound::turns::Turns;
 use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Longer tokens are rejected without being parsed.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// Includes the wait for earlier reviews. Waiting ones have no limit of their own, with which a client without credentials could lock
 /// out all users. They count as memory of their connections, so those of the client with the most are closed.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Concurrent calls for one address. Further ones wait behind only these. It is high, because a load balancer gives all clients one address.
+const ADDRESS_CALLS_MAX: usize = outbound::CALLS_MAX / 2;
 /// Time for which a response of the webhook is used; the default of kube-apiserver.
 const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
 
@@ -72,7 +79,12 @@ impl Authentication {
             }
         }
         let remote = settings.token_webhook.as_ref().map(|path| Remote::read(path, files)).transpose()?;
-        let webhook = remote.map(|remote| Webhook { remote, accepted: Cache::new(), rejected: Cache::new() });
+        let webhook = remote.map(|remote| Webhook {
+            remote,
+            accepted: Cache::new(),
+            rejected: Cache::new(),
+            turns: Turns::default(),
+        });
         Ok(Self { issuers, webhook, anonymous })
     }
 
@@ -84,7 +96,13 @@ impl Authentication {
     }
 
     /// Verifies a token for the `wanted` audiences. It is valid for those of this server, unless the webhook names others.
-    pub(crate) async fn verify(&self, token: &str, wanted: &[String], own: &[String]) -> Result<Verified, TokenError> {
+    pub(crate) async fn verify(
+        &self,
+        client: Option<IpAddr>,
+        token: &str,
+        wanted: &[String],
+        own: &[String],
+    ) -> Result<Verified, TokenError> {
         let mut outcome = Err(TokenError::Foreign);
         if token.len() > TOKEN_BYTES_MAX {
             return outcome;
@@ -97,7 +115,7 @@ impl Authentication {
             outcome = user.map(|user| Verified { user: Arc::new(user), audiences: Vec::new() });
         }
         if let (Err(_), Some(webhook)) = (&outcome, &self.webhook) {
-            outcome = webhook.review(token, wanted).await.map_err(TokenError::Invalid)?.map_or(outcome, Ok);
+            outcome = webhook.review(client, token, wanted).await.map_err(TokenError::Invalid)?.map_or(outcome, Ok);
         }
         let Verified { user, audiences } = outcome?;
         let actual = if audiences.is_empty() { own } else { &audiences };
@@ -129,6 +147,7 @@ struct Webhook {
     accepted: Cache<Verified>,
     /// Separate, so that guessed tokens cannot displace valid ones.
     rejected: Cache<()>,
+    turns: Turns<ADDRESS_CALLS_MAX, { usize::MAX }>,
 }
 
 #[derive(Default, Deserialize)]
@@ -141,7 +160,12 @@ struct ReviewedUser {
 }
 
 impl Webhook {
-    async fn review(&self, token: &str, audiences: &[String]) -> Result<Option<Verified>, String> {
+    async fn review(
+        &self,
+        client: Option<IpAddr>,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<Option<Verified>, String> {
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
             "spec": {"token": token, "audiences": audiences}})
         .to_string();
@@ -149,7 +173,11 @@ impl Webhook {
         if known.is_some() || self.rejected.get(&review).is_some() {
             return Ok(known);
         }
-        let status = self.remote.review(&review, WEBHOOK_TIMEOUT).await;
+        let (queue, since) = (client.map(|address| network(address).to_string()).unwrap_or_default(), Instant::now());
+        let status = match self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await {
+            Ok(_turn) => self.remote.review(&review, WEBHOOK_TIMEOUT.saturating_sub(since.elapsed())).await,
+            Err(_) => Err(outbound::Error::Timeout.to_string()),
+        };
         let status = status.inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
         if status["authenticated"] != true || user.username.is_empty() {

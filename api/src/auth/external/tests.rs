@@ -159,6 +159,30 @@ async fn guessed_tokens_do_not_keep_a_valid_one_from_the_webhook() {
     assert_eq!(outcomes.pop().unwrap().unwrap().user.name, "jane");
 }
 
+#[tokio::test]
+async fn guessed_tokens_do_not_delay_those_from_other_networks() {
+    let server = Server::start(|_, review| match review["spec"]["token"].as_str().unwrap() {
+        "good" => json!({"status": {"authenticated": true, "user": {"username": "jane"}}}),
+        _ => json!("hang"),
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    let verify = |address: String, token| {
+        Box::pin(tokio::task::unconstrained(tokens.verify_from(Some(address.parse().unwrap()), token, &[])))
+    };
+    let mut flood: Vec<_> = (0..300).map(|number| verify(format!("2001:db8::{number}"), "guess")).collect();
+    for call in &mut flood {
+        assert!(futures::poll!(call).is_pending());
+    }
+    tokio::select! {
+        biased;
+        _ = futures::future::join_all(flood) => panic!("the valid token has waited for the guessed ones"),
+        valid = verify("2001:db8:1::1".to_owned(), "good") => assert_eq!(valid.unwrap().user.name, "jane"),
+    }
+}
+
 // proves: SE-12
 #[tokio::test]
 async fn the_first_authorizer_with_an_opinion_decides() {
