@@ -74,6 +74,8 @@ pub struct Registry {
     lane: Lane,
     /// Lets the watches of a user generate one frame of tables at a time.
     pub(crate) table_turns: WatchTurns,
+    /// The same for large objects, which wait for the slow lane during their turn.
+    pub(crate) large_table_turns: WatchTurns,
 }
 
 impl Registry {
@@ -99,6 +101,7 @@ impl Registry {
             name_generator: metadata::generate_name,
             memory: Memory::default(),
             table_turns: WatchTurns::default(),
+            large_table_turns: WatchTurns::default(),
             lane: Lane::default(),
         }
     }

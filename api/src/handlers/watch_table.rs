@@ -39,10 +39,12 @@ impl TableFrames {
             move || Bytes::from(items.iter().map(|item| encoder.encode(item)).collect::<Vec<_>>().concat());
         let (registry, user) = (Arc::clone(&self.registry), Arc::clone(&self.user));
         self.running.spawn(async move {
-            let _turn = registry.table_turns.take(&user, Duration::MAX).await;
+            let is_large = bytes > TURN_BYTES_MAX;
+            let turns = if is_large { &registry.large_table_turns } else { &registry.table_turns };
+            let _turn = turns.take(&user, Duration::MAX).await;
             // Other tasks and the network are served between two turns.
             tokio::task::yield_now().await;
-            if bytes > TURN_BYTES_MAX { registry.lane().run(encode).await } else { encode() }
+            if is_large { registry.lane().run(encode).await } else { encode() }
         });
     }
 

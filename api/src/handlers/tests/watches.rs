@@ -237,13 +237,19 @@ async fn table_watches_of_a_user_take_turns_and_only_large_objects_wait_for_the_
         event.is_ok_and(|event| event.expect("an event")["object"]["rows"][0].is_object())
     };
     let (mut large, mut small) = (open(&server, "large").await, open(&server, "small").await);
-    server.user = Arc::new(crate::auth::UserInfo::new("other", ["dev"]));
+    let mut second_large = open(&server, "large").await;
+    let user = std::mem::replace(&mut server.user, Arc::new(crate::auth::UserInfo::new("other", ["dev"])));
     let mut of_other = open(&server, "small").await;
-    let slots = server.handlers.registry().lane().fill();
+    let registry = server.handlers.registry();
+    let slots = registry.lane().fill();
+    let turn = registry.table_turns.take(&user, Duration::ZERO).await.expect("a free turn");
     assert!(!has_row(&mut large).await && !has_row(&mut small).await);
     assert!(has_row(&mut of_other).await);
+    drop(turn);
+    assert!(has_row(&mut small).await, "a small object does not wait for a large one");
+    assert!(!has_row(&mut large).await);
     drop(slots);
-    assert!(has_row(&mut small).await, "a watch that is not read keeps no turn");
+    assert!(has_row(&mut second_large).await, "a watch that is not read keeps no turn");
     assert!(has_row(&mut large).await);
 }
 
