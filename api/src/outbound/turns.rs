@@ -17,9 +17,14 @@ pub(crate) const USER_QUEUE_MAX: usize = 1024;
 
 /// The queues of the users. Each running or waiting call has a reference to its queue.
 #[derive(Debug, Default)]
-pub(crate) struct Turns<const CALLS: usize = USER_CALLS_MAX, const QUEUE: usize = USER_QUEUE_MAX>(
-    Mutex<HashMap<String, Arc<Semaphore>>>,
-);
+pub(crate) struct Turns<const CALLS: usize = USER_CALLS_MAX, const QUEUE: usize = USER_QUEUE_MAX>(Mutex<Queues>);
+
+#[derive(Debug, Default)]
+struct Queues {
+    by_key: HashMap<String, Arc<Semaphore>>,
+    /// Empty queues are removed when there are this many queues: twice as many as were left last time.
+    sweep_at: usize,
+}
 
 /// One turn at a time, for the work of open watches. The limit of requests bounds these queues.
 ///
@@ -46,10 +51,13 @@ impl<const CALLS: usize, const QUEUE: usize> Turns<CALLS, QUEUE> {
 
     fn join(&self, owner: &str) -> Result<Arc<Semaphore>, NoTurn> {
         let mut queues = self.0.lock();
-        if !queues.contains_key(owner) {
-            queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        let Queues { by_key, sweep_at } = &mut *queues;
+        if by_key.len() >= *sweep_at && !by_key.contains_key(owner) {
+            by_key.retain(|_, queue| Arc::strong_count(queue) > 1);
+            *sweep_at = 2 * by_key.len();
+            by_key.shrink_to(*sweep_at);
         }
-        let queue = queues.entry(owner.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(CALLS)));
+        let queue = by_key.entry(owner.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(CALLS)));
         if Arc::strong_count(queue) > QUEUE { Err(NoTurn::QueueFull) } else { Ok(Arc::clone(queue)) }
     }
 }
@@ -66,6 +74,17 @@ mod tests {
         assert_eq!(turns.join("a").unwrap_err(), NoTurn::QueueFull);
         drop(calls);
         assert!(turns.join("c").is_ok());
-        assert_eq!(turns.0.lock().len(), 1);
+        assert_eq!(turns.0.lock().by_key.len(), 1);
+    }
+
+    #[test]
+    fn empty_queues_are_not_searched_for_each_new_key() {
+        let turns: Turns = Turns::default();
+        let _busy: Vec<_> = (0..100).map(|key| turns.join(&key.to_string()).unwrap()).collect();
+        let queues_after = |key: usize| {
+            turns.join(&key.to_string()).unwrap();
+            turns.0.lock().by_key.len()
+        };
+        assert_eq!((100..1000).map(queues_after).max(), Some(200));
     }
 }
