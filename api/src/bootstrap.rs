@@ -37,7 +37,8 @@ pub use keeper::Keeper;
 const SERVER: &str = "system:apiserver";
 
 /// The server as the owner of fields.
-const MANAGER: FieldManager<'static> = FieldManager { name: "kube-apiserver", api_version: None, has_applied: false };
+pub(crate) const MANAGER: FieldManager<'static> =
+    FieldManager { name: "kube-apiserver", api_version: None, has_applied: false };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

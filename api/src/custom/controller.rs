@@ -6,7 +6,7 @@ use super::resource::Objects;
 use super::status;
 use crate::bootstrap;
 use crate::follow::{RETRY_INTERVAL, follow};
-use crate::registry::{Cx, FieldManager, Kind, Part, Registry, metadata};
+use crate::registry::{Cx, Kind, Part, Registry, metadata};
 use crate::resources::apiextensions::{Condition, FINALIZER};
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
@@ -143,16 +143,18 @@ async fn update(registry: &Registry, definition: &Definition, change: &(dyn Fn(&
         namespace: "",
         subresource: Some("status"),
         dry_run: false,
-        manager: FieldManager::default(),
+        manager: bootstrap::MANAGER,
         request: None,
     };
+    let Ok(kind) = registry.kind_of_definitions() else { return };
     let changed = |old: &Value| {
         let mut new = old.clone();
         meta::set_resource_version(&mut new, &definition.stored.resource_version().to_string());
         change(&mut new);
+        // An exact update records no owners.
+        kind.record(&cx, Part::Status, Some(old), &mut new);
         Ok(new)
     };
-    let Ok(kind) = registry.kind_of_definitions() else { return };
     if let Err(error) = registry.update(kind, &cx, name, Part::Exact, changed).await
         && !matches!(error.reason.as_str(), reason::CONFLICT | reason::NOT_FOUND)
     {

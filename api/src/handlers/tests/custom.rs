@@ -76,6 +76,16 @@ impl Server {
     }
 }
 
+#[tokio::test]
+async fn the_server_owns_the_status_of_a_definition() {
+    let definition = Server::with_hats().await.get(DEFINITION).await.expect(200);
+    let owners = definition["metadata"]["managedFields"].as_array().unwrap();
+    let owner = owners.iter().find(|owner| owner["manager"] == "kube-apiserver").expect("an entry of the server");
+    assert_eq!(json!([owner["operation"], owner["subresource"]]), json!(["Update", "status"]));
+    let fields: Vec<_> = owner["fieldsV1"]["f:status"].as_object().unwrap().keys().collect();
+    assert_eq!(fields, ["f:acceptedNames", "f:conditions"]);
+}
+
 // proves: EX-05
 #[tokio::test]
 async fn status_and_scale_change_only_their_part() {
