@@ -110,8 +110,13 @@ pub fn decode_json(body: &[u8]) -> Result<Value, DecodeError> {
 
 /// As [`decode_json`]. Also returns the memory that the value uses.
 pub fn decode_stored(body: &[u8]) -> Result<Decoded, DecodeError> {
+    decode_within(body, usize::MAX)
+}
+
+/// Decodes JSON. The result uses at most `memory_bytes_max`.
+pub fn decode_within(body: &[u8], memory_bytes_max: usize) -> Result<Decoded, DecodeError> {
     DECODES.fetch_add(1, Ordering::Relaxed);
-    json::decode(body, &Budget::unlimited())
+    json::decode(body, &Budget::of(memory_bytes_max))
 }
 
 /// Encodes a value as compact JSON, with maps in key order.

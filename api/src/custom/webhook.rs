@@ -15,7 +15,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of a response: a batch that ends with the largest object, which may grow. The conversion fails beyond it.
 const RESPONSE_BYTES_MAX: usize = 6 * 1024 * 1024;
-/// A response that is longer than its request by more than this factor has the memory limit of a client's request.
+/// A decoded response may have the memory of a client's request, or this many times that of the review that was sent.
 const GROWTH_MAX: usize = 2;
 
 const KIND: &str = "ConversionReview";
@@ -47,15 +47,14 @@ impl Webhook {
         desired: &str,
     ) -> Result<(), String> {
         let uid = uuid::Uuid::new_v4().to_string();
-        let body = codec::encode(&json!({"kind": KIND, "apiVersion": self.api_version,
+        let request = codec::encode(&json!({"kind": KIND, "apiVersion": self.api_version,
             "request": {"uid": uid, "desiredAPIVersion": desired, "objects": objects}}));
-        let request_bytes = body.len();
         let client = self.client.get_or_init(|| outbound::Client::of(&self.config));
         let body = client
-            .post(registry, body, TIMEOUT, RESPONSE_BYTES_MAX)
+            .post(registry, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX)
             .await
             .map_err(|error| format!("failed: {error}"))?;
-        let mut review = decode(&body, request_bytes).map_err(|error| format!("failed: {error}"))?;
+        let mut review = decode(&body, &request).map_err(|error| format!("failed: {error}"))?;
         self.check(&review, &uid).map_err(|error| format!("failed: {error}"))?;
         let converted = value::items_mut(&mut review, &["response", "convertedObjects"]);
         if converted.len() != objects.len() {
@@ -93,12 +92,15 @@ impl Webhook {
 
 /// Decodes a response. The limit of a client's request is too low for one that only returns what was sent: a single object can
 /// reach that limit, and has got defaults and managedFields since.
-fn decode(body: &[u8], request_bytes: usize) -> Result<Value, codec::DecodeError> {
-    let bytes = body.iter().filter(|byte| !byte.is_ascii_whitespace()).count();
-    match bytes <= GROWTH_MAX * request_bytes {
-        true => codec::decode_json(body),
-        false => codec::decode(codec::Format::Json, body).map(|decoded| decoded.value),
-    }
+fn decode(body: &[u8], request: &[u8]) -> Result<Value, codec::DecodeError> {
+    let decoded = match codec::decode(codec::Format::Json, body) {
+        Err(codec::DecodeError::TooLarge) => {
+            let request_bytes = codec::decode_stored(request)?.memory_bytes;
+            codec::decode_within(body, GROWTH_MAX * request_bytes)
+        }
+        decoded => decoded,
+    };
+    Ok(decoded?.value)
 }
 
 /// Replaces an object with its converted form. Of the metadata, a webhook can change only labels and annotations.
@@ -127,11 +129,20 @@ fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(),
 mod tests {
     use super::*;
 
+    fn maps(count: usize) -> Vec<u8> {
+        format!("[{}{{}}]", "{},".repeat(count)).into()
+    }
+
     #[test]
     fn a_response_may_need_more_memory_than_a_request_unless_it_has_grown_much() {
-        let body = format!("[{}{{}}]", "{},".repeat(60_000));
-        assert!(decode(body.as_bytes(), body.len()).is_ok());
-        assert_eq!(decode(body.as_bytes(), body.len() / 3).err(), Some(codec::DecodeError::TooLarge));
+        assert!(decode(&maps(60_000), &maps(60_000)).is_ok());
+        assert_eq!(decode(&maps(60_000), &maps(20_000)).err(), Some(codec::DecodeError::TooLarge));
+    }
+
+    #[test]
+    fn a_long_request_does_not_lift_the_memory_limit_of_its_response() {
+        let request = codec::encode(&json!("x".repeat(200_000)));
+        assert_eq!(decode(&maps(60_000), &request).err(), Some(codec::DecodeError::TooLarge));
     }
 
     #[test]

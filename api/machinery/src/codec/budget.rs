@@ -37,12 +37,11 @@ pub(crate) struct Budget {
 impl Budget {
     /// The budget for requests of clients.
     pub(crate) fn of_request() -> Budget {
-        Budget { limit: DECODED_BYTES_MAX, left: Cell::new(DECODED_BYTES_MAX) }
+        Budget::of(DECODED_BYTES_MAX)
     }
 
-    /// No limit, for JSON that this server has written.
-    pub(crate) fn unlimited() -> Budget {
-        Budget { limit: usize::MAX, left: Cell::new(usize::MAX) }
+    pub(crate) fn of(limit: usize) -> Budget {
+        Budget { limit, left: Cell::new(limit) }
     }
 
     /// Number of bytes counted so far.
