@@ -5,12 +5,24 @@ use crate::gvk::GroupResource;
 use crate::pod::quality;
 use crate::value::{get, i64_at, items_at, str_or_empty};
 use serde_json::Value;
+use std::cell::LazyCell;
 
 /// True if a quota with this spec counts the object. Quotas without scopes count all objects.
 pub fn is_in_scope(spec: &Value, resource: GroupResource<'_>, object: &Value) -> bool {
-    let has = |scope: &str, operator: &str, values: &[Value]| match Rules::of(resource) {
-        Rules::Pods => is_pod_in(object, scope, operator, values),
-        Rules::Claims if scope == "VolumeAttributesClass" => selects(operator, values, &volume_classes(object)),
+    // These read long lists of a pod, and a quota can repeat a scope any number of times.
+    let best_effort = LazyCell::new(|| is_best_effort(object));
+    let cross_namespace = LazyCell::new(|| selects_other_namespaces(&object["spec"]["affinity"]));
+    let has = |scope: &str, operator: &str, values: &[Value]| match (Rules::of(resource), scope) {
+        (Rules::Pods, "Terminating") => is_terminating(object),
+        (Rules::Pods, "NotTerminating") => !is_terminating(object),
+        (Rules::Pods, "BestEffort") => *best_effort,
+        (Rules::Pods, "NotBestEffort") => !*best_effort,
+        (Rules::Pods, "CrossNamespacePodAffinity") => *cross_namespace,
+        (Rules::Pods, "PriorityClass") => {
+            let class = str_or_empty(object, &["spec", "priorityClassName"]);
+            selects(operator, values, if class.is_empty() { &[] } else { std::slice::from_ref(&class) })
+        }
+        (Rules::Claims, "VolumeAttributesClass") => selects(operator, values, &volume_classes(object)),
         _ => false,
     };
     let scopes = items_at(spec, &["scopes"]).iter().all(|scope| has(scope.as_str().unwrap_or_default(), "Exists", &[]));
@@ -19,21 +31,6 @@ pub fn is_in_scope(spec: &Value, resource: GroupResource<'_>, object: &Value) ->
             let of = |key| str_or_empty(one, &[key]);
             has(of("scopeName"), of("operator"), items_at(one, &["values"]))
         })
-}
-
-fn is_pod_in(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
-    match scope {
-        "Terminating" => is_terminating(pod),
-        "NotTerminating" => !is_terminating(pod),
-        "BestEffort" => is_best_effort(pod),
-        "NotBestEffort" => !is_best_effort(pod),
-        "PriorityClass" => {
-            let class = str_or_empty(pod, &["spec", "priorityClassName"]);
-            selects(operator, values, if class.is_empty() { &[] } else { std::slice::from_ref(&class) })
-        }
-        "CrossNamespacePodAffinity" => selects_other_namespaces(&pod["spec"]["affinity"]),
-        _ => false,
-    }
 }
 
 /// True if the pod ends by itself.
@@ -91,6 +88,17 @@ fn selects_other_namespaces(affinity: &Value) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    /// Takes minutes if the pod is read for each scope.
+    #[test]
+    fn repeated_scopes_are_checked_in_linear_time() {
+        let mut terms = vec![json!({"topologyKey": "a"}); 30_000];
+        terms.push(json!({"namespaces": ["other"]}));
+        let pod = json!({"spec": {"containers": vec![json!({"name": "a"}); 30_000],
+            "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}}});
+        let scopes = ["CrossNamespacePodAffinity", "BestEffort"].repeat(30_000);
+        assert!(is_in_scope(&json!({"scopes": scopes}), GroupResource { group: "", resource: "pods" }, &pod));
+    }
 
     // proves: EX-18
     #[test]
