@@ -38,10 +38,6 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// Least memory that a watch counts while it has items from the history. Our store returns one revision at a time, but keeps the
-/// rest of its read: about 1 MiB of objects and 1 MiB of previous states, more if one is large. A larger response of etcd counts
-/// with its real size.
-const HISTORY_STEP_BYTES: usize = 4 * 1024 * 1024;
 
 /// An open watch. Dropping it ends it.
 pub struct Watch {
@@ -231,7 +227,7 @@ impl Watch {
             Ok(Step::Delivered { revision, bytes }) => {
                 self.revision = revision.max(self.revision);
                 if items.len() > before {
-                    self.unshared_bytes = bytes.max(HISTORY_STEP_BYTES);
+                    self.unshared_bytes = bytes;
                 }
             }
             Ok(Step::CaughtUp(revision)) => {

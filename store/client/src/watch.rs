@@ -4,8 +4,12 @@ use bytes::Bytes;
 use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use store_types::Event;
+
+/// Memory that is assumed for the unread events of a watch that does not report it, such as one over gRPC.
+const UNREPORTED_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Event of a watch. The order is: `Created`, then `Events` and `Progress`, then at most one `Canceled`, then the end
 /// of the stream.
@@ -31,10 +35,20 @@ pub enum WatchEvent {
     },
 }
 
+impl WatchEvent {
+    /// Approximate memory of the events, with their keys and values.
+    pub fn memory_bytes(&self) -> usize {
+        let Self::Events { events, .. } = self else { return 0 };
+        let states = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
+        size_of_val::<[Event]>(events) + states.map(|kv| kv.key.len() + kv.value.len()).sum::<usize>()
+    }
+}
+
 /// An open watch. Dropping it cancels the watch.
 pub struct WatchHandle {
     events: Pin<Box<dyn Stream<Item = WatchEvent> + Send>>,
     progress: Arc<dyn Fn() + Send + Sync>,
+    buffered_bytes: Option<Arc<AtomicUsize>>,
 }
 
 impl WatchHandle {
@@ -44,7 +58,17 @@ impl WatchHandle {
         events: impl Stream<Item = WatchEvent> + Send + 'static,
         progress: impl Fn() + Send + Sync + 'static,
     ) -> Self {
-        Self { events: Box::pin(events), progress: Arc::new(progress) }
+        Self { events: Box::pin(events), progress: Arc::new(progress), buffered_bytes: None }
+    }
+
+    /// Sets the counter in which the stream reports [`Self::buffered_bytes`].
+    pub fn reporting(self, buffered_bytes: Arc<AtomicUsize>) -> Self {
+        Self { buffered_bytes: Some(buffered_bytes), ..self }
+    }
+
+    /// Estimated memory of the events that the watch has read ahead.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes.as_ref().map_or(UNREPORTED_BUFFER_BYTES, |bytes| bytes.load(Ordering::Relaxed))
     }
 
     /// Requests a [`WatchEvent::Progress`]. It arrives in order with the other events.

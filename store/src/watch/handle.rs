@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use store_client::{WatchEvent, WatchHandle};
 use store_types::Event;
 use store_types::etcdserverpb::WatchCreateRequest;
@@ -20,6 +20,8 @@ struct LocalWatch {
     group: Arc<WatcherGroup>,
     progress: Arc<AtomicBool>,
     ready: VecDeque<WatchEvent>,
+    /// Memory of the latest step without its first revision, which is returned at once.
+    buffered_bytes: Arc<AtomicUsize>,
     ended: bool,
     /// Time of the next periodic progress notification, with its interval.
     notify: Option<(Instant, std::time::Duration)>,
@@ -37,6 +39,7 @@ pub(crate) fn open(state: &Arc<State>, request: &WatchCreateRequest) -> WatchHan
         group: Arc::clone(&group),
         progress: Arc::clone(&progress),
         ready: VecDeque::from([WatchEvent::Created { revision: now }]),
+        buffered_bytes: Arc::default(),
         ended: false,
         notify: request.progress_notify.then(|| (Instant::now() + interval, interval)),
     };
@@ -45,6 +48,7 @@ pub(crate) fn open(state: &Arc<State>, request: &WatchCreateRequest) -> WatchHan
     } else if let Some(compacted) = watch.watcher.compacted_at_start() {
         watch.end_compacted(compacted);
     }
+    let buffered_bytes = Arc::clone(&watch.buffered_bytes);
     let events = futures::stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
         Some((event, watch))
@@ -53,6 +57,7 @@ pub(crate) fn open(state: &Arc<State>, request: &WatchCreateRequest) -> WatchHan
         progress.store(true, Ordering::Release);
         group.wake();
     })
+    .reporting(buffered_bytes)
 }
 
 impl LocalWatch {
@@ -77,6 +82,8 @@ impl LocalWatch {
                             break;
                         }
                     }
+                    let bytes = self.ready.iter().skip(1).map(WatchEvent::memory_bytes).sum();
+                    self.buffered_bytes.store(bytes, Ordering::Relaxed);
                 }
                 Ok(Step::Compacted(compacted)) => self.end_compacted(compacted),
                 Ok(Step::AtEnd) => {
@@ -179,6 +186,23 @@ mod tests {
         state.hub().announce(applied.changes);
         let event = tokio::time::timeout(Duration::from_secs(60), watch.next()).await;
         assert_eq!(event.expect("the request is forgotten"), Some(WatchEvent::Progress { revision: 2 }));
+    }
+
+    #[tokio::test]
+    async fn a_watch_reports_the_events_that_it_has_read_ahead() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        for index in 1..=3 {
+            let put = PutRequest { key: "k".into(), value: vec![0; 10_000].into(), ..Default::default() };
+            let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
+            state.hub().announce(state.apply(LogId::new_term_index(1, index), &[command]).unwrap().changes);
+        }
+        let mut watch = open(&state, &WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() });
+        assert_eq!(watch.next().await, Some(WatchEvent::Created { revision: 4 }));
+        let first_bytes = watch.next().await.unwrap().memory_bytes();
+        assert!((10_000..11_000).contains(&first_bytes), "{first_bytes}");
+        assert_eq!(watch.buffered_bytes(), 2 * first_bytes);
     }
 
     #[tokio::test]

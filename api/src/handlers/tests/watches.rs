@@ -209,7 +209,7 @@ async fn a_watch_on_the_history_counts_as_memory_until_its_client_asks_for_more(
     let store = Arc::new(MemoryStore::new());
     let writer = Server::on(Arc::clone(&store), |registry| registry).await;
     let first = writer.post(MAPS, &map("a")).await.expect(201);
-    writer.post(MAPS, &map("b")).await.expect(201);
+    writer.post(MAPS, &json!({"metadata": {"name": "b"}, "data": {"k": "x".repeat(10_000)}})).await.expect(201);
     // The cache of this server begins after both writes.
     let server = Server::on(store, |registry| registry).await;
     let revision = first["metadata"]["resourceVersion"].as_str().expect("a revision");
@@ -217,7 +217,7 @@ async fn a_watch_on_the_history_counts_as_memory_until_its_client_asks_for_more(
     let kept = events.body.kept();
     let kept_bytes = || kept.as_ref().and_then(|kept| kept.upgrade()).map_or(0, |kept| kept.kept_bytes());
     events.expect("ADDED", "b").await;
-    assert_eq!(kept_bytes(), 4 * 1024 * 1024);
+    assert!((10_000..12_000).contains(&kept_bytes()), "{}", kept_bytes());
     assert!(futures::poll!(events.body.frame()).is_pending());
     assert_eq!(kept_bytes(), 0);
 }

@@ -63,7 +63,7 @@ pub(crate) struct History {
 
 /// Result of [`History::poll`].
 pub(crate) enum Step {
-    /// Items up to this revision were appended. They keep the response of the store in memory, whose objects have `bytes`.
+    /// Items up to this revision were appended. They and the events that the store has read ahead keep `bytes` in memory.
     Delivered { revision: i64, bytes: usize },
     /// All events up to this revision have been delivered.
     CaughtUp(i64),
@@ -86,7 +86,9 @@ impl History {
         delivered: i64,
         items: &mut Vec<Arc<WatchItem>>,
     ) -> Poll<Result<Step, StorageError>> {
-        let step = match std::task::ready!(self.handle.poll_next_unpin(context)) {
+        let response = std::task::ready!(self.handle.poll_next_unpin(context));
+        let bytes = response.as_ref().map_or(0, WatchEvent::memory_bytes) + self.handle.buffered_bytes();
+        let step = match response {
             None => Step::Broken,
             Some(WatchEvent::Created { .. }) => Step::Delivered { revision: delivered, bytes: 0 },
             Some(WatchEvent::Progress { revision }) => Step::CaughtUp(revision),
@@ -109,8 +111,7 @@ impl History {
                         items.extend(change.item_for(&source.scope.predicate));
                     }
                 }
-                let objects = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
-                Step::Delivered { revision: last, bytes: objects.map(|kv| kv.value.len()).sum() }
+                Step::Delivered { revision: last, bytes }
             }
         };
         Poll::Ready(Ok(step))

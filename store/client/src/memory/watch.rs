@@ -84,7 +84,7 @@ pub(super) fn open(shared: &Arc<Shared>, request: pb::WatchCreateRequest) -> Wat
     };
     let events =
         stream::unfold(cursor, |mut cursor| async move { cursor.advance().await.map(|event| (event, cursor)) });
-    WatchHandle::new(events, move || progress.notify_one())
+    WatchHandle::new(events, move || progress.notify_one()).reporting(Arc::default())
 }
 
 /// Returns the reason if the watch cannot be opened.
