@@ -24,7 +24,8 @@ const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// Includes the wait for earlier reviews. Waiting ones have no limit of their own, with which a client without credentials could lock
 /// out all users. They count as memory of their connections, so those of the client with the most are closed.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Concurrent calls for one address. Further ones wait behind only these. It is high, because a load balancer gives all clients one address.
+/// Concurrent calls for one address. Further ones wait behind only these. It is high, because a load balancer gives all
+/// clients one address.
 const ADDRESS_CALLS_MAX: usize = outbound::CALLS_MAX / 2;
 /// Time for which a response of the webhook is used; the default of kube-apiserver.
 const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
