@@ -1,4 +1,4 @@
-//! Runs the programs that configure the kernel: `nft`, `iptables` and `ip`.
+//! Runs the programs that configure the kernel: `nft`, `iptables`, `ipvsadm` and `ip`.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -20,17 +20,29 @@ pub enum Error {
     Run { command: String, error: io::Error },
     #[error("`{command}` failed: {message}")]
     Exit { command: String, message: String },
+    #[error("failed to write {path}: {error}")]
+    Write { path: String, error: io::Error },
 }
 
 /// Runs a command, whose words are separated by spaces, without a shell. Returns its output.
 pub(crate) async fn run(command: &str, input: &str) -> Result<String, Error> {
+    let output = run_checked(command, input, |output| output.status.success()).await?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Like [`run`], but any error message is a failure. The status of `ipvsadm --restore` is only that of its last command.
+pub(crate) async fn run_strictly(command: &str, input: &str) -> Result<(), Error> {
+    run_checked(command, input, |output| output.status.success() && output.stderr.is_empty()).await.map(drop)
+}
+
+async fn run_checked(command: &str, input: &str, is_success: fn(&Output) -> bool) -> Result<Output, Error> {
     let outcome = tokio::time::timeout(RUN_MAX, output(command, input)).await.unwrap_or_else(|late| Err(late.into()));
     let output = outcome.map_err(|error| Error::Run { command: command.to_owned(), error })?;
-    if !output.status.success() {
+    if !is_success(&output) {
         let message = String::from_utf8_lossy(&output.stderr).trim().chars().take(MESSAGE_CHARACTERS_MAX).collect();
         return Err(Error::Exit { command: command.to_owned(), message });
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(output)
 }
 
 async fn output(command: &str, input: &str) -> io::Result<Output> {

@@ -8,7 +8,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// A bridge without ports. A dummy link would do, but not every kernel has them.
-const LINK: &str = "raftsman-node";
+pub(crate) const LINK: &str = "raftsman-node";
 pub(crate) const LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 pub(crate) const LOCAL_V6: Ipv6Addr = Ipv6Addr::new(0xfd72, 0x6166, 0x7473, 0, 0, 0, 0, 0x53);
 

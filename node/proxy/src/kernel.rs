@@ -2,6 +2,7 @@
 
 use crate::command::Error;
 use crate::iptables::{self, Iptables};
+use crate::ipvs::{self, Ipvs};
 use crate::nftables::{self, Nftables};
 use crate::route::Family;
 use crate::table::{RouteChange, Table};
@@ -21,11 +22,14 @@ pub(crate) struct Kernel {
 enum Rules {
     Nftables(Nftables),
     Iptables(Iptables),
+    Ipvs(Ipvs),
 }
 
 /// Removes the rules of the service proxy from this machine.
 pub async fn remove_rules() {
-    remove_except(None).await;
+    for family in Family::ALL {
+        remove_except(None, family).await;
+    }
 }
 
 impl Kernel {
@@ -37,7 +41,9 @@ impl Kernel {
             Mode::Auto => Mode::Userspace,
             mode => mode,
         };
-        remove_except(Some(mode)).await;
+        for family in Family::ALL {
+            remove_except(Some(mode), family).await;
+        }
         Self { mode, pod_cidrs: options.pod_cidrs.clone(), rules: None, routed: BTreeSet::new() }
     }
 
@@ -64,11 +70,13 @@ impl Kernel {
             }
             let create = || match self.mode {
                 Mode::Iptables => Rules::Iptables(Iptables::new(family, family.select(&self.pod_cidrs))),
+                Mode::Ipvs => Rules::Ipvs(Ipvs::new(family, family.select(&self.pod_cidrs))),
                 _ => Rules::Nftables(Nftables::new(family, family.select(&self.pod_cidrs))),
             };
             match rules.entry(family).or_insert_with(create) {
                 Rules::Nftables(rules) => rules.apply(&own).await?,
                 Rules::Iptables(rules) => rules.apply(&own).await?,
+                Rules::Ipvs(rules) => rules.apply(&own).await?,
             }
             if let Err(error) = conntrack::clean(&own).await {
                 tracing::warn!(%error, "failed to delete stale UDP flows");
@@ -99,19 +107,32 @@ impl Kernel {
             is_intact &= match rules {
                 Rules::Nftables(rules) => rules.is_intact().await,
                 Rules::Iptables(rules) => rules.is_intact().await,
+                Rules::Ipvs(rules) => rules.is_intact().await,
             };
         }
         self.rules.take_if(|_| !is_intact).is_some()
     }
+
+    /// Forgets removed backends whose connections have ended. Only IPVS keeps them.
+    pub(crate) async fn remove_drained(&mut self) -> Result<(), Error> {
+        let Some(mut all) = self.rules.take() else { return Ok(()) };
+        for rules in all.values_mut() {
+            if let Rules::Ipvs(rules) = rules {
+                rules.remove_drained().await?;
+            }
+        }
+        self.rules = Some(all);
+        Ok(())
+    }
 }
 
-async fn remove_except(kept: Option<Mode>) {
-    for family in Family::ALL {
-        let nftables = if kept == Some(Mode::Nftables) { Ok(()) } else { nftables::remove(family).await };
-        let iptables = if kept == Some(Mode::Iptables) { Ok(()) } else { iptables::remove(family).await };
-        // Expected on a machine that does not support the mode or the family, and has no such rules for that reason.
-        if let Err(error) = nftables.and(iptables) {
-            tracing::debug!(%error, "failed to remove rules of the service proxy");
-        }
+async fn remove_except(kept: Option<Mode>, family: Family) {
+    let ipvs = if kept == Some(Mode::Ipvs) { Ok(()) } else { ipvs::remove(family).await };
+    let keeps_table = matches!(kept, Some(Mode::Nftables | Mode::Ipvs));
+    let nftables = if keeps_table { Ok(()) } else { nftables::remove(family).await };
+    let iptables = if kept == Some(Mode::Iptables) { Ok(()) } else { iptables::remove(family).await };
+    // Expected on a machine that does not support the mode or the family, and has no such rules for that reason.
+    if let Err(error) = ipvs.and(nftables).and(iptables) {
+        tracing::debug!(%error, "failed to remove rules of the service proxy");
     }
 }

@@ -19,6 +19,8 @@ const TABLE: &str = "raftsman-services";
 /// The table of one family.
 pub(crate) struct Nftables {
     family: Family,
+    /// True if IPVS selects the backends.
+    has_ipvs: bool,
     /// Commands that replace the table; `None` after the first script.
     base: Option<String>,
     /// The number of backends with each address in the set `hairpins`.
@@ -27,13 +29,28 @@ pub(crate) struct Nftables {
 
 impl Nftables {
     pub(crate) fn new(family: Family, pod_cidr: Option<IpNet>) -> Self {
-        let base = removal(&format!("{family} {TABLE}")) + &base::table(family, pod_cidr);
-        Self { family, base: Some(base), hairpins: HashMap::new() }
+        Self::with(family, pod_cidr, false)
+    }
+
+    /// The table for the mode `ipvs`.
+    pub(crate) fn for_ipvs(family: Family, pod_cidr: Option<IpNet>) -> Self {
+        Self::with(family, pod_cidr, true)
+    }
+
+    fn with(family: Family, pod_cidr: Option<IpNet>, has_ipvs: bool) -> Self {
+        let base = removal(&format!("{family} {TABLE}")) + &base::table(family, pod_cidr, has_ipvs);
+        Self { family, has_ipvs, base: Some(base), hairpins: HashMap::new() }
+    }
+
+    /// Fails unless `nft` is installed and the kernel supports all rules.
+    pub(crate) async fn check(mut self) -> Result<(), Error> {
+        run("nft --check -f -", &self.script(&[])).await.map(drop)
     }
 
     /// Applies the changes in one transaction. After an error this value is out of date and must be replaced.
     pub(crate) async fn apply(&mut self, changes: &[RouteChange]) -> Result<(), Error> {
-        execute(&self.script(changes)).await
+        let script = self.script(changes);
+        if script.is_empty() { Ok(()) } else { execute(&script).await }
     }
 
     pub(crate) async fn is_intact(&self) -> bool {
@@ -41,7 +58,7 @@ impl Nftables {
     }
 
     fn script(&mut self, changes: &[RouteChange]) -> String {
-        let (mut old, mut new) = (Items::default(), Items::default());
+        let (mut old, mut new) = (Items::new(self.has_ipvs), Items::new(self.has_ipvs));
         let mut had_hairpin = BTreeMap::new();
         for change in changes {
             for (items, route, step) in [(&mut old, &change.old, -1), (&mut new, &change.new, 1)] {
@@ -68,9 +85,8 @@ impl Nftables {
     }
 }
 
-/// True if `nft` is installed and the kernel supports all rules.
 pub(crate) async fn is_available() -> bool {
-    run("nft --check -f -", &Nftables::new(Family::V4, None).script(&[])).await.is_ok()
+    Nftables::new(Family::V4, None).check().await.is_ok()
 }
 
 pub(crate) async fn remove(family: Family) -> Result<(), Error> {

@@ -24,11 +24,13 @@ pub struct Options {
 /// The mechanism that forwards packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// The first of the other modes that works on this machine.
+    /// The first of `Nftables`, `Iptables` and `Userspace` that works on this machine.
     #[default]
     Auto,
     Nftables,
     Iptables,
+    /// Virtual servers of IPVS, together with rules of nftables.
+    Ipvs,
     /// Sockets of this process. Endpoints see the address of the node instead of the client's, and SCTP is not supported.
     Userspace,
 }
@@ -41,9 +43,9 @@ impl FromStr for Mode {
             "auto" => Ok(Self::Auto),
             "nftables" => Ok(Self::Nftables),
             "iptables" => Ok(Self::Iptables),
+            "ipvs" => Ok(Self::Ipvs),
             "userspace" => Ok(Self::Userspace),
-            "ipvs" => Err("ipvs is not supported; use nftables, which replaces it in Kubernetes, too".to_owned()),
-            other => Err(format!("{other:?} is not one of auto, nftables, iptables and userspace")),
+            other => Err(format!("{other:?} is not one of auto, nftables, iptables, ipvs and userspace")),
         }
     }
 }

@@ -9,6 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) const BACKENDS_MAX: usize = 8192;
 /// Bit of the packet mark that requests masquerading. CNI plugins leave it to kube-proxy.
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
+/// Bit of the packet mark for packets that arrive for a virtual server of IPVS. CNI plugins leave it to Kubernetes, too.
+pub(crate) const IPVS_MARK: u32 = 0x8000;
 
 /// An address at which clients reach one port of a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

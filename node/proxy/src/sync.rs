@@ -89,7 +89,10 @@ impl Proxy {
             if checked.elapsed() >= CHECK_INTERVAL {
                 checked = Instant::now();
                 if self.kernel.has_lost_rules().await {
-                    tracing::warn!("another program has removed the rules of the service proxy; restoring them");
+                    tracing::warn!("another program has changed the rules of the service proxy; restoring them");
+                }
+                if let Err(error) = self.kernel.remove_drained().await {
+                    tracing::warn!(%error, "failed to remove endpoints without connections; replacing all rules");
                 }
             }
             if let Err(error) = self.sync().await {

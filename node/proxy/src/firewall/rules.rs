@@ -2,11 +2,14 @@
 //!
 //! The rules see the first packet of a connection after the proxy has selected an endpoint, and before masquerading. The packet
 //! must pass `from-pod` and `to-pod`. These chains return for allowed connections, and drop the others of isolated pods.
+//!
+//! IPVS selects the endpoint in the hook `input`, at priority 99. The packet then continues there if the endpoint has an address
+//! of this machine, and otherwise in the hook `output`, where it has [`IPVS_MARK`] until priority -180.
 
 use super::TABLE;
 use crate::host::{LOCAL_V4, LOCAL_V6};
 use crate::nftables::set;
-use crate::route::{Family, Protocol};
+use crate::route::{Family, IPVS_MARK, Protocol};
 use api_client::isolation::{Policy, Rule};
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -39,12 +42,20 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
         jump to-pod
     }}
     chain input {{
-        type filter hook input priority -10;
+        type filter hook input priority 110;
         {always}
         {forged}
         ip daddr {LOCAL_V4} th dport 53 accept
         ip6 daddr {LOCAL_V6} th dport 53 accept
         jump from-pod
+    }}
+    chain output {{
+        type filter hook output priority -190;
+        meta mark & {IPVS_MARK} == 0 accept
+        ct state established,related accept
+        ip6 saddr fe80::/10 drop
+        jump from-pod
+        jump to-pod
     }}
 }}
 "

@@ -9,7 +9,8 @@
 //! `backends-N` therefore draws below the next power of two, N, and repeats that if the position is empty.
 
 use super::TABLE;
-use crate::route::{BACKENDS_MAX, Family, MASQUERADE_MARK};
+use crate::host::LINK;
+use crate::route::{BACKENDS_MAX, Family, IPVS_MARK, MASQUERADE_MARK};
 use ipnet::IpNet;
 
 /// Each draw succeeds in more than half of the cases. The remaining connections, fewer than 1 in 256, go to the lower half of
@@ -26,16 +27,19 @@ pub(super) const ALL_CLIENTS: Maps = Maps { frontends: "frontends", backends: "b
 /// Takes precedence for clients outside the cluster.
 pub(super) const EXTERNAL_CLIENTS: Maps = Maps { frontends: "external-frontends", backends: "local-backends" };
 
-pub(super) fn table(ip: Family, pod_cidr: Option<IpNet>) -> String {
+pub(super) fn table(ip: Family, pod_cidr: Option<IpNet>, has_ipvs: bool) -> String {
     let frontend = format!("{ip} daddr . meta l4proto . th dport");
     let maps = [ALL_CLIENTS, EXTERNAL_CLIENTS].map(|names| maps(ip, &frontend, &names)).concat();
     let not_pod = pod_cidr.map(|pods| format!("{ip} saddr != {pods}"));
     let external = format!("{} fib saddr type != local", not_pod.as_deref().unwrap_or_default());
     let not_pod = not_pod.as_deref().unwrap_or("fib saddr type local");
     let mark = MASQUERADE_MARK;
+    // Connection tracking does not count the translations of IPVS as DNAT.
+    let (ipvs, translated) = if has_ipvs { (ipvs(ip, &frontend), "") } else { (String::new(), "ct status dnat") };
     format!(
         "table {ip} {TABLE} {{
     {maps}
+    {ipvs}
     set masquerade-all {{ typeof {frontend}; }}
     set masquerade-except-pods {{ typeof {frontend}; }}
     set hairpins {{ typeof {ip} saddr . {ip} daddr; }}
@@ -55,10 +59,45 @@ pub(super) fn table(ip: Family, pod_cidr: Option<IpNet>) -> String {
         type nat hook postrouting priority 100;
         oif lo return
         meta mark & {mark} != 0 meta mark set meta mark ^ {mark} masquerade fully-random
-        ct status dnat {ip} saddr . {ip} daddr @hairpins masquerade fully-random
+        {translated} {ip} saddr . {ip} daddr @hairpins masquerade fully-random
     }}
 }}
 "
+    )
+}
+
+/// The chains that mark the packets for virtual servers, and the ICMP errors of their clients, so that they are routed to IPVS.
+///
+/// `from-ipvs` removes the mark after the firewall has seen it, and before NAT routes the packet again. The chains after IPVS
+/// stop packets that it has not taken. They would reach the sockets of this machine, or leave an untranslated connection behind.
+/// IPVS does not route a packet again if client and backend are both on this machine; a changed mark in a `route` chain does.
+fn ipvs(ip: Family, frontend: &str) -> String {
+    let (is_marked, mark) = (format!("meta mark & {IPVS_MARK} != 0"), format!("meta mark set meta mark | {IPVS_MARK}"));
+    let original = format!("ct original {ip} daddr . ct protocol . ct original proto-dst");
+    let is_served = format!("ct protocol {{ 6, 17, 132 }} {original} @virtual-servers");
+    format!(
+        "set virtual-servers {{ typeof {frontend}; }}
+    chain to-ipvs {{
+        type filter hook prerouting priority -90;
+        ct direction reply accept
+        ct status dnat fib daddr type != local accept
+        {frontend} @virtual-servers {mark}
+        ct state related {is_served} {mark}
+    }}
+    chain input-after-ipvs {{
+        type filter hook input priority 105;
+        {is_marked} fib daddr type != local ct state established reject with tcp reset
+        {is_marked} fib daddr type != local drop
+    }}
+    chain from-ipvs {{
+        type filter hook output priority -180;
+        {is_marked} meta mark set meta mark ^ {IPVS_MARK}
+    }}
+    chain output-after-ipvs {{
+        type route hook output priority -90;
+        oif != lo ct direction original {is_served} fib daddr type local {mark}
+        oifname {LINK} {frontend} @virtual-servers drop
+    }}"
     )
 }
 

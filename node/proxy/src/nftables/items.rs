@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 #[derive(Default)]
 pub(super) struct Items {
+    has_ipvs: bool,
     /// The elements of each map or set. A value is ` : VALUE` in a map, and empty in a set.
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// Rules by the name of their chain.
@@ -17,12 +18,21 @@ pub(super) struct Items {
 }
 
 impl Items {
+    pub(super) fn new(has_ipvs: bool) -> Self {
+        Self { has_ipvs, ..Self::default() }
+    }
+
     pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route) {
         let masquerading = if route.masquerades_pods() { "masquerade-all" } else { "masquerade-except-pods" };
         self.add_element(masquerading, key(frontend), String::new());
-        self.add_backends(&ALL_CLIENTS, frontend, route, &route.backends);
+        // Without a virtual server, clients in the cluster must still reach a backend with the address of the frontend.
+        let is_own_backend = || route.backends.iter().any(|backend| backend.address == frontend.address);
+        if self.has_ipvs && !(route.external.as_ref().is_some_and(Vec::is_empty) && is_own_backend()) {
+            self.add_element("virtual-servers", key(frontend), String::new());
+        }
+        self.add_backends(&ALL_CLIENTS, frontend, route, &route.backends, self.has_ipvs && route.external.is_none());
         if let Some(backends) = &route.external {
-            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, backends);
+            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, backends, self.has_ipvs);
         }
     }
 
@@ -59,15 +69,18 @@ impl Items {
         script
     }
 
-    fn add_backends(&mut self, maps: &Maps, frontend: Frontend, route: &Route, backends: &[Backend]) {
+    /// With `in_ipvs` the virtual server has these backends, and the rules only stop packets.
+    fn add_backends(&mut self, maps: &Maps, frontend: Frontend, route: &Route, backends: &[Backend], in_ipvs: bool) {
         let (key, ip) = (key(frontend), Family::of(frontend.address.ip()));
-        for (position, Backend { address, .. }) in backends.iter().enumerate() {
+        let translated = if in_ipvs { &[] } else { backends };
+        for (position, Backend { address, .. }) in translated.iter().enumerate() {
             let value = format!(" : {} . {}", address.ip(), address.port());
             self.add_element(maps.backends, format!("{key} . {position}"), value);
         }
         let mut verdict = match backends.len() {
             0 if route.has_endpoints => "drop".to_owned(),
             0 => "goto no-endpoints".to_owned(),
+            _ if in_ipvs => "accept".to_owned(),
             count => format!("goto {}-{}", maps.backends, count.next_power_of_two()),
         };
         let mut rules = Vec::new();
@@ -76,7 +89,7 @@ impl Items {
             rules.push(others.unwrap_or_default() + "drop");
         }
         if let Some(seconds) = route.affinity_seconds {
-            rules.extend(self.affinity(frontend, backends, seconds));
+            rules.extend(self.affinity(frontend, translated, seconds));
         }
         if !rules.is_empty() {
             let chain = format!("{}/{}/{}", maps.frontends, frontend.protocol, name(frontend.address));

@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 
 const HOSTS: [&str; 5] = ["node", "outside", "a", "b", "c"];
 /// Time for a response that is expected, and for one that is not.
-const PATIENT: Duration = Duration::from_secs(60);
+pub(super) const PATIENT: Duration = Duration::from_secs(60);
 const BRIEF: Duration = Duration::from_millis(200);
 const REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
@@ -146,18 +146,22 @@ impl Lab {
         std::iter::from_fn(next).collect()
     }
 
-    fn try_get(&self, from: &str, to: &str, limit: Duration) -> io::Result<String> {
-        let mut stream = self.on(from, || TcpStream::connect_timeout(&to.parse().unwrap(), limit))?;
-        stream.set_read_timeout(Some(limit))?;
-        stream.write_all(REQUEST)?;
-        let mut response = String::new();
-        match stream.read_to_string(&mut response)? {
-            0 => Err(io::ErrorKind::ConnectionReset.into()),
-            _ => Ok(response),
-        }
+    /// Opens a connection for a later [`request`]. Its host serves no other one until then.
+    pub(super) fn connect(&self, from: &str, to: &str) -> TcpStream {
+        self.try_connect(from, to, PATIENT).unwrap()
     }
 
-    fn on<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> T {
+    fn try_get(&self, from: &str, to: &str, limit: Duration) -> io::Result<String> {
+        request(self.try_connect(from, to, limit)?)
+    }
+
+    fn try_connect(&self, from: &str, to: &str, limit: Duration) -> io::Result<TcpStream> {
+        let stream = self.on(from, || TcpStream::connect_timeout(&to.parse().unwrap(), limit))?;
+        stream.set_read_timeout(Some(limit))?;
+        Ok(stream)
+    }
+
+    pub(super) fn on<T: Send>(&self, host: &str, work: impl FnOnce() -> T + Send) -> T {
         inside(&format!("{}-{host}", self.prefix), work)
     }
 }
@@ -167,6 +171,15 @@ impl Drop for Lab {
         for host in HOSTS {
             let _ = Command::new("ip").args(["netns", "delete", &format!("{}-{host}", self.prefix)]).status();
         }
+    }
+}
+
+pub(super) fn request(mut stream: TcpStream) -> io::Result<String> {
+    stream.write_all(REQUEST)?;
+    let mut response = String::new();
+    match stream.read_to_string(&mut response)? {
+        0 => Err(io::ErrorKind::ConnectionReset.into()),
+        _ => Ok(response),
     }
 }
 

@@ -6,15 +6,26 @@ use serde_json::{Value, json};
 // proves: NW-12
 #[test]
 fn isolated_pods_have_only_the_allowed_connections() {
-    let Some(lab) = Lab::new("policies") else { return };
-    Node::new(&lab, Mode::Nftables).set(json!({}), &["a"]);
+    isolate_pods("policies", Mode::Nftables);
+}
+
+#[test]
+#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
+fn ipvs_does_not_bypass_policies() {
+    isolate_pods("ipvs-policies", Mode::Ipvs);
+}
+
+fn isolate_pods(name: &str, mode: Mode) {
+    let Some(lab) = Lab::new(name) else { return };
+    let mut node = Node::new(&lab, mode);
+    node.set(json!({}), &["a"]);
     let apply =
         |policies: Value| lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap())).unwrap();
     let (a, c) = (json!({"node": ["10.42.0.2", "fd42::2"]}), json!({"node": ["10.42.0.4", "fd42::4"]}));
     let from_b = json!({"peers": [["10.42.0.3", "10.42.0.3"], ["10.42.0.0", "10.42.0.3"], ["::", "fd42::3"]],
         "ports": {"protocol": "TCP", "ranges": [[8000, 8080], [8080, 8080]]}});
     apply(json!([{"pods": a, "ingress": [{"peers": []}]}, {"pods": a, "ingress": [from_b]}]));
-    for address in ["10.42.0.2:8080", "[fd42::2]:8080", "10.96.0.5:80"] {
+    for address in ["10.42.0.2:8080", "[fd42::2]:8080", "10.96.0.5:80", "[fd96::5]:80"] {
         assert!(lab.get("b", address).starts_with('a') && lab.get("node", address).starts_with('a'));
         lab.assert_blocked("c", address);
         assert!(lab.flow("b", address)().is_err());
@@ -28,6 +39,11 @@ fn isolated_pods_have_only_the_allowed_connections() {
     assert_eq!(lab.get("c", "10.96.0.5:80"), "a 10.42.0.4");
     for address in ["10.42.0.3:8080", "192.0.2.9:8080", "10.42.0.1:8080", "[fd42::2]:8080"] {
         lab.assert_blocked("c", address);
+    }
+    for host in ["b", "node"] {
+        node.set(json!({}), &[host]);
+        lab.assert_blocked("c", "10.96.0.5:80");
+        assert!(lab.get("a", "10.96.0.5:80").starts_with(host));
     }
     lab.serve("node", "169.254.53.53:53");
     assert_eq!(until(lab.flow("c", "169.254.53.53:53")), "node 10.42.0.4");

@@ -7,8 +7,8 @@ use api_client::{Informer, Key};
 use serde_json::{Value, from_value, json};
 use std::collections::BTreeSet;
 
-const CLUSTER_IPS: [&str; 2] = ["10.96.0.5:80", "[fd96::5]:80"];
-const NODE_PORT: &str = "192.0.2.1:30080";
+pub(super) const CLUSTER_IPS: [&str; 2] = ["10.96.0.5:80", "[fd96::5]:80"];
+pub(super) const NODE_PORT: &str = "192.0.2.1:30080";
 
 // proves: NW-02, NW-04, NW-05, NW-06, NW-08, NW-09
 #[test]
@@ -20,6 +20,13 @@ fn nftables_forwards_packets() {
 #[test]
 fn iptables_forwards_packets() {
     run("iptables", Mode::Iptables);
+}
+
+// proves: NW-03
+#[test]
+#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
+fn ipvs_forwards_packets() {
+    run("ipvs", Mode::Ipvs);
 }
 
 // proves: NW-03
@@ -116,7 +123,8 @@ fn only_this_node_and_its_pods_reach_an_api_server_on_loopback(lab: &Lab, node: 
 }
 
 fn rules_are_restored_replaced_and_removed(lab: &Lab, mut node: Node) {
-    let rules = || lab.shell("nft list ruleset; iptables-save");
+    let ipvs = if node.proxy.kernel.mode == Mode::Ipvs { "ipvsadm --save -n" } else { "" };
+    let rules = || lab.shell(&format!("nft list ruleset; iptables-save; ip6tables-save; {ipvs}"));
     assert!(!lab.block_on(node.proxy.kernel.has_lost_rules()));
     lab.shell("nft flush ruleset; iptables -t nat -F");
     assert!(lab.block_on(node.proxy.kernel.has_lost_rules()));
@@ -131,12 +139,12 @@ fn rules_are_restored_replaced_and_removed(lab: &Lab, mut node: Node) {
     restarted.sync();
     assert!(!rules().contains("10.96.0.5") && !rules().contains("10.42.0.3"), "{}", rules());
     lab.block_on(crate::remove_rules());
-    assert!(!rules().to_lowercase().contains("rafts"), "{}", rules());
+    assert!(!rules().to_lowercase().contains("rafts") && !rules().contains("10.96.0.1"), "{}", rules());
 }
 
 /// The hosts that respond to many connections. The chance to miss one of three is below 1 in 10^10.
 #[track_caller]
-fn reached(lab: &Lab, from: &str, to: &str) -> String {
+pub(super) fn reached(lab: &Lab, from: &str, to: &str) -> String {
     let mut hosts = BTreeSet::new();
     for _ in 0..64 {
         hosts.extend(lab.get(from, to).split(' ').next().map(str::to_owned));
@@ -147,7 +155,8 @@ fn reached(lab: &Lab, from: &str, to: &str) -> String {
 pub(super) struct Node<'a> {
     lab: &'a Lab,
     informers: Informers,
-    proxy: Proxy,
+    options: Options,
+    pub(super) proxy: Proxy,
     version: u32,
 }
 
@@ -172,8 +181,8 @@ impl<'a> Node<'a> {
             reserved_ports: Vec::new(),
             local_api: "127.0.0.1:6443".parse().ok(),
         };
-        let proxy = lab.block_on(Proxy::new(informers.clone(), options, &lab.supervisor));
-        let mut node = Self { lab, informers, proxy, version: 0 };
+        let proxy = lab.block_on(Proxy::new(informers.clone(), options.clone(), &lab.supervisor));
+        let mut node = Self { lab, informers, options, proxy, version: 0 };
         node.sync();
         let object = json!({"metadata": {"name": "node"}, "spec": {"podCIDRs": ["10.42.0.0/24", "fd42::/64"]}});
         node.informers.nodes.apply(from_value(object).unwrap());
@@ -181,14 +190,19 @@ impl<'a> Node<'a> {
         node
     }
 
-    /// Sets the Service `web`. The host `outside` stands for a pod of another node.
+    /// Sets the Service `web`. The host `outside` stands for a pod of another node, and `distant` does not exist.
     pub(super) fn set(&mut self, mut spec: Value, hosts: &[&str]) {
-        let ports =
-            |port| ["TCP", "UDP"].map(|name| json!({"name": name, "protocol": name, "port": port, "nodePort": 30080}));
+        if spec["ports"].is_null() {
+            let port = |name| json!({"name": name, "protocol": name, "port": 80, "nodePort": 30080});
+            spec["ports"] = json!(["TCP", "UDP"].map(port));
+        }
+        let mut targets = spec["ports"].clone();
+        for target in targets.as_array_mut().unwrap() {
+            target["port"] = json!(target["targetPort"].as_u64().unwrap_or(8080));
+        }
         self.version += 1;
         let version = self.version.to_string();
         spec["clusterIPs"] = json!(["10.96.0.5", "fd96::5"]);
-        spec["ports"] = json!(ports(80));
         let service = json!({"metadata": {"namespace": "default", "name": "web", "resourceVersion": version}, "spec": spec,
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"ip": "2001:db8::1"}]}}});
         self.informers.services.apply(from_value(service).unwrap());
@@ -197,11 +211,13 @@ impl<'a> Node<'a> {
                 let (node, addresses) = match *host {
                     "a" => ("node", ["10.42.0.2", "fd42::2"]),
                     "b" => ("node", ["10.42.0.3", "fd42::3"]),
+                    "node" => ("node", ["192.0.2.1", "2001:db8::1"]),
+                    "distant" => ("other", ["198.51.100.200", "2001:db8:1111:2222:3333:4444:5555:7777"]),
                     _ => ("other", ["192.0.2.9", "2001:db8::9"]),
                 };
                 json!({"nodeName": node, "addresses": [addresses[index]]})
             };
-            let slice = json!({"addressType": family, "ports": ports(8080), "endpoints": Vec::from_iter(hosts.iter().map(endpoint)),
+            let slice = json!({"addressType": family, "ports": targets, "endpoints": Vec::from_iter(hosts.iter().map(endpoint)),
                 "metadata": {"namespace": "default", "name": family, "resourceVersion": version,
                     "labels": {"kubernetes.io/service-name": "web"}}});
             self.informers.slices.apply(from_value(slice).unwrap());
@@ -209,7 +225,14 @@ impl<'a> Node<'a> {
         self.sync();
     }
 
-    fn sync(&mut self) {
+    /// Replaces the proxy by a new one, which finds the same objects.
+    pub(super) fn restart(&mut self, mode: Mode) {
+        let options = Options { mode, ..self.options.clone() };
+        self.proxy = self.lab.block_on(Proxy::new(self.informers.clone(), options, &self.lab.supervisor));
+        self.sync();
+    }
+
+    pub(super) fn sync(&mut self) {
         self.lab.block_on(self.proxy.sync()).unwrap();
     }
 
