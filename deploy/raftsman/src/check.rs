@@ -3,7 +3,7 @@
 mod disk;
 mod kernel;
 
-use crate::config::{Config, PodNetwork, Settings};
+use crate::config::{Component, Config, PodNetwork, Settings};
 use crate::{agent, runtimes};
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -99,6 +99,10 @@ pub(crate) fn require(findings: Vec<Finding>) -> Result<()> {
 /// Checks the kernel and the programs that containers need.
 pub(crate) async fn node(config: &Config) -> Vec<Finding> {
     let mut findings = kernel::findings();
+    if config.proxy_mode == node_proxy::Mode::Ipvs && !config.disabled.contains(&Component::Proxy) {
+        let outcome = node_proxy::check_ipvs().await.map(|()| "works".to_owned());
+        findings.push(Finding::required("--proxy-mode ipvs", outcome.map_err(|error| error.to_string())));
+    }
     if let Some(socket) = &config.node.runtime_socket {
         let connected = tokio::net::UnixStream::connect(socket).await;
         let outcome = connected.map(|_| "listens".to_owned()).map_err(|error| format!("{}: {error}", socket.display()));

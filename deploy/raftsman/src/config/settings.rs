@@ -211,7 +211,7 @@ pub(crate) struct Settings {
     /// Component that does not run here, because another program takes its place; may be repeated
     #[arg(long, value_delimiter = ',')]
     pub(crate) disable: Vec<Component>,
-    /// Mechanism of the service proxy: nftables, iptables, userspace, or auto for the first that works [default: auto]
+    /// Mechanism of the service proxy: nftables, iptables, ipvs, userspace, or auto [default: auto]
     #[arg(long, value_name = "MODE")]
     pub(crate) proxy_mode: Option<String>,
     /// Name servers of pods, comma-separated [default: the built-in one]
