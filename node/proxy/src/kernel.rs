@@ -57,6 +57,7 @@ impl Kernel {
         if self.mode == Mode::Userspace {
             return Ok(());
         }
+        let replaces_all = self.rules.is_none();
         let mut rules = self.rules.take().unwrap_or_else(|| {
             changes = table.all();
             BTreeMap::new()
@@ -66,6 +67,9 @@ impl Kernel {
             let own: Vec<_> =
                 own.filter_map(|change| change.only(|route| !route.needs_socket(change.frontend))).collect();
             if own.is_empty() {
+                if replaces_all {
+                    remove_except(None, family).await;
+                }
                 continue;
             }
             let create = || match self.mode {

@@ -132,7 +132,7 @@ fn rules_are_restored_replaced_and_removed(lab: &Lab, mut node: Node) {
     assert_eq!(reached(lab, "c", CLUSTER_IPS[0]), "a");
 
     let mut restarted = Node::new(lab, node.proxy.kernel.mode);
-    assert!(!rules().contains("10.96.0.5"));
+    assert!(!rules().contains("10.96.0.5") && !rules().contains("fd96::5"), "{}", rules());
     restarted.set(json!({"sessionAffinity": "ClientIP"}), &["b"]);
     assert_eq!(CLUSTER_IPS.map(|address| reached(lab, "c", address)), ["b"; 2]);
     restarted.informers.services.delete(&Key::new("default", "web"));
