@@ -86,7 +86,7 @@ fn ipvs(ip: Family, frontend: &str) -> String {
     }}
     chain input-after-ipvs {{
         type filter hook input priority 105;
-        {is_marked} fib daddr type != local ct state established reject with tcp reset
+        {is_marked} fib daddr type != local tcp flags & syn == 0 reject with tcp reset
         {is_marked} fib daddr type != local drop
     }}
     chain from-ipvs {{
@@ -96,7 +96,7 @@ fn ipvs(ip: Family, frontend: &str) -> String {
     chain output-after-ipvs {{
         type route hook output priority -90;
         oif != lo ct direction original {is_served} fib daddr type local {mark}
-        oifname {LINK} {frontend} @virtual-servers drop
+        oifname {LINK} {frontend} @virtual-servers fib daddr type != local drop
     }}"
     )
 }
