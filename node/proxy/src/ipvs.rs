@@ -18,7 +18,7 @@ mod tests;
 
 use crate::command::{Error, run, run_strictly};
 use crate::nftables::Nftables;
-use crate::route::{Family, IPVS_MARK};
+use crate::route::{Family, IPVS_MARK, IPVS_MASK};
 use crate::table::RouteChange;
 use ipnet::IpNet;
 use listing::Listing;
@@ -61,7 +61,12 @@ impl Ipvs {
         // In this order a virtual server never exists without the rules that check its clients.
         restore(&script.removals).await?;
         self.rules.apply(changes).await?;
-        restore(&script.updates).await
+        // The kernel rejects some backends, such as the broadcast address of a local network. All other commands have run, and
+        // other Services must not wait.
+        if let Err(error) = restore(&script.updates).await {
+            tracing::warn!(%error, "failed to change some virtual servers");
+        }
+        Ok(())
     }
 
     pub(crate) async fn is_intact(&self) -> bool {
@@ -145,6 +150,6 @@ fn routing(family: Family, verb: &str) -> [String; 2] {
     let ip = if family == Family::V4 { "ip -4" } else { "ip -6" };
     [
         format!("{ip} route {verb} local default dev lo table {ROUTING_TABLE}"),
-        format!("{ip} rule {verb} priority {ROUTING_TABLE} fwmark {IPVS_MARK}/{IPVS_MARK} table {ROUTING_TABLE}"),
+        format!("{ip} rule {verb} priority {ROUTING_TABLE} fwmark {IPVS_MARK}/{IPVS_MASK} table {ROUTING_TABLE}"),
     ]
 }

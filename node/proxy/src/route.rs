@@ -11,6 +11,8 @@ pub(crate) const BACKENDS_MAX: usize = 8192;
 pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
 /// Bit of the packet mark for packets that arrive for a virtual server of IPVS. CNI plugins leave it to Kubernetes, too.
 pub(crate) const IPVS_MARK: u32 = 0x8000;
+/// The bits that are compared with [`IPVS_MARK`]. The default mark of WireGuard, 0xca6c, must not match.
+pub(crate) const IPVS_MASK: u32 = IPVS_MARK | 0xff;
 
 /// An address at which clients reach one port of a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,12 +4,13 @@
 //! must pass `from-pod` and `to-pod`. These chains return for allowed connections, and drop the others of isolated pods.
 //!
 //! IPVS selects the endpoint in the hook `input`, at priority 99. The packet then continues there if the endpoint has an address
-//! of this machine, and otherwise in the hook `output`, where it has [`IPVS_MARK`] until priority -180.
+//! of this machine, and otherwise in the hook `output`, where it has [`IPVS_MARK`] until priority -180. Packets without the
+//! mark are checked before IPVS, since other programs can have virtual servers, too.
 
 use super::TABLE;
 use crate::host::{LOCAL_V4, LOCAL_V6};
 use crate::nftables::set;
-use crate::route::{Family, IPVS_MARK, Protocol};
+use crate::route::{Family, IPVS_MARK, IPVS_MASK, Protocol};
 use api_client::isolation::{Policy, Rule};
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -41,17 +42,24 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
         jump from-pod
         jump to-pod
     }}
-    chain input {{
-        type filter hook input priority 110;
+    chain to-node {{
         {always}
         {forged}
         ip daddr {LOCAL_V4} th dport 53 accept
         ip6 daddr {LOCAL_V6} th dport 53 accept
         jump from-pod
     }}
+    chain input {{
+        type filter hook input priority -10;
+        meta mark & {IPVS_MASK} != {IPVS_MARK} jump to-node
+    }}
+    chain input-after-ipvs {{
+        type filter hook input priority 110;
+        meta mark & {IPVS_MASK} == {IPVS_MARK} jump to-node
+    }}
     chain output {{
         type filter hook output priority -190;
-        meta mark & {IPVS_MARK} == 0 accept
+        meta mark & {IPVS_MASK} != {IPVS_MARK} accept
         ct state established,related accept
         ip6 saddr fe80::/10 drop
         jump from-pod

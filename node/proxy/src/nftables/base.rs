@@ -10,7 +10,7 @@
 
 use super::TABLE;
 use crate::host::LINK;
-use crate::route::{BACKENDS_MAX, Family, IPVS_MARK, MASQUERADE_MARK};
+use crate::route::{BACKENDS_MAX, Family, IPVS_MARK, IPVS_MASK, MASQUERADE_MARK};
 use ipnet::IpNet;
 
 /// Each draw succeeds in more than half of the cases. The remaining connections, fewer than 1 in 256, go to the lower half of
@@ -72,7 +72,8 @@ pub(super) fn table(ip: Family, pod_cidr: Option<IpNet>, has_ipvs: bool) -> Stri
 /// stop packets that it has not taken. They would reach the sockets of this machine, or leave an untranslated connection behind.
 /// IPVS does not route a packet again if client and backend are both on this machine; a changed mark in a `route` chain does.
 fn ipvs(ip: Family, frontend: &str) -> String {
-    let (is_marked, mark) = (format!("meta mark & {IPVS_MARK} != 0"), format!("meta mark set meta mark | {IPVS_MARK}"));
+    let is_marked = format!("meta mark & {IPVS_MASK} == {IPVS_MARK}");
+    let mark = format!("meta mark set meta mark | {IPVS_MARK}");
     let original = format!("ct original {ip} daddr . ct protocol . ct original proto-dst");
     let is_served = format!("ct protocol {{ 6, 17, 132 }} {original} @virtual-servers");
     format!(

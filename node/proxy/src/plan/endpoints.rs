@@ -38,7 +38,7 @@ impl Endpoints {
             let Some(target) = target else { continue };
             for endpoint in slice.endpoints.iter().flatten() {
                 let ip = addresses(endpoint.addresses.iter()).next();
-                let ip = ip.filter(|ip| Family::of(*ip) == family && !ip.is_loopback());
+                let ip = ip.filter(|ip| Family::of(*ip) == family && !ip.is_loopback() && !ip.is_multicast());
                 candidates.extend(ip.map(|ip| Candidate::new(endpoint, SocketAddr::new(ip, target), node, zone)));
             }
         }

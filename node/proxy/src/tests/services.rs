@@ -80,7 +80,9 @@ fn all_clients_reach_all_endpoints(lab: &Lab, node: &mut Node) {
 
 fn clients_keep_their_endpoint(lab: &Lab, node: &mut Node) {
     let affinity = json!({"sessionAffinity": "ClientIP"});
-    for (endpoints, wanted) in [(&["a"][..], "a"), (&["a", "b", "outside"], "a"), (&["b"], "b"), (&["a", "b"], "b")] {
+    // For two minutes IPVS would send a connection with the source port of a closed one to `a` again.
+    let added = if node.proxy.kernel.mode == Mode::Ipvs { "outside" } else { "a" };
+    for (endpoints, wanted) in [(&["a"][..], "a"), (&["a", "b", "outside"], "a"), (&["b"], "b"), (&[added, "b"], "b")] {
         node.set(affinity.clone(), endpoints);
         assert_eq!(CLUSTER_IPS.map(|address| reached(lab, "c", address)), [wanted; 2]);
     }
