@@ -2,6 +2,8 @@
 //!
 //! An object that was trimmed must never be written back as a whole: patch it.
 
+mod prune;
+
 use crate::volumes::inline_disk;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -26,18 +28,51 @@ use k8s_openapi::api::storage::v1::{
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use kube::api::DynamicObject;
+use kube::api::{DynamicObject, WatchEvent};
 use kube::core::PartialObjectMeta;
+use prune::Rule::{Skip, Within};
+use prune::Rules;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
 /// Types of the pod conditions that controllers and scheduler read.
 const POD_CONDITIONS: [&str; 4] = ["DisruptionTarget", "PodResizePending", "PodScheduled", "Ready"];
 
+/// The larger ones of the fields that [`Cached::trim`] removes from a pod. They are not decoded.
+const POD_FIELDS: Rules = &[
+    ("metadata", Within(&[("managedFields", Skip)])),
+    (
+        "spec",
+        Within(&[
+            ("containers", Within(CONTAINER_FIELDS)),
+            ("initContainers", Within(CONTAINER_FIELDS)),
+            ("volumes", Within(&[("configMap", Skip), ("downwardAPI", Skip), ("projected", Skip), ("secret", Skip)])),
+        ]),
+    ),
+];
+const CONTAINER_FIELDS: Rules = &[
+    ("args", Skip),
+    ("command", Skip),
+    ("env", Skip),
+    ("livenessProbe", Skip),
+    ("readinessProbe", Skip),
+    ("securityContext", Skip),
+    ("startupProbe", Skip),
+    ("volumeMounts", Skip),
+];
+
 /// A kind that informers keep.
 pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static {
     /// True if objects are found by their labels ([`crate::Index::labelled`]).
     const HAS_LABEL_INDEX: bool = false;
+
+    /// Decodes a line of a watch. Fields that [`Self::trim`] removes may be missing.
+    ///
+    /// # Errors
+    /// The line is not an event of this kind.
+    fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Self>> {
+        serde_json::from_str(line)
+    }
 
     /// Removes the fields that no controller reads. An update without `managedFields` keeps the stored ones.
     fn trim(&mut self) {
@@ -110,6 +145,10 @@ impl Cached for EndpointSlice {
 
 impl Cached for Pod {
     const HAS_LABEL_INDEX: bool = true;
+
+    fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Self>> {
+        prune::from_str(line, &[("object", Within(POD_FIELDS))])
+    }
 
     /// Keeps what scheduling, counting and addressing of pods need. A typed pod with two containers takes about 17 KB, and
     /// there are more pods than other objects.
@@ -287,6 +326,45 @@ mod tests {
             })
         );
     }
+
+    #[test]
+    fn the_fields_of_a_pod_that_are_not_decoded_would_be_trimmed() {
+        let container = json!({
+            "name": "c", "image": "i", "args": ["a"], "command": ["c"], "env": [{ "name": "A" }], "livenessProbe": {},
+            "readinessProbe": {}, "startupProbe": {}, "securityContext": {}, "volumeMounts": [{ "name": "x", "mountPath": "/" }],
+            "ports": [{ "containerPort": 80 }], "resources": { "requests": { "cpu": "1" } }, "restartPolicy": "Always",
+        });
+        let sources = ["configMap", "downwardAPI", "projected", "secret", "ephemeral"];
+        let object = json!({
+            "metadata": { "name": "a", "labels": { "managedFields": "b" }, "managedFields": [{ "manager": "kubectl" }] },
+            "spec": {
+                "containers": [container], "initContainers": [container], "securityContext": { "runAsUser": 1 },
+                "volumes": sources.map(|source| json!({ "name": source, source: {} })),
+            },
+        });
+        let mut whole: Pod = serde_json::from_value(object.clone()).unwrap();
+        whole.trim();
+        for line in
+            [format!(r#"{{"type":"ADDED","object":{object}}}"#), format!(r#"{{"object":{object},"type":"ADDED"}}"#)]
+        {
+            let WatchEvent::Added(mut pod) = Pod::decode_event(&line).unwrap() else { panic!("{line}") };
+            assert_eq!(pod.metadata.managed_fields, None);
+            pod.trim();
+            assert_eq!(pod, whole);
+        }
+    }
+
+    #[test]
+    fn a_watch_of_pods_has_bookmarks_and_errors() {
+        let bookmark =
+            r#"{"type":"BOOKMARK","object":{"kind":"Pod","apiVersion":"v1","metadata":{"resourceVersion":"7"}}}"#;
+        assert!(
+            matches!(Pod::decode_event(bookmark), Ok(WatchEvent::Bookmark(one)) if one.metadata.resource_version == "7")
+        );
+        let error = r#"{"type":"ERROR","object":{"kind":"Status","metadata":{},"status":"Failure","code":410}}"#;
+        assert!(matches!(Pod::decode_event(error), Ok(WatchEvent::Error(status)) if status.code == 410));
+    }
+
     #[test]
     fn a_trimmed_pod_of_a_job_keeps_what_the_policies_of_jobs_match() {
         let ended = json!({ "terminated": { "exitCode": 3, "finishedAt": "2026-01-01T00:00:00Z", "message": "long" } });

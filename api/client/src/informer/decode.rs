@@ -41,7 +41,7 @@ pub(super) fn object<K: Cached>(json: &str) -> Result<Decoded<K>, Error> {
 
 /// Decodes a line of a watch.
 pub(super) fn event<K: Cached>(line: &str) -> Result<WatchEvent<Decoded<K>>, Error> {
-    let error = match serde_json::from_str(line) {
+    let error = match K::decode_event(line) {
         Ok(event) => return Ok(map(event, Ok)),
         Err(error) => error,
     };
