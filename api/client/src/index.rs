@@ -4,6 +4,7 @@ use crate::informer::Delta;
 use crate::{Cached, Key};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::RwLock;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -148,34 +149,40 @@ impl<K: Cached> Inner<K> {
 
     fn put(&mut self, new: Arc<K>) -> Option<Arc<K>> {
         let key = Key::of(new.as_ref());
-        let known = self.objects.get_key_value(&key).map(|(key, old)| (Arc::clone(key), self.hashes(old)));
-        let (key, before) = known.unwrap_or_else(|| (Arc::new(key), Vec::new()));
         let after = self.hashes(&new);
-        if before != after {
-            self.unlink(&key, before);
-            for hash in after {
-                self.by_property.entry(hash).or_default().insert(Arc::clone(&key));
+        let entry = self.objects.entry(Arc::new(key));
+        let key = Arc::clone(entry.key());
+        let old = match entry {
+            Entry::Occupied(mut known) => Some(known.insert(new)),
+            Entry::Vacant(free) => {
+                free.insert(new);
+                None
             }
+        };
+        let before = old.as_ref().map(|old| self.hashes(old)).unwrap_or_default();
+        self.unlink(&key, before.difference(&after));
+        for hash in after.difference(&before) {
+            self.by_property.entry(*hash).or_default().insert(Arc::clone(&key));
         }
-        self.objects.insert(key, new)
+        old
     }
 
     fn remove(&mut self, key: &Key) -> Option<Arc<K>> {
         let old = self.objects.remove(key)?;
-        self.unlink(key, self.hashes(&old));
+        self.unlink(key, self.hashes(&old).iter());
         Some(old)
     }
 
-    fn hashes(&self, object: &K) -> Vec<u64> {
+    fn hashes(&self, object: &K) -> BTreeSet<u64> {
         properties(object).map(|property| self.hasher.hash_one(property)).collect()
     }
 
-    fn unlink(&mut self, key: &Key, hashes: Vec<u64>) {
+    fn unlink<'a>(&mut self, key: &Key, hashes: impl Iterator<Item = &'a u64>) {
         for hash in hashes {
-            if let Some(keys) = self.by_property.get_mut(&hash) {
+            if let Some(keys) = self.by_property.get_mut(hash) {
                 keys.remove(key);
                 if keys.is_empty() {
-                    self.by_property.remove(&hash);
+                    self.by_property.remove(hash);
                 }
             }
         }
