@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSeries, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time};
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Resource};
 use serde_json::json;
 use std::convert::Infallible;
@@ -224,7 +224,7 @@ async fn post(client: &Client, mut event: Event, decision: Decision, now: Timest
             Err(error) => return tracing::debug!(%error, "failed to update the count of an event"),
         }
     }
-    if let Err(error) = events.create(&PostParams::default(), &event).await {
+    if let Err(error) = crate::post(client, events.resource_url(), &event).await {
         tracing::debug!(%error, "failed to create an event");
     }
 }

@@ -60,15 +60,14 @@ impl Correlator {
         self.clear_full_maps();
         let object = &note.object;
         let texts = [&object.kind, &object.namespace, &object.name, &object.uid, &object.api_version];
-        let texts = texts.map(|text| text.as_deref().unwrap_or_default()).join("\n");
-        let subject = format!("{}\n{texts}", note.component);
-        let similar = format!("{subject}\n{:?}\n{}", note.level, note.reason);
+        let texts = texts.map(|text| text.as_deref().unwrap_or_default());
+        let subject = self.hasher.hash_one((note.component, texts, note.level));
+        let similar = self.hasher.hash_one((subject, &note.reason));
         if note.action.is_some() {
             let version = object.resource_version.as_deref().unwrap_or_default();
             let key = self.hasher.hash_one((similar, version));
             return self.count(key, name, now, Some(SERIES_SECONDS));
         }
-        let similar = self.hasher.hash_one(similar);
         let message = self.hasher.hash_one(&note.message);
         let (messages, last) = self.messages.entry(similar).or_insert_with(|| (HashSet::new(), now));
         if now.as_second() - last.as_second() > COMBINED_SECONDS {
@@ -84,7 +83,6 @@ impl Correlator {
             similar
         };
         let decision = self.count(key, name, now, None);
-        let subject = self.hasher.hash_one((subject, note.level));
         if self.exceeds_rate(subject, now) { Decision::Drop } else { decision }
     }
 
