@@ -110,7 +110,7 @@ impl Algorithm {
         let start = self.next_start % nodes;
         for position in (start..nodes).chain(0..start) {
             let mut node = snapshot.view(position);
-            if node.info.nominated.is_empty() {
+            if !snapshot.has_nominated(position) {
                 let run = |plugins: &[&Arc<dyn Plugin>]| {
                     plugins
                         .iter()

@@ -5,7 +5,7 @@ use crate::pod_info::{PodInfo, nominated_node};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 /// The server rejected the request or could not be reached. The pod may still have been bound.
 pub async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(), kube::Error> {
     let meta = &pod.pod.metadata;
-    let name = meta.name.as_deref().unwrap_or_default();
     let binding = Binding {
         metadata: ObjectMeta {
             name: meta.name.clone(),
@@ -30,8 +29,8 @@ pub async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(), kube
             ..ObjectReference::default()
         },
     };
-    let _: Value = pods(client, pod).create_subresource("binding", name, &PostParams::default(), &binding).await?;
-    Ok(())
+    let path = format!("/api/v1/namespaces/{}/pods/{}/binding", pod.namespace(), pod.name());
+    api_client::post(client, &path, &binding).await
 }
 
 /// Sets the condition `PodScheduled` of a pod that has scheduling gates.

@@ -91,6 +91,11 @@ impl Cache {
         (self.nodes.len(), self.node_by_pod.len(), self.assumed.len())
     }
 
+    /// Number of nodes that have changed since the last [`Self::refresh`].
+    pub fn changed_nodes(&self) -> usize {
+        self.dirty.len()
+    }
+
     /// Updates a snapshot with the changes since the last call.
     pub fn refresh(&mut self, snapshot: &mut Snapshot) {
         for name in std::mem::take(&mut self.dirty) {

@@ -3,7 +3,7 @@
 use crate::framework::rejection::PluginRejection;
 use prometheus::core::Collector;
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, exponential_buckets,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, exponential_buckets,
 };
 use std::sync::OnceLock;
 use tokio::time::Instant;
@@ -38,6 +38,22 @@ impl Metrics {
     pub fn attempt(&self, profile: &str, result: &str, since: Instant) {
         self.attempts.with_label_values(&[profile, result]).inc();
         self.attempt_seconds.with_label_values(&[profile, result]).observe(since.elapsed().as_secs_f64());
+    }
+}
+
+/// The gauges of `scheduler_pending_pods` and `scheduler_scheduler_cache_size`, which are set after every change.
+pub(crate) struct Lengths {
+    pub(crate) pending: [IntGauge; 4],
+    pub(crate) cache: [IntGauge; 3],
+}
+
+impl Default for Lengths {
+    fn default() -> Self {
+        let Metrics { pending, cache_size, .. } = metrics();
+        Self {
+            pending: ["active", "backoff", "unschedulable", "gated"].map(|name| pending.with_label_values(&[name])),
+            cache: ["nodes", "pods", "assumed_pods"].map(|name| cache_size.with_label_values(&[name])),
+        }
     }
 }
 

@@ -192,6 +192,10 @@ impl SchedulingQueue {
         Some(queued.clone())
     }
 
+    pub fn has_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
     /// True if the pod is being scheduled or bound.
     pub fn is_in_flight(&self, uid: &str) -> bool {
         self.in_flight.contains_key(uid)

@@ -6,7 +6,6 @@ mod state;
 
 use crate::algorithm::Algorithm;
 use crate::bind;
-use crate::cache::Cache;
 use crate::config::Config;
 use crate::decide::{Decision, decide};
 use crate::extender::Extender;
@@ -53,7 +52,7 @@ async fn start_scheduler(client: Client, informers: &InformerFactory, config: Co
     let scheduler = Arc::new(Scheduler {
         recorder: Recorder::start(client.clone(), DEFAULT_PROFILE, supervisor),
         client,
-        state: Mutex::new(State { queue, cache: Cache::default() }),
+        state: Mutex::new(State::new(queue)),
         profiles,
         extenders: config.extenders,
         changed: Notify::new(),
@@ -88,10 +87,12 @@ struct Scheduler {
 }
 
 impl Scheduler {
-    /// Changes the state and wakes the scheduling task.
+    /// Changes the state, and wakes the scheduling task if it has to act.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let result = change(&mut self.state.lock());
-        self.changed.notify_one();
+        let (result, needs_task) = self.state.lock().change(change);
+        if needs_task {
+            self.changed.notify_one();
+        }
         result
     }
 

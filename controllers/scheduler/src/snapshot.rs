@@ -17,6 +17,8 @@ pub struct Snapshot {
     positions: HashMap<String, usize>,
     /// Number of the last change of each node, from 1 on.
     generations: Vec<u64>,
+    /// True for each node with nominated pods. A search would otherwise have to read every node.
+    has_nominated: Vec<bool>,
     generation: u64,
     epoch: u64,
     /// Number of nodes by the images that they have.
@@ -61,6 +63,10 @@ impl Snapshot {
         &self.generations
     }
 
+    pub(crate) fn has_nominated(&self, position: usize) -> bool {
+        self.has_nominated[position]
+    }
+
     /// Changes when positions change, or when the change of one node affects the scores of others.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch
@@ -72,13 +78,16 @@ impl Snapshot {
             self.positions.insert(name.to_owned(), self.nodes.len());
             self.nodes.push(Arc::default());
             self.generations.push(0);
+            self.has_nominated.push(false);
             self.discard_results();
             self.nodes.len() - 1
         });
         self.generation += 1;
         self.generations[position] = self.generation;
+        self.has_nominated[position] = !node.nominated.is_empty();
         let old = std::mem::replace(&mut self.nodes[position], Arc::clone(node));
-        if old.labels() != node.labels() || old.taints() != node.taints() {
+        let is_same_object = old.node.as_ref().map(Arc::as_ptr) == node.node.as_ref().map(Arc::as_ptr);
+        if !is_same_object && (old.labels() != node.labels() || old.taints() != node.taints()) {
             self.discard_results();
         }
         self.update_sums(&old, node);
@@ -89,6 +98,7 @@ impl Snapshot {
         let Some(position) = self.positions.remove(name) else { return };
         let old = self.nodes.swap_remove(position);
         self.generations.swap_remove(position);
+        self.has_nominated.swap_remove(position);
         if let Some(moved) = self.nodes.get(position) {
             self.positions.insert(moved.name().to_owned(), position);
         }

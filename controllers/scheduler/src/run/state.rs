@@ -2,7 +2,7 @@
 
 use crate::cache::Cache;
 use crate::framework::ClusterEvent;
-use crate::metrics::metrics;
+use crate::metrics::Lengths;
 use crate::pod_info::{PodInfo, nominated_node};
 use crate::queue::SchedulingQueue;
 use api_client::Delta;
@@ -10,12 +10,29 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use std::sync::Arc;
 use tokio::time::Instant;
 
+/// Changed nodes from which on the snapshot is refreshed although no pod waits. Until then it keeps their old states.
+const OUTDATED_NODES_MAX: usize = 256;
+
 pub(super) struct State {
     pub(super) queue: SchedulingQueue,
     pub(super) cache: Cache,
+    lengths: Lengths,
 }
 
 impl State {
+    pub(super) fn new(queue: SchedulingQueue) -> Self {
+        Self { queue, cache: Cache::default(), lengths: Lengths::default() }
+    }
+
+    /// Applies a change. Also returns true if the scheduling task has work now, or at another time than before.
+    pub(super) fn change<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> (T, bool) {
+        let due = self.queue.next_due();
+        let result = change(self);
+        self.report();
+        let has_work = self.queue.has_active() || self.cache.changed_nodes() >= OUTDATED_NODES_MAX;
+        (result, has_work || self.queue.next_due() != due)
+    }
+
     pub(super) fn handle_event(&mut self, event: &ClusterEvent) {
         self.queue.handle_event(event, Instant::now());
     }
@@ -60,16 +77,9 @@ impl State {
     }
 
     pub(super) fn report(&self) {
-        let (active, backoff, unschedulable, gated) = self.queue.lengths();
-        for (name, length) in
-            [("active", active), ("backoff", backoff), ("unschedulable", unschedulable), ("gated", gated)]
-        {
-            metrics().pending.with_label_values(&[name]).set(length as i64);
-        }
-        let (nodes, pods, assumed) = self.cache.lengths();
-        for (name, length) in [("nodes", nodes), ("pods", pods), ("assumed_pods", assumed)] {
-            metrics().cache_size.with_label_values(&[name]).set(length as i64);
-        }
+        let pending = self.lengths.pending.iter().zip(<[usize; 4]>::from(self.queue.lengths()));
+        let cache = self.lengths.cache.iter().zip(<[usize; 3]>::from(self.cache.lengths()));
+        pending.chain(cache).for_each(|(gauge, length)| gauge.set(length as i64));
     }
 
     fn waiting_pod_changed(&mut self, delta: &Delta<Pod>, pod: &Arc<PodInfo>) -> bool {
@@ -117,6 +127,19 @@ pub(super) fn was_finished(delta: &Delta<Pod>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{node, pod, queue};
+
+    #[test]
+    fn the_scheduling_task_is_woken_for_active_pods_new_deadlines_and_many_changed_nodes() {
+        let (mut state, now) = (State::new(queue()), Instant::now());
+        assert!(state.change(|state| state.queue.put(pod("p"), now)).1);
+        state.queue.pop(now).unwrap();
+        assert!(state.change(|state| state.queue.reject("p", ["NodeResourcesFit"].into(), now)).1);
+        for number in 1..=OUTDATED_NODES_MAX {
+            let ((), is_woken) = state.change(|state| state.cache.set_node(node(&format!("n{number}"))));
+            assert_eq!(is_woken, number == OUTDATED_NODES_MAX, "{number}");
+        }
+    }
 
     #[test]
     fn a_pod_is_counted_until_it_finishes() {
