@@ -29,10 +29,23 @@ pub(crate) fn one() -> Result<Runtime> {
     start(&mut Builder::new_multi_thread())
 }
 
-/// A runtime for the Leases of leaders. Its tasks do not wait behind those of requests and controllers, of which an overloaded
-/// server has more than it can run before a Lease ends. Consensus must not run them, since a renewal passes admission.
-pub(crate) fn elections() -> Result<Runtime> {
-    start(Builder::new_multi_thread().worker_threads(1).thread_name("elections"))
+/// The clients of the API server that have a thread of their own. Their tasks do not wait behind those of requests and controllers,
+/// and the kernel reports their CPU time under the name of the thread.
+pub(crate) struct ClientThreads {
+    /// The Leases of leaders. An overloaded server has more tasks than it can run before a Lease ends. Consensus must not run
+    /// them, since a renewal passes admission.
+    pub(crate) elections: Runtime,
+    /// The informers that controllers and scheduler share, with their handlers.
+    pub(crate) informers: Runtime,
+    /// Decisions, bindings and events of the scheduler. A long decision delays neither requests nor informers.
+    pub(crate) scheduler: Runtime,
+}
+
+impl ClientThreads {
+    pub(crate) fn start() -> Result<Self> {
+        let thread = |name| start(Builder::new_multi_thread().worker_threads(1).thread_name(name));
+        Ok(Self { elections: thread("elections")?, informers: thread("informers")?, scheduler: thread("scheduler")? })
+    }
 }
 
 fn start(builder: &mut Builder) -> Result<Runtime> {

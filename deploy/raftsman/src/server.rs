@@ -27,7 +27,7 @@ mod volumes;
 use crate::config::{Config, Settings};
 use crate::join::server::Admission;
 use crate::pki::Pki;
-use crate::runtimes::{self, Runtimes};
+use crate::runtimes::{ClientThreads, Runtimes};
 use crate::{backup, files, join, kubeconfig, member, open_files, reencrypt, restore};
 use anyhow::{Result, ensure};
 use api::server::Handle;
@@ -73,8 +73,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     }
     open_files::raise_limit();
     let runtimes = Runtimes::start()?;
-    let elections = runtimes::elections()?;
-    runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), elections.handle())))
+    let threads = ClientThreads::start()?;
+    runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), &threads)))
 }
 
 /// Reads the configuration file. An interrupted restore of the directory that it is in is completed first, since the file is moved

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use tokio::runtime::Handle;
 
 /// The informers of a process, one per kind (client-go: `SharedInformerFactory`). Cheap to clone.
 ///
@@ -17,6 +18,8 @@ use std::sync::{Arc, Weak};
 #[derive(Clone)]
 pub struct InformerFactory {
     client: Client,
+    /// The threads of watches and handlers, if they are not those of the terms.
+    runtime: Option<Handle>,
     /// The watch of each kind, by its type. Only the tasks of the terms own the watches.
     watches: Arc<Mutex<HashMap<TypeId, Weak<dyn Any + Send + Sync>>>>,
 }
@@ -24,7 +27,13 @@ pub struct InformerFactory {
 impl InformerFactory {
     /// Creates a factory whose informers read with the identity of `client`.
     pub fn new(client: Client) -> Self {
-        Self { client, watches: Arc::default() }
+        Self { client, runtime: None, watches: Arc::default() }
+    }
+
+    /// Runs watches and handlers on the threads of `supervisor`. Their tasks still belong to the terms.
+    #[must_use]
+    pub fn on(self, supervisor: &Supervisor) -> Self {
+        Self { runtime: supervisor.runtime().cloned(), ..self }
     }
 
     /// Returns the informer of all objects of a kind, for use during this term.
@@ -37,6 +46,9 @@ impl InformerFactory {
             watches.insert(TypeId::of::<K>(), Arc::downgrade(&shared));
             new
         });
-        Informer::join(watch, term)
+        match &self.runtime {
+            Some(runtime) => Informer::join(watch, &term.on(runtime.clone())),
+            None => Informer::join(watch, term),
+        }
     }
 }

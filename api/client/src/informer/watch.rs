@@ -116,6 +116,8 @@ impl<K: Cached> Watch<K> {
         let lines = self.client.request_stream(request).await?.lines();
         pin_mut!(lines);
         while let Ok(Some(line)) = timeout(IDLE_MAX, lines.next()).await {
+            // Informers may share a thread, and the events of a server in the same process can always be ready.
+            tokio::task::coop::consume_budget().await;
             let version = match decode::event(&line.map_err(Error::ReadEvents)?) {
                 Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
                     if let Some(listed) = &mut listed {

@@ -4,16 +4,21 @@ use api::auth::UserInfo;
 use api::server::Handle;
 use api_client::leader::Fence;
 use controllers::ClientFor;
+use daemon::{OnError, Supervisor, TaskKind};
+use futures::FutureExt;
+use futures::future::RemoteHandle;
 use http::header::USER_AGENT;
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, Response};
 use kube::Client;
 use kube::client::Body;
 use kube::client::retry::RetryPolicy;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tower::ServiceBuilder;
 use tower::retry::RetryLayer;
+use tower::{Service, ServiceBuilder, ServiceExt};
 
+const REQUEST: TaskKind = TaskKind { name: "local request", on_error: OnError::Log };
 /// Retries of a request that gets 429 (client-go: 10).
 const RETRIES_MAX: u32 = 10;
 /// Delays between retries if the response has no `Retry-After`.
@@ -23,7 +28,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A client that acts as this user. Like client-go, it retries requests that get 429 after the delay in the response. `agent` is
 /// the program's name in Kubernetes: the API server records it as the owner of the fields that the client writes.
 pub(super) fn client(api: &Handle, user: UserInfo, agent: &'static str) -> Client {
-    fenced(api, user, agent, &Fence::open())
+    fenced(api.local_service(user), agent, &Fence::open())
 }
 
 /// Repeats the requests that an overloaded server has rejected.
@@ -33,19 +38,41 @@ pub(crate) fn retries() -> RetryLayer<RetryPolicy> {
 }
 
 /// Like [`client`], but writes, also repeated ones, fail once the fence is closed.
-fn fenced(api: &Handle, user: UserInfo, agent: &'static str, fence: &Fence) -> Client {
+fn fenced<S>(server: S, agent: &'static str, fence: &Fence) -> Client
+where
+    S: Service<Request<Body>, Response = Response<api::http::Body>, Error = Infallible> + Clone + Send + 'static,
+    S::Future: Send,
+{
     let name_agent = move |mut request: Request<Body>| {
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(agent));
         request
     };
-    let service =
-        ServiceBuilder::new().map_request(name_agent).layer(retries()).service(fence.guard(api.local_service(user)));
+    let service = ServiceBuilder::new().map_request(name_agent).layer(retries()).service(fence.guard(server));
     Client::new(service, "default")
 }
 
-/// Client for a component of the control plane, such as `kube-scheduler`. Kubernetes prefixes its user name.
+/// Client for a component of the control plane, such as `kube-scheduler`.
 pub(super) fn component(api: &Handle, name: &'static str, fence: &Fence) -> Client {
-    fenced(api, UserInfo::new(format!("system:{name}"), Vec::<String>::new()), name, fence)
+    fenced(api.local_service(user_of(name)), name, fence)
+}
+
+/// Like [`component`], but the API server handles each request in a task of `requests`, and not on the thread of the client.
+pub(super) fn on_own_thread(api: &Handle, requests: &Supervisor, name: &'static str, fence: &Fence) -> Client {
+    let (local, requests) = (api.local_service(user_of(name)), requests.clone());
+    let server = tower::service_fn(move |request: Request<Body>| in_task(&requests, local.clone().oneshot(request)));
+    fenced(server, name, fence)
+}
+
+/// Runs a future in a task. The task ends if the result is dropped.
+fn in_task<F: Future<Output: Send> + Send + 'static>(supervisor: &Supervisor, future: F) -> RemoteHandle<F::Output> {
+    let (task, result) = future.remote_handle();
+    supervisor.spawn(REQUEST, task.map(Ok::<(), Infallible>));
+    result
+}
+
+/// Kubernetes prefixes the user names of components.
+fn user_of(component: &str) -> UserInfo {
+    UserInfo::new(format!("system:{component}"), Vec::<String>::new())
 }
 
 /// Clients of the controllers: each is a service account of `kube-system`.
@@ -54,6 +81,6 @@ pub(super) fn controllers(api: &Handle, fence: &Fence) -> ClientFor {
     Arc::new(move |controller| {
         let name = format!("system:serviceaccount:kube-system:{controller}");
         let user = UserInfo::new(name, ["system:serviceaccounts", "system:serviceaccounts:kube-system"]);
-        fenced(&api, user, "kube-controller-manager", &fence)
+        fenced(api.local_service(user), "kube-controller-manager", &fence)
     })
 }

@@ -53,7 +53,9 @@ pub(super) async fn start(
         });
     }
     // Controllers and scheduler share informers, which read as the controller manager, as in kube-controller-manager.
-    let informers = InformerFactory::new(clients::component(api, CONTROLLER_MANAGER, &Fence::open()));
+    let requests = stages.api.on(tokio::runtime::Handle::current());
+    let reader = clients::on_own_thread(api, &requests, CONTROLLER_MANAGER, &Fence::open());
+    let informers = InformerFactory::new(reader).on(&stages.informers);
     let (handle, shared) = (api.clone(), informers.clone());
     if !config.disabled.contains(&Component::Controllers) {
         elections.compete(CONTROLLER_MANAGER, "kube-controller-manager", move |term, fence| {
@@ -66,8 +68,8 @@ pub(super) async fn start(
         return Ok(());
     }
     let (handle, settings) = (api.clone(), scheduler_config(config).await?);
-    elections.compete(SCHEDULER, "kube-scheduler", move |term, fence| {
-        let (client, informers) = (clients::component(&handle, SCHEDULER, &fence), informers.clone());
+    elections.with_terms_on(&stages.scheduler).compete(SCHEDULER, "kube-scheduler", move |term, fence| {
+        let (client, informers) = (clients::on_own_thread(&handle, &requests, SCHEDULER, &fence), informers.clone());
         let settings = settings.clone();
         async move { scheduler::start(client, &informers, settings, &term).await }
     });

@@ -1,5 +1,5 @@
 //! Leader elections of a server. The candidates have a thread of their own, so that the work of a leader cannot delay the renewal of
-//! its Lease: a request of a client in this process runs on the thread of that client.
+//! its Lease: their requests run on their own thread, too.
 
 use api_client::leader::{self, Election, Fence, Term};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -35,6 +35,11 @@ impl Elections {
         Self { identity, connect: Arc::new(connect), candidates: candidates.clone(), terms }
     }
 
+    /// Runs the terms on the threads of `terms`.
+    pub(super) fn with_terms_on(self, terms: &Supervisor) -> Self {
+        Self { terms: terms.clone(), ..self }
+    }
+
     /// Runs `start` in a supervisor of its own for each term of leadership. The Lease is written as `component`.
     pub(super) fn compete<F, R>(&self, component: &'static str, lease: &'static str, start: F)
     where
@@ -61,7 +66,8 @@ async fn lead<R: Future<Output = ()>>(
     Term { token, fence }: Term,
     start: impl Fn(Supervisor, Fence) -> R,
 ) {
-    let term = Supervisor::new();
+    // Handlers of informers start tasks from another thread.
+    let term = Supervisor::new().on(Handle::current());
     tokio::select! {
         () = async { start(term.clone(), fence).await; term.token().cancelled().await } => {}
         () = token.cancelled() => {}
@@ -102,8 +108,8 @@ mod tests {
     fn a_lease_is_written_while_the_threads_of_requests_are_busy_and_its_term_runs_on_them() {
         // Its tasks run only during `block_on`.
         let requests = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let own = crate::runtimes::elections().unwrap();
-        let stages = Stages::new(requests.handle(), own.handle());
+        let own = crate::runtimes::ClientThreads::start().unwrap();
+        let stages = Stages::new(requests.handle(), &own);
         let ((writes, written), (threads, mut started)) = (sync_channel(1), tokio::sync::mpsc::channel(1));
         let _context = requests.enter();
         let elections = Elections::new("a".to_owned(), move |_| client(writes.clone()), &stages.candidates);

@@ -1,5 +1,6 @@
 //! The order of stopping: clients of the API, then the API server, then the store.
 
+use crate::runtimes::ClientThreads;
 use anyhow::{Result, anyhow, bail};
 use api::server::Handle;
 use daemon::Supervisor;
@@ -13,17 +14,21 @@ const STAGE_MAX: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Stages {
     pub(super) clients: Supervisor,
-    /// The stage of the clients, on the thread of elections.
+    /// The stage of the clients, on each of the [`ClientThreads`].
     pub(super) candidates: Supervisor,
+    pub(super) informers: Supervisor,
+    pub(super) scheduler: Supervisor,
     pub(super) api: Supervisor,
     pub(super) store: Supervisor,
 }
 
 impl Stages {
-    /// Supervisors of a server whose consensus and leader elections run on these runtimes.
-    pub(super) fn new(consensus: &tokio::runtime::Handle, elections: &tokio::runtime::Handle) -> Self {
+    /// Supervisors of a server whose consensus and clients run on these runtimes.
+    pub(super) fn new(consensus: &tokio::runtime::Handle, threads: &ClientThreads) -> Self {
         let (clients, store) = (Supervisor::new(), Supervisor::new().on(consensus.clone()));
-        Self { candidates: clients.on(elections.clone()), clients, api: Supervisor::new(), store }
+        let [candidates, informers, scheduler] =
+            [&threads.elections, &threads.informers, &threads.scheduler].map(|one| clients.on(one.handle().clone()));
+        Self { candidates, informers, scheduler, clients, api: Supervisor::new(), store }
     }
 
     /// Waits until a vital task of the store has failed, and returns why.
