@@ -1,20 +1,25 @@
 //! `load schedule`: measures the scheduler with nodes that have no agents. Pods are created as fast as possible. The
 //! time ends when a watcher of scheduled pods has seen the last one.
+//!
+//! The CPU time of the built-in scheduler is that of the server's threads `scheduler` and `informers`.
 
 use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON};
 use crate::lines::Lines;
 use crate::objects;
 use crate::phase::{Phase, Request};
-use crate::report::{MEBIBYTE, microseconds_each};
-use crate::server::{NAMESPACE, Server, ServerArguments};
-use anyhow::{Context, Result};
+use crate::report::{MEBIBYTE, compared_with_goal, microseconds_each};
+use crate::server::{NAMESPACE, Server, ServerArguments, cpu_seconds};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
+use tokio::process::Command;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Start of a line for a newly scheduled pod. Later updates of the pod are MODIFIED events.
 const ADDED: &[u8] = br#"{"type":"ADDED""#;
@@ -23,8 +28,14 @@ const CREATORS: usize = 16;
 const CONNECTIONS: usize = 4;
 /// Maximum time until all pods are scheduled, from the first create.
 const BOUND_SECONDS_MAX: u64 = 300;
-/// Time before memory is measured, in which the allocator returns what was needed only for a moment.
-const SETTLE_SECONDS: u64 = 20;
+/// Time after the last binding that still counts for the CPU time, since the scheduler posts events in the background.
+const EVENTS_WITHIN: Duration = Duration::from_secs(1);
+/// Flags of a server for kube-scheduler. Controllers would taint the nodes, which send no heartbeats, before it has finished.
+/// Without controllers, nodes would keep the taint that admission adds.
+const WITHOUT_SCHEDULER: [&str; 3] =
+    ["--disable=scheduler", "--disable=controllers", "--disable-admission-plugins=TaintNodesByCondition"];
+const KUBE_SCHEDULER_FLAGS: [&str; 4] =
+    ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=100000", "--kube-api-burst=100000"];
 /// Pods with the same labels, to which their affinity or spreading refers.
 const GROUP_PODS: u64 = 500;
 const ZONES: u64 = 10;
@@ -45,6 +56,12 @@ pub(crate) struct Arguments {
     /// Rules of the pods, which form groups of 500
     #[arg(long, value_enum, default_value_t = Placement::Plain)]
     placement: Placement,
+    /// Program of kube-scheduler, with which the run is repeated
+    #[arg(long)]
+    kube_scheduler: Option<PathBuf>,
+    /// Time before memory is measured, in which the allocator returns what was needed only for a moment
+    #[arg(long, default_value_t = 20)]
+    settle_seconds: u64,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -56,64 +73,139 @@ enum Placement {
     Spread,
 }
 
+impl Placement {
+    /// Goal for the CPU time of the scheduler per pod, in microseconds.
+    fn goal(self) -> f64 {
+        match self {
+            Self::Plain => 100.0,
+            Self::Affinity | Self::Spread => 300.0,
+        }
+    }
+
+    fn body(self) -> fn(u64, usize) -> Bytes {
+        match self {
+            Self::Plain => |at, _| pod(at, |_| json!({})),
+            Self::Affinity => |at, _| pod(at, affinity),
+            Self::Spread => |at, _| pod(at, spread),
+        }
+    }
+}
+
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
-    let server = Server::start(&arguments.server).await?;
     println!(
         "schedule: 1 member, fsync on, TLS, HTTP/2, client certificate; {} pods ({:?}) for {} nodes",
         arguments.pods, arguments.placement, arguments.nodes
     );
+    let Some(own) = with_built_in(arguments).await? else { return Ok(false) };
+    let Some(program) = &arguments.kube_scheduler else { return Ok(true) };
+    println!("the same with kube-scheduler:");
+    let Some(other) = with_kube_scheduler(arguments, program).await? else { return Ok(false) };
+    println!("CPU time compared with kube-scheduler: 1/{:.1}", other / own);
+    Ok(true)
+}
+
+/// Returns the CPU time of the scheduler per pod in microseconds, or `None` after a failure.
+async fn with_built_in(arguments: &Arguments) -> Result<Option<f64>> {
+    let server = Server::start(&arguments.server).await?;
+    let has_nodes = create_nodes(&server, arguments).await?;
+    let rss_before = server.rss_bytes()?;
+    let cpu = || Ok([server.thread_cpu_seconds("scheduler")?, server.thread_cpu_seconds("informers")?]);
+    let used = schedule(&server, arguments, cpu).await?;
+    if let Some([own, informers]) = used {
+        let sum = compared_with_goal(own + informers, arguments.placement.goal());
+        println!("scheduler: CPU us per pod: {sum}, of which {informers:.0} in the informers");
+    }
+    sleep(Duration::from_secs(arguments.settle_seconds)).await;
+    let rss = server.rss_bytes()?.saturating_sub(rss_before);
+    println!(
+        "resident memory after {} s: {:.1} KiB per pod",
+        arguments.settle_seconds,
+        rss as f64 / 1024.0 / arguments.pods as f64
+    );
+    server.stop().await?;
+    Ok(used.filter(|_| has_nodes).map(|parts| parts.iter().sum()))
+}
+
+/// Like [`with_built_in`], for kube-scheduler.
+async fn with_kube_scheduler(arguments: &Arguments, program: &Path) -> Result<Option<f64>> {
+    let server = Server::start_with(&arguments.server, &WITHOUT_SCHEDULER.map(str::to_owned)).await?;
+    let mut command = Command::new(program);
+    command.args(KUBE_SCHEDULER_FLAGS).arg("--kubeconfig").arg(server.kubeconfig());
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    let mut child = command.spawn().with_context(|| format!("failed to start {}", program.display()))?;
+    let has_nodes = create_nodes(&server, arguments).await?;
+    if let Some(status) = child.try_wait()? {
+        bail!("kube-scheduler ended with {status}");
+    }
+    let stat = format!("/proc/{}/stat", child.id().context("kube-scheduler has exited")?);
+    let used = schedule(&server, arguments, || Ok([cpu_seconds(&std::fs::read_to_string(&stat)?)?])).await?;
+    if let Some([all]) = used {
+        println!("kube-scheduler: CPU us per pod: {all:.0}");
+    }
+    child.kill().await?;
+    server.stop().await?;
+    Ok(used.filter(|_| has_nodes).map(|[all]| all))
+}
+
+/// Creates the nodes and lets the server settle. Returns false if a request failed.
+async fn create_nodes(server: &Server, arguments: &Arguments) -> Result<bool> {
     let mut drivers = JoinSet::new();
     let connections = Connection::open_many(&server.target, CONNECTIONS, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
     let create = Request { method: Method::POST, path: "/api/v1/nodes".to_owned(), accept: JSON, body: node };
-    let nodes = Phase::new("create Node", arguments.nodes, CREATORS, create).run(&server, &connections, 0).await?;
+    let nodes = Phase::new("create Node", arguments.nodes, CREATORS, create).run(server, &connections, 0).await?;
     println!("{nodes}");
+    sleep(Duration::from_secs(arguments.settle_seconds)).await;
+    Ok(nodes.is_whole())
+}
 
+/// Creates the pods and waits until they are bound. Returns the growth of each of the times of `cpu_seconds` in microseconds
+/// per pod, or `None` after a failure.
+async fn schedule<const PARTS: usize>(
+    server: &Server,
+    arguments: &Arguments,
+    cpu_seconds: impl Fn() -> Result<[f64; PARTS]>,
+) -> Result<Option<[f64; PARTS]>> {
+    let mut drivers = JoinSet::new();
+    let connections = Connection::open_many(&server.target, CONNECTIONS, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
     let pods = format!("/api/v1/namespaces/{NAMESPACE}/pods");
     let bound = format!("{pods}?watch=1&fieldSelector=spec.nodeName!%3D");
     let response = connections[0].clone().send(Method::GET, &bound, JSON, Bytes::new()).await?;
-    anyhow::ensure!(response.status().is_success(), "{bound}: {}", response.status());
+    ensure!(response.status().is_success(), "{bound}: {}", response.status());
     let mut bound = JoinSet::new();
     let (lines, count) = (Lines::of(response.into_body()), arguments.pods);
     bound.spawn(async move { timeout(Duration::from_secs(BOUND_SECONDS_MAX), until_bound(lines, count)).await });
 
-    let rss_before = settled_rss_bytes(&server).await?;
-    let cpu_before = server.cpu_seconds()?;
-    let started = Instant::now();
-    let body: fn(u64, usize) -> Bytes = match arguments.placement {
-        Placement::Plain => |at, _| pod(at, |_| json!({})),
-        Placement::Affinity => |at, _| pod(at, affinity),
-        Placement::Spread => |at, _| pod(at, spread),
-    };
-    let create = Request { method: Method::POST, path: pods, accept: JSON, body };
-    let created = Phase::new("create Pod", arguments.pods, CREATORS, create).run(&server, &connections, 0).await?;
+    let (started, server_before, before) = (Instant::now(), server.cpu_seconds()?, cpu_seconds()?);
+    let create = Request { method: Method::POST, path: pods, accept: JSON, body: arguments.placement.body() };
+    let created = Phase::new("create Pod", count, CREATORS, create).run(server, &connections, 0).await?;
     println!("{created}");
     let all = bound.join_next().await.context("one watcher was started")??;
-    let (elapsed, cpu) = (started.elapsed(), server.cpu_seconds()? - cpu_before);
+    let elapsed = started.elapsed().as_secs_f64();
+    sleep(EVENTS_WITHIN).await;
+    let (server_cpu, after) = (server.cpu_seconds()? - server_before, cpu_seconds()?);
     match &all {
         Ok(Ok(())) => println!(
-            "all bound in {:.1} s: {:.0} pods/s, CPU us per pod, including its create and events: {:.0}; \
+            "all bound in {elapsed:.1} s: {:.0} pods/s, {} events, CPU us of the server per pod, including its create: {:.0}; \
              at most {} MiB resident",
-            elapsed.as_secs_f64(),
-            arguments.pods as f64 / elapsed.as_secs_f64(),
-            microseconds_each(cpu, arguments.pods),
+            count as f64 / elapsed,
+            count_events(connections[0].clone()).await?,
+            microseconds_each(server_cpu, count),
             server.peak_rss_bytes()? / MEBIBYTE
         ),
         Ok(Err(error)) => eprintln!("the watch of bound pods failed: {error:#}"),
         Err(_elapsed) => eprintln!("not all pods were bound within {BOUND_SECONDS_MAX} s"),
     }
-    let rss = settled_rss_bytes(&server).await?.saturating_sub(rss_before);
-    println!(
-        "resident memory after {SETTLE_SECONDS} s: {:.1} KiB per pod",
-        rss as f64 / 1024.0 / arguments.pods as f64
-    );
-    drop(connections);
-    server.stop().await?;
-    Ok(nodes.is_whole() && created.is_whole() && matches!(all, Ok(Ok(()))))
+    let is_whole = created.is_whole() && matches!(all, Ok(Ok(())));
+    Ok(is_whole.then(|| std::array::from_fn(|part| microseconds_each(after[part] - before[part], count))))
 }
 
-async fn settled_rss_bytes(server: &Server) -> Result<u64> {
-    tokio::time::sleep(Duration::from_secs(SETTLE_SECONDS)).await;
-    server.rss_bytes()
+/// Number of events in the namespace of the pods. Schedulers drop events under load, which saves CPU time.
+async fn count_events(mut connection: Connection) -> Result<u64> {
+    let path = format!("/api/v1/namespaces/{NAMESPACE}/events?limit=1");
+    let (status, body) = connection.fetch(Method::GET, &path, Bytes::new()).await?;
+    ensure!(status.is_success(), "{path}: {status}");
+    let list: Value = serde_json::from_slice(&body)?;
+    Ok(u64::from(list["items"][0].is_object()) + list["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))
 }
 
 async fn until_bound(mut lines: Lines, count: u64) -> Result<()> {

@@ -27,6 +27,8 @@ const START_SECONDS_MAX: u64 = 60;
 const POLL_MILLISECONDS: u64 = 50;
 /// Time for the server to exit after SIGTERM. Then it is killed and the benchmark fails.
 const STOP_SECONDS_MAX: u64 = 60;
+/// The administrator's kubeconfig, in the temporary directory.
+const KUBECONFIG: &str = "data/admin.kubeconfig";
 const WINDOW_BYTES: u32 = 1024 * 1024;
 /// Flags of kube-apiserver, with the files in `DATA_DIR/pki` of a Raftsman server.
 /// No tokens are used, so any key pair serves for them.
@@ -92,7 +94,7 @@ impl Server {
         let mut command = Command::new(&arguments.server);
         command.arg("server").arg("--data-dir").arg(data.path().join("data"));
         command.args(["--secure-port", &arguments.secure_port.to_string()]).args(flags);
-        let kubeconfig = data.path().join("data/admin.kubeconfig");
+        let kubeconfig = data.path().join(KUBECONFIG);
         Self::run(command, data, || Target::read(&kubeconfig)).await
     }
 
@@ -141,6 +143,10 @@ impl Server {
         }
     }
 
+    pub(crate) fn kubeconfig(&self) -> PathBuf {
+        self.data.path().join(KUBECONFIG)
+    }
+
     pub(crate) fn pid(&self) -> Option<u32> {
         self.child.id()
     }
@@ -148,6 +154,17 @@ impl Server {
     /// CPU time (user and system) of all its threads since its start.
     pub(crate) fn cpu_seconds(&self) -> Result<f64> {
         Ok(cpu_seconds(&self.proc("stat")?)? + self.etcd.as_ref().map_or(Ok(0.0), |(etcd, _)| etcd.cpu_seconds())?)
+    }
+
+    /// Like [`Self::cpu_seconds`], of the threads with this name.
+    pub(crate) fn thread_cpu_seconds(&self, name: &str) -> Result<f64> {
+        let pid = self.pid().context("the server has exited")?;
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).context("the server has exited")?;
+        // Threads for blocking work can end at any time.
+        let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+        let named: Vec<String> = stats.filter(|stat| stat.contains(&format!(" ({name}) "))).collect();
+        ensure!(!named.is_empty(), "the server has no thread with the name {name}");
+        named.iter().map(|stat| cpu_seconds(stat)).sum()
     }
 
     /// Resident memory.
