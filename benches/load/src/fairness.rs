@@ -4,7 +4,7 @@
 //! The GETs run on a thread of their own, so that the decryption of the lists does not delay them in this program.
 
 mod leases;
-mod users;
+pub(crate) mod users;
 
 use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON};
 use crate::kubeconfig::Target;

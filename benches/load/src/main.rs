@@ -1,7 +1,7 @@
 //! Load generators that start the server they measure: requests (`load api`), watches (`load fanout`), informers that
 //! start at once (`load sync`), pods to schedule (`load schedule`), one busy user among others (`load fairness`), puts and ranges
-//! (`load kv`), the loss of leaders (`load failover`) and starts with many keys (`load restart`) compared with etcd, and the loss
-//! of a member with its disk (`load replace`).
+//! (`load kv`), the loss of leaders (`load failover`) and starts with many keys (`load restart`) compared with etcd, the loss
+//! of a member with its disk (`load replace`), and a large cluster (`load scale`).
 //!
 //! Each prints the conditions of the measurement: members, fsync, sizes, clients, connections. In an open loop,
 //! latencies count from when a write was due, not from when it was sent.
@@ -19,6 +19,7 @@ mod phase;
 mod replace;
 mod report;
 mod restart;
+mod scale;
 mod schedule;
 mod server;
 mod services;
@@ -52,6 +53,8 @@ enum Command {
     Replace(replace::Arguments),
     /// A store with many keys: time of a start, memory, time of compactions under load
     Restart(restart::Arguments),
+    /// Thousands of simulated nodes with a rolling update: readiness of nodes, cut watches, latency of GETs, CPU time, memory
+    Scale(scale::Arguments),
     /// Pods for many nodes without agents: scheduled pods per second, CPU time per pod
     Schedule(schedule::Arguments),
     /// A real node with many Services: time until a changed endpoint gets connections
@@ -83,6 +86,7 @@ fn run(command: Command) -> Result<bool> {
             Command::Kv(arguments) => kv::run(&arguments).await,
             Command::Replace(arguments) => replace::run(&arguments).await,
             Command::Restart(arguments) => restart::run(&arguments).await,
+            Command::Scale(arguments) => scale::run(&arguments).await,
             Command::Schedule(arguments) => schedule::run(&arguments).await,
             Command::Services(arguments) => services::run(&arguments).await,
             Command::Sync(arguments) => sync::run(&arguments).await,

@@ -59,6 +59,20 @@ pub(crate) fn deployment(name: &str, tag: &str) -> Bytes {
     Bytes::from(object.to_string())
 }
 
+/// A Deployment of small pods with this tag of their image.
+pub(crate) fn plain_deployment(name: &str, replicas: usize, tag: &str) -> Bytes {
+    let (labels, requests) = (json!({ "app": name }), json!({ "cpu": "10m", "memory": "10Mi" }));
+    let container = json!({ "name": "c", "image": format!("plain:{tag}"), "resources": { "requests": requests } });
+    let object = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name },
+        "spec": {
+            "replicas": replicas, "selector": { "matchLabels": labels },
+            "template": { "metadata": { "labels": labels }, "spec": { "containers": [container] } },
+        },
+    });
+    Bytes::from(object.to_string())
+}
+
 /// A small pod to be scheduled. A container is added to `spec`.
 pub(crate) fn plain_pod(name: &str, app: &str, mut spec: Value) -> Bytes {
     let requests = json!({ "cpu": "10m", "memory": "10Mi" });

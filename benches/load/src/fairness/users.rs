@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 /// Creates service accounts, and returns the server for each of them.
-pub(super) async fn create(target: &Target, admin: &mut Connection, count: usize) -> Result<Vec<Target>> {
+pub(crate) async fn create(target: &Target, admin: &mut Connection, count: usize) -> Result<Vec<Target>> {
     let group = format!("system:serviceaccounts:{NAMESPACE}");
     let binding = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": { "name": "view" },
