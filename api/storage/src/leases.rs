@@ -2,12 +2,13 @@
 //! the store more than the objects themselves.
 
 use crate::error::StorageError;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store_client::Store;
 use store_types::etcdserverpb::LeaseGrantRequest;
-use tokio::sync::Mutex;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// Time during which new objects get the same lease. The lease lives this much longer than the objects' TTL.
@@ -22,7 +23,8 @@ pub(crate) struct Leases {
 }
 
 struct Lease {
-    id: i64,
+    /// Empty until the store has granted the lease. All writes that wait for that are woken at once.
+    id: Arc<OnceCell<i64>>,
     until: Instant,
     objects: u32,
 }
@@ -35,22 +37,25 @@ impl Leases {
     /// A lease that lives for at least `ttl`.
     pub(crate) async fn lease_for(&self, ttl: Duration) -> Result<i64, StorageError> {
         let ttl_seconds = ttl.as_secs().max(1);
-        let mut current = self.current.lock().await;
-        let usable = |lease: &&mut Lease| lease.objects < OBJECTS_MAX && Instant::now() < lease.until;
-        if let Some(lease) = current.get_mut(&ttl_seconds).filter(usable) {
-            lease.objects += 1;
-            return Ok(lease.id);
-        }
-        let until = Instant::now() + Duration::from_secs(REUSE_SECONDS);
         let lease_seconds = i64::try_from(ttl_seconds.saturating_add(REUSE_SECONDS)).unwrap_or(i64::MAX);
-        let granted = self.store.lease_grant(LeaseGrantRequest { ttl: lease_seconds, ..Default::default() }).await?;
-        current.retain(|_, lease| Instant::now() < lease.until);
-        current.insert(ttl_seconds, Lease { id: granted.id, until, objects: 1 });
-        Ok(granted.id)
+        let grant = || async {
+            Ok(self.store.lease_grant(LeaseGrantRequest { ttl: lease_seconds, ..Default::default() }).await?.id)
+        };
+        self.join(ttl_seconds).get_or_try_init(grant).await.copied()
     }
 
     /// Stops using a lease that no longer exists, for example because an administrator revoked it.
-    pub(crate) async fn forget(&self, id: i64) {
-        self.current.lock().await.retain(|_, lease| lease.id != id);
+    pub(crate) fn forget(&self, id: i64) {
+        self.current.lock().retain(|_, lease| lease.id.get() != Some(&id));
+    }
+
+    /// Counts an object for the current lease of this TTL, or for a new one.
+    fn join(&self, ttl_seconds: u64) -> Arc<OnceCell<i64>> {
+        let (mut current, now) = (self.current.lock(), Instant::now());
+        current.retain(|_, lease| lease.objects < OBJECTS_MAX && now < lease.until);
+        let new = || Lease { id: Arc::default(), until: now + Duration::from_secs(REUSE_SECONDS), objects: 0 };
+        let lease = current.entry(ttl_seconds).or_insert_with(new);
+        lease.objects += 1;
+        Arc::clone(&lease.id)
     }
 }

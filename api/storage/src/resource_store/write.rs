@@ -150,7 +150,7 @@ impl ResourceStore {
         let lease = self.hub.leases.lease_for(ttl).await?;
         match put_if(&*self.hub.store, key, expected, value.clone(), lease, companions).await {
             Err(StorageError::Store(error)) if error == store_client::Error::LEASE_NOT_FOUND => {
-                self.hub.leases.forget(lease).await;
+                self.hub.leases.forget(lease);
                 let lease = self.hub.leases.lease_for(ttl).await?;
                 put_if(&*self.hub.store, key, expected, value, lease, companions).await
             }

@@ -13,7 +13,7 @@ pub(crate) struct Flaky {
     generation: watch::Sender<u64>,
     reject_watches: AtomicBool,
     ranges: AtomicU64,
-    slow_ranges: AtomicBool,
+    is_slow: AtomicBool,
 }
 
 impl Default for Flaky {
@@ -23,7 +23,7 @@ impl Default for Flaky {
             generation: watch::Sender::new(0),
             reject_watches: AtomicBool::new(false),
             ranges: AtomicU64::new(0),
-            slow_ranges: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
         }
     }
 }
@@ -38,9 +38,15 @@ impl Flaky {
         self.reject_watches.store(reject, Ordering::SeqCst);
     }
 
-    /// Yields to other tasks during each range read.
-    pub(crate) fn slow_ranges(&self) {
-        self.slow_ranges.store(true, Ordering::SeqCst);
+    /// Yields to other tasks during each range read and each grant of a lease.
+    pub(crate) fn slow_down(&self) {
+        self.is_slow.store(true, Ordering::SeqCst);
+    }
+
+    async fn delay(&self) {
+        if self.is_slow.load(Ordering::SeqCst) {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Number of range reads so far.
@@ -53,9 +59,7 @@ impl Flaky {
 impl Store for Flaky {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
         self.ranges.fetch_add(1, Ordering::SeqCst);
-        if self.slow_ranges.load(Ordering::SeqCst) {
-            tokio::task::yield_now().await;
-        }
+        self.delay().await;
         self.inner.range(request).await
     }
     async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse> {
@@ -84,6 +88,7 @@ impl Store for Flaky {
         Ok(WatchHandle::new(handle.take_until(Box::pin(cut)), move || progress()))
     }
     async fn lease_grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
+        self.delay().await;
         self.inner.lease_grant(request).await
     }
     async fn lease_revoke(&self, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse> {

@@ -1,9 +1,13 @@
 //! The connection to the store breaks and returns.
 
-use crate::support::{Fixture, NAMESPACE, assert_silent, by_field, next, next_text};
-use api_storage::{EventKind, ListOptions, ListRevision, ReadRevision, StorageError, WatchOptions, WatchStart};
-use futures::StreamExt;
+use crate::support::{Fixture, NAMESPACE, assert_silent, by_field, fields, next, next_text, pod};
+use api_storage::{
+    EventKind, ListOptions, ListRevision, NewObject, ReadRevision, StorageError, WatchOptions, WatchStart,
+};
+use futures::{StreamExt, poll};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
 
 #[tokio::test(start_paused = true)]
 async fn watchers_get_each_event_once_when_the_feed_is_interrupted() {
@@ -118,12 +122,58 @@ async fn concurrent_consistent_lists_share_their_confirmations() {
     let fixture = Fixture::cached();
     fixture.create("a").await;
     fixture.list(ListOptions::default()).await.unwrap();
-    fixture.flaky.slow_ranges();
+    fixture.flaky.slow_down();
     let before = fixture.flaky.ranges();
     let lists = (0..200).map(|_| fixture.list(ListOptions::default()));
     let lists = futures::future::join_all(lists).await;
     assert!(lists.into_iter().all(|list| list.unwrap().names == ["a"]));
     assert_eq!(fixture.flaky.ranges() - before, 2, "the one in progress, and one for all later requests");
+}
+
+/// On a busy server a task runs long after it was woken. Requests that wake each other in a row would each wait that long.
+#[tokio::test(start_paused = true)]
+async fn a_confirmed_read_does_not_wait_for_others_that_share_its_confirmation() {
+    let fixture = Fixture::cached();
+    fixture.flaky.slow_down();
+    let [mut earlier, mut first, mut delayed, mut last] =
+        [(); 4].map(|()| Box::pin(fixture.storage.current_revision()));
+    for read in [&mut earlier, &mut first, &mut delayed, &mut last] {
+        assert!(poll!(read).is_pending());
+    }
+    earlier.await.unwrap();
+    let revision = first.await.unwrap();
+    assert_eq!(timeout(Duration::from_secs(1), last).await, Ok(Ok(revision)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_confirmed_if_the_one_that_began_its_confirmation_is_cancelled() {
+    let fixture = Fixture::cached();
+    fixture.flaky.slow_down();
+    let [mut earlier, mut first, mut last] = [(); 3].map(|()| Box::pin(fixture.storage.current_revision()));
+    for read in [&mut earlier, &mut first, &mut last] {
+        assert!(poll!(read).is_pending());
+    }
+    drop(earlier);
+    assert!(poll!(&mut first).is_pending());
+    drop(first);
+    assert!(timeout(Duration::from_secs(1), last).await.unwrap().is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_does_not_wait_for_others_that_share_its_lease() {
+    let fixture = Fixture::direct();
+    fixture.flaky.slow_down();
+    let create = async |name| {
+        let value = pod(NAMESPACE, name, "", json!({}));
+        let object = NewObject { value: &value, fields: fields(&value) };
+        fixture.pods.create(Some(NAMESPACE), name, object, Some(Duration::from_secs(3600))).await
+    };
+    let [mut first, mut delayed, mut last] = ["a", "b", "c"].map(|name| Box::pin(create(name)));
+    for write in [&mut first, &mut delayed, &mut last] {
+        assert!(poll!(write).is_pending());
+    }
+    first.await.unwrap();
+    assert!(timeout(Duration::from_secs(1), last).await.unwrap().is_ok());
 }
 
 #[tokio::test]
