@@ -120,7 +120,7 @@ impl<K: Kind> Controller<K> {
         let mut failure = None;
         let mut outcome = Ok(());
         if is_current && !is_terminating(&set.metadata) {
-            match plan::plan(&set, &pods, &self.related(&set, &pods), now) {
+            match plan::plan(&set, &pods, || self.related(&set, &pods), now) {
                 Action::Nothing => {}
                 Action::Create(count) => {
                     let build = |_| from_template(owner, set.spec.template.clone().unwrap_or_default());

@@ -18,8 +18,8 @@ pub enum Action {
     Delete(Vec<Arc<Pod>>),
 }
 
-/// Compares the pods that belong to the set with the requested number.
-pub fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Action {
+/// Compares the pods that belong to the set with the requested number. `related` is called only to select pods for deletion.
+pub fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: impl FnOnce() -> Vec<Arc<Pod>>, now: Timestamp) -> Action {
     let mut active: Vec<Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).cloned().collect();
     let wanted = usize::try_from(replicas(set)).unwrap_or(0);
     if active.len() < wanted {
@@ -29,7 +29,7 @@ pub fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Time
         return Action::Nothing;
     }
     let surplus = (active.len() - wanted).min(BURST_PODS_MAX);
-    rank::sort_for_deletion(&mut active, related, now);
+    rank::sort_for_deletion(&mut active, &related(), now);
     active.truncate(surplus);
     Action::Delete(active)
 }

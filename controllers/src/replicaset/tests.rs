@@ -69,7 +69,7 @@ fn describe(action: &Action) -> String {
 
 fn check(replicas: i32, pods: &[&str], expected: &str) {
     let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-    let action = plan::plan(&set(replicas), &pods, &pods, now());
+    let action = plan::plan(&set(replicas), &pods, || pods.clone(), now());
     assert_eq!(describe(&action), expected, "{replicas} wanted of {pods:?}");
 }
 
