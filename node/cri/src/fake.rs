@@ -29,7 +29,8 @@ use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 /// Maximum number of changes that a receiver may be behind. Then it gets a `Lagged` error and must list all pods again.
-const CHANGES_MAX: usize = 1024;
+/// Each of thousands of simulated nodes allocates memory for this many.
+const CHANGES_MAX: usize = 64;
 
 /// Behaviour of a fake runtime.
 #[derive(Clone, Debug)]

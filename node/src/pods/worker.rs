@@ -161,9 +161,10 @@ impl Worker {
             let woken = Arc::clone(&self.wake);
             let woken = woken.notified();
             let pod = self.next_pod();
-            let outcome = self.step(&pod).await;
+            // Boxed, so that a waiting worker does not keep the memory of a whole sync.
+            let outcome = Box::pin(self.step(&pod)).await;
             if self.removed.is_cancelled() {
-                return self.clean_up(&pod, &token).await;
+                return Box::pin(self.clean_up(&pod, &token)).await;
             }
             let wait = match outcome {
                 Ok(Outcome::Gone) => return self.shared.roster.set_ended(uid(&pod)),
@@ -185,7 +186,7 @@ impl Worker {
             tokio::select! {
                 biased;
                 () = token.cancelled() => return,
-                () = self.removed.cancelled() => return self.clean_up(&pod, &token).await,
+                () = self.removed.cancelled() => return Box::pin(self.clean_up(&pod, &token)).await,
                 () = woken => {}
                 () = later => {}
                 changed = self.pod.changed() => if changed.is_err() { return },
