@@ -10,7 +10,7 @@ const CONSENSUS_THREADS: usize = 2;
 
 /// Both runtimes. `requests` stops first.
 pub(crate) struct Runtimes {
-    /// API server, clients of the store, controllers and node agent: one thread per core.
+    /// API server and clients of the store: one thread per core.
     pub(crate) requests: Runtime,
     /// Raft, the log and leases.
     pub(crate) consensus: Runtime,
@@ -29,8 +29,8 @@ pub(crate) fn one() -> Result<Runtime> {
     start(&mut Builder::new_multi_thread())
 }
 
-/// The clients of the API server that have a thread of their own. Their tasks do not wait behind those of requests and controllers,
-/// and the kernel reports their CPU time under the name of the thread.
+/// The threads of the API server's clients in this process. A runtime runs its tasks in order, so on that of requests the thousands
+/// of tasks of a rollout would delay each step of other requests. The kernel reports CPU times under the names of the threads.
 pub(crate) struct ClientThreads {
     /// The Leases of leaders. An overloaded server has more tasks than it can run before a Lease ends. Consensus must not run
     /// them, since a renewal passes admission.
@@ -39,12 +39,19 @@ pub(crate) struct ClientThreads {
     pub(crate) informers: Runtime,
     /// Decisions, bindings and events of the scheduler. A long decision delays neither requests nor informers.
     pub(crate) scheduler: Runtime,
+    /// Controllers and nodes, and the handlers of the requests of all clients except elections: one thread per core.
+    pub(crate) others: Runtime,
 }
 
 impl ClientThreads {
     pub(crate) fn start() -> Result<Self> {
         let thread = |name| start(Builder::new_multi_thread().worker_threads(1).thread_name(name));
-        Ok(Self { elections: thread("elections")?, informers: thread("informers")?, scheduler: thread("scheduler")? })
+        Ok(Self {
+            elections: thread("elections")?,
+            informers: thread("informers")?,
+            scheduler: thread("scheduler")?,
+            others: start(Builder::new_multi_thread().thread_name("clients"))?,
+        })
     }
 }
 

@@ -113,8 +113,8 @@ async fn run_clients(
     stages: &Stages,
 ) -> Result<()> {
     pod_range::assign(config, api).await;
-    control::start(config, pki, root_ca, api, stages).await?;
-    nodes::start(config, pki, api, &stages.clients).await?;
+    stages.start_clients(control::start(config, pki, root_ca, api, stages)).await?;
+    stages.start_clients(nodes::start(config, pki, api, &stages.clients)).await?;
     tracing::info!(kubeconfig = %kubeconfig::path(&config.data_dir).display(), "ready");
     systemd::report_ready();
 

@@ -14,7 +14,7 @@ const STAGE_MAX: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Stages {
     pub(super) clients: Supervisor,
-    /// The stage of the clients, on each of the [`ClientThreads`].
+    /// The stage of the clients, on the [`ClientThreads`] with a single purpose.
     pub(super) candidates: Supervisor,
     pub(super) informers: Supervisor,
     pub(super) scheduler: Supervisor,
@@ -25,10 +25,21 @@ pub(super) struct Stages {
 impl Stages {
     /// Supervisors of a server whose consensus and clients run on these runtimes.
     pub(super) fn new(consensus: &tokio::runtime::Handle, threads: &ClientThreads) -> Self {
-        let (clients, store) = (Supervisor::new(), Supervisor::new().on(consensus.clone()));
+        let [clients, store] = [threads.others.handle(), consensus].map(|one| Supervisor::new().on(one.clone()));
         let [candidates, informers, scheduler] =
             [&threads.elections, &threads.informers, &threads.scheduler].map(|one| clients.on(one.handle().clone()));
         Self { candidates, informers, scheduler, clients, api: Supervisor::new(), store }
+    }
+
+    /// Runs code that starts clients. The tasks, timers and sockets that it creates belong to the runtime of the clients, also those
+    /// of libraries.
+    pub(super) async fn start_clients<T>(&self, start: impl Future<Output = T>) -> T {
+        let mut start = std::pin::pin!(start);
+        std::future::poll_fn(|context| {
+            let _entered = self.clients.runtime().map(tokio::runtime::Handle::enter);
+            start.as_mut().poll(context)
+        })
+        .await
     }
 
     /// Waits until a vital task of the store has failed, and returns why.
