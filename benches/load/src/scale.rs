@@ -178,9 +178,11 @@ impl Meter<'_> {
     }
 }
 
+/// True if a node is ready and the node controller has removed the taint of new nodes.
 fn is_ready(node: &Value) -> bool {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+        && node["spec"]["taints"].as_array().is_none_or(Vec::is_empty)
 }
 
 /// True if all pods of a Deployment are updated and available, and the old ones are gone.
