@@ -134,7 +134,7 @@ impl Watch {
             Due::Nothing => {}
             Due::Bookmark => self.bookmark_is_due(),
             Due::End => {
-                self.end_with_bookmark(items);
+                self.end_with_bookmark(context, items);
                 return Poll::Ready(items.len() > before);
             }
         }
@@ -260,7 +260,11 @@ impl Watch {
     }
 
     /// Ends the watch with a last bookmark, from which the client can resume without repeated events.
-    fn end_with_bookmark(&mut self, items: &mut Vec<Arc<WatchItem>>) {
+    fn end_with_bookmark(&mut self, context: &mut Context<'_>, items: &mut Vec<Arc<WatchItem>>) {
+        // Changes of other topics do not wake the watch, so its revision may have left the window. The client would then resume
+        // from the store's history, and read the changes of all topics there.
+        self.bookmark_due = false;
+        let _ = self.step_live(context, items);
         let wanted = self.timer.as_ref().is_some_and(|timer| timer.bookmarks());
         let in_state = matches!(self.state, State::Live(_) | State::History(_));
         if wanted && in_state && self.revision > 0 {

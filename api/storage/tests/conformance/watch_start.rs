@@ -1,6 +1,6 @@
 //! Start, resumption, bookmarks and end of a watch.
 
-use crate::support::{Fixture, NAMESPACE, assert_silent, by_label, next, next_text};
+use crate::support::{Fixture, NAMESPACE, assert_silent, by_field, by_label, next, next_text};
 use api_storage::{EventKind, WatchOptions, WatchStart};
 use futures::StreamExt;
 use serde_json::json;
@@ -205,4 +205,17 @@ async fn a_watch_ends_at_its_timeout_with_a_last_bookmark() {
         let mut silent = fixture.watch_with(WatchOptions { bookmarks: false, ..options }).await;
         assert!(silent.next().await.is_none(), "no bookmarks unless requested");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_bookmark_of_a_watch_covers_the_changes_of_other_nodes() {
+    let fixture = Fixture::cached();
+    let start = WatchStart::From(fixture.create("a").await.resource_version());
+    let (predicate, timeout) = (by_field("spec.nodeName=n1"), Some(Duration::from_secs(20)));
+    let options = WatchOptions { bookmarks: true, timeout, start, predicate, ..Default::default() };
+    let mut watch = fixture.watch_with(options).await;
+    let other = fixture.create_in(NAMESPACE, "b", "n2", json!({})).await.resource_version();
+    tokio::time::sleep(Duration::from_secs(21)).await;
+    assert_eq!(next_text(&mut watch).await, format!("BOOKMARK @{other}"));
+    assert!(watch.next().await.is_none());
 }
