@@ -11,7 +11,7 @@ mod statics;
 use crate::container_setup::ContainerSetup;
 use crate::events::Recorder;
 use crate::logs::rotation;
-use crate::node::heartbeat::Heartbeat;
+use crate::node::heartbeat::{Heartbeat, long_delay};
 use crate::node::object::Machine;
 use crate::node::runtime::{self, RuntimeState};
 use crate::node::state::State;
@@ -49,6 +49,8 @@ const NODE: TaskKind = TaskKind { name: "node watch", on_error: OnError::Log };
 const PODS: TaskKind = TaskKind { name: "node pods", on_error: OnError::Log };
 const MIRRORS: TaskKind = TaskKind { name: "mirror pods", on_error: OnError::Log };
 const WORKER: TaskKind = TaskKind { name: "pod worker", on_error: OnError::Log };
+/// Longest duration of a watch of pods (kube's default).
+const WATCH_MAX: Duration = Duration::from_secs(290);
 
 /// The agent could not start.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +72,7 @@ pub struct Agent {
 }
 
 /// Starts an agent on this container runtime. It runs until the supervisor's token is cancelled; its pods keep running
-/// after that.
+/// after that. `first_delay`, of at most 10 s, spreads the periodic requests of many agents that start together.
 ///
 /// # Errors
 /// The runtime does not respond, or the agent's server cannot start.
@@ -156,7 +158,10 @@ async fn start_agent(
     });
     managers::start(&shared, samples, supervisor);
     let pods = Arc::new(Mutex::new(Pods::new(shared, node, supervisor.clone())));
-    spawn(supervisor, PODS, move || Arc::clone(&pods).lock_owned().then(|mut pods| async move { pods.run().await }));
+    let timeout = WATCH_MAX.saturating_sub(long_delay(first_delay));
+    spawn(supervisor, PODS, move || {
+        Arc::clone(&pods).lock_owned().then(move |mut pods| async move { pods.run(timeout).await })
+    });
     Ok(Agent { node_name: options.node_name.clone() })
 }
 
@@ -242,7 +247,8 @@ impl Pods {
         Self { shared, node, statics, supervisor, workers, listed: Vec::new(), undecoded, orphans }
     }
 
-    async fn run(&mut self) {
+    /// The watch is renewed after each `timeout`.
+    async fn run(&mut self, timeout: Duration) {
         // Before the search for orphans, and without waiting for the API server.
         self.sync_static_pods();
         let has_manifests =
@@ -250,7 +256,7 @@ impl Pods {
         let mut scans = tokio::time::interval(static_pods::PERIOD);
         let mut unknown_node = self.node.clone();
         let fields = format!("spec.nodeName={}", self.shared.options.node_name);
-        let config = watcher::Config::default().fields(&fields);
+        let config = watcher::Config::default().fields(&fields).timeout(timeout.as_secs() as u32);
         let stream = watcher(Api::<Decoded>::all(self.shared.client.clone()), config).default_backoff();
         pin_mut!(stream);
         let mut changes = self.shared.runtime.changes();

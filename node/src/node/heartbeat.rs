@@ -30,6 +30,14 @@ const FIRST_STATUS_MAX: Duration = Duration::from_secs(5);
 /// Time limit of one report or registration.
 const REPORT_MAX: Duration = Duration::from_secs(30);
 const NO_RESPONSE: &str = "failed to report the node's status: the API server does not respond";
+/// Turns a delay of up to 10 s into one of up to half the period of requests that repeat every five minutes.
+const LONG_DELAY_FACTOR: u32 = 14;
+
+/// The offset of an agent's rare requests. Without it, thousands of simulated nodes would all report their status and renew their
+/// watches at the same time, and their Leases would wait behind these requests.
+pub(crate) fn long_delay(first_delay: Duration) -> Duration {
+    first_delay * LONG_DELAY_FACTOR
+}
 
 /// Reports the node's status and renews its Lease. It never waits for the runtime.
 pub struct Heartbeat {
@@ -44,6 +52,7 @@ pub struct Heartbeat {
     /// `None` for simulated nodes: there are many of them, and their conditions never change.
     recorder: Option<Recorder>,
     reported: Option<(Node, Instant)>,
+    report_period: Duration,
     watched: Option<OwnNode>,
 }
 
@@ -60,7 +69,20 @@ impl Heartbeat {
     ) -> Self {
         let (nodes, lease) = (Api::all(client.clone()), Renewal::new(client, &options.node_name));
         let recorder = options.real.as_ref().map(|_| recorder);
-        Self { nodes, lease, options, runtime, runtime_state, state, machine, recorder, reported: None, watched: None }
+        let (reported, report_period, watched) = (None, REPORT_PERIOD, None);
+        Self {
+            nodes,
+            lease,
+            options,
+            runtime,
+            runtime_state,
+            state,
+            machine,
+            recorder,
+            reported,
+            report_period,
+            watched,
+        }
     }
 
     /// Makes the heartbeat notice changes by other clients, such as conditions that the node controller has set to `Unknown`.
@@ -71,6 +93,7 @@ impl Heartbeat {
     /// Registers the node, then reports its status and renews its Lease until the future is dropped. `first_delay`
     /// spreads the heartbeats of many nodes in one process over the period.
     pub async fn run(mut self, first_delay: Duration) {
+        self.report_period += long_delay(first_delay);
         if let Some(recorder) = &self.recorder {
             recorder.node("Starting", "Starting kubelet.".to_owned());
         }
@@ -133,7 +156,7 @@ impl Heartbeat {
             }
             Err(error) => return Err(error),
         };
-        self.reported = Some((node, Instant::now() - REPORT_PERIOD));
+        self.reported = Some((node, Instant::now() - self.report_period));
         Ok(())
     }
 
@@ -150,7 +173,7 @@ impl Heartbeat {
             None => (None, None),
         };
         let status = object::status(&self.options, &self.machine, &self.health(), current, Timestamp::now());
-        let is_due = at.is_none_or(|at| at.elapsed() >= REPORT_PERIOD);
+        let is_due = at.is_none_or(|at| at.elapsed() >= self.report_period);
         if !is_due && !object::differs(current, &status) {
             return Ok(());
         }
