@@ -85,3 +85,25 @@ async fn stop(stage: &str, supervisor: &Supervisor) {
         tracing::warn!(stage, ?late, "tasks did not end in time");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::task::JoinSet;
+
+    #[test]
+    fn tasks_that_clients_start_do_not_run_on_the_threads_of_requests() {
+        let requests = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let threads = ClientThreads::start().unwrap();
+        let stages = Stages::new(requests.handle(), &threads);
+        let thread_of_a_task = async || {
+            tokio::task::yield_now().await;
+            let task = async { std::thread::current().name().map(str::to_owned) };
+            JoinSet::from_iter([task]).join_all().await.pop().flatten()
+        };
+        let (of_client, of_request) =
+            requests.block_on(async { (stages.start_clients(thread_of_a_task()).await, thread_of_a_task().await) });
+        assert_eq!(of_client.as_deref(), Some("clients"));
+        assert_eq!(of_request.as_deref(), std::thread::current().name());
+    }
+}
