@@ -5,6 +5,7 @@
 
 use crate::auth::user::UserInfo;
 use crate::http::Peer;
+use daemon::certificates::usable_intermediates;
 use parking_lot::{Mutex, RwLock};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -110,7 +111,7 @@ impl ClientCa {
     fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<Option<Identity>, X509Error> {
         let (leaf, intermediates) = chain.split_first().expect("the caller checks for an empty chain");
         self.webpki
-            .verify_client_cert(leaf, intermediates, now)
+            .verify_client_cert(leaf, usable_intermediates(intermediates), now)
             .map_err(|error| X509Error::Untrusted(error.to_string()))?;
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| X509Error::Malformed(error.to_string()))?;
         let not_after_seconds = parsed.validity().not_after.timestamp();
@@ -137,6 +138,8 @@ fn user(certificate: &X509Certificate<'_>, der: &[u8]) -> Option<UserInfo> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::outbound::testing::Chain;
+    use daemon::certificates::INTERMEDIATES_MAX;
     use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
     use std::net::SocketAddr;
 
@@ -222,6 +225,17 @@ mod tests {
         ] {
             let outcome = verifier.authenticate(&peer);
             assert!(matches!(outcome, Err(X509Error::Untrusted(_))), "{why}: {outcome:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_intermediates_of_a_client_are_used() {
+        let Chain { root, leaf, issuer } = Chain::new();
+        let verifier = Verifier::new(std::slice::from_ref(&root)).expect("a CA");
+        for before in [INTERMEDIATES_MAX - 1, INTERMEDIATES_MAX] {
+            let chain = [vec![leaf.clone()], vec![root.clone(); before], vec![issuer.clone(); 9]].concat();
+            let outcome = verifier.authenticate(&Peer::new(SocketAddr::from(([127, 0, 0, 1], 1)), chain));
+            assert_eq!(outcome.is_ok(), before < INTERMEDIATES_MAX, "{outcome:?}");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! are returned and never followed. Addresses that no node or pod can have are rejected before a connection is made.
 
 use crate::config::KubeletClient;
+use crate::outbound::Trust;
 use crate::tunnels::{self, Tunnels};
 use ::http::header::{HOST, HeaderValue};
 use ::http::{Request, Response};
@@ -149,10 +150,12 @@ impl Kubelets {
             .map_err(|error| format!("client key: {error}"))?
             .ok_or("client key: no key found")?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let verifier = Verifier { provider: Arc::clone(&provider), check: Some(Arc::new(Trust::from(roots))) };
         let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(chain, key)
             .map_err(|error| format!("client certificate: {error}"))?;
         let mut insecure = config.clone();

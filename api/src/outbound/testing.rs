@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -89,5 +89,28 @@ impl Server {
     /// The requests since the last call.
     pub(crate) fn take(&self) -> Vec<Seen> {
         std::mem::take(&mut self.seen.lock())
+    }
+}
+
+/// A certificate for 127.0.0.1 that an intermediate CA has signed.
+pub(crate) struct Chain {
+    pub root: CertificateDer<'static>,
+    pub issuer: CertificateDer<'static>,
+    pub leaf: CertificateDer<'static>,
+}
+
+impl Chain {
+    pub(crate) fn new() -> Self {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let [root, issuer] = ["root", "issuer"].map(|name| {
+            let mut params = rcgen::CertificateParams::default();
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params
+        });
+        let leaf = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        let [root, issuer, leaf] = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
+            .map(|(own, signer)| own.signed_by(&key, &rcgen::Issuer::from_params(signer, &key)).unwrap().der().clone());
+        Self { root, issuer, leaf }
     }
 }

@@ -5,6 +5,7 @@ use api_machinery::value::str_or_empty;
 use api_streams::tls::{CertificateCheck, Verifier};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use daemon::certificates::usable_intermediates;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -69,8 +70,9 @@ fn certificates(mut pem: &[u8]) -> Vec<CertificateDer<'static>> {
     rustls_pemfile::certs(&mut pem).map_while(Result::ok).collect()
 }
 
+/// Accepts the servers with a certificate of these CAs.
 #[derive(Debug)]
-struct Trust {
+pub(crate) struct Trust {
     certificates: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
 }
@@ -90,6 +92,12 @@ impl Trust {
     }
 }
 
+impl From<RootCertStore> for Trust {
+    fn from(roots: RootCertStore) -> Self {
+        Self { certificates: Vec::new(), roots }
+    }
+}
+
 impl CertificateCheck for Trust {
     fn check(
         &self,
@@ -101,8 +109,34 @@ impl CertificateCheck for Trust {
         let parsed = ParsedCertificate::try_from(leaf)?;
         if !self.contains(leaf) {
             let algorithms = crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)?;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                usable_intermediates(chain),
+                now,
+                algorithms,
+            )?;
         }
         verify_server_name(&parsed, name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outbound::testing::Chain;
+    use daemon::certificates::INTERMEDIATES_MAX;
+
+    #[test]
+    fn only_the_first_intermediates_of_a_server_are_used() {
+        let Chain { root, leaf, issuer } = Chain::new();
+        let mut roots = RootCertStore::empty();
+        roots.add(root.clone()).unwrap();
+        let (trust, name) = (Trust::from(roots), ServerName::try_from("127.0.0.1").unwrap());
+        for before in [INTERMEDIATES_MAX - 1, INTERMEDIATES_MAX] {
+            let chain = [vec![root.clone(); before], vec![issuer.clone(); 9]].concat();
+            let outcome = trust.check(&leaf, &chain, &name, UnixTime::now());
+            assert_eq!(outcome.is_ok(), before < INTERMEDIATES_MAX, "{outcome:?}");
+        }
     }
 }

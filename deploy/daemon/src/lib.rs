@@ -1,8 +1,9 @@
-//! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names and the write buffer of HTTP/2 connections,
-//! shared by all long-running parts.
+//! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains and the write
+//! buffer of HTTP/2 connections, shared by all long-running parts.
 //!
 //! All tasks are started through the [`Supervisor`]: each kind of task declares the effect of its failure.
 
+pub mod certificates;
 pub mod gather;
 pub mod logs;
 pub mod metrics;

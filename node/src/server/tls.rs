@@ -2,6 +2,7 @@
 
 use super::access::Subject;
 use crate::options::{CertificateSource, Certificates};
+use daemon::certificates::usable_intermediates;
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -164,7 +165,9 @@ impl Acceptor {
     /// The client has no certificate of the cluster's CA.
     pub fn subject(&self, connection: &ServerConnection) -> Result<Subject, Unauthenticated> {
         let (first, others) = connection.peer_certificates().and_then(<[_]>::split_first).ok_or(Unauthenticated)?;
-        self.client_verifier.verify_client_cert(first, others, UnixTime::now()).map_err(|_| Unauthenticated)?;
+        self.client_verifier
+            .verify_client_cert(first, usable_intermediates(others), UnixTime::now())
+            .map_err(|_| Unauthenticated)?;
         let (_, certificate) = X509Certificate::from_der(first).map_err(|_| Unauthenticated)?;
         let subject = certificate.subject();
         let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok()).ok_or(Unauthenticated)?;
@@ -179,6 +182,7 @@ impl Acceptor {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use daemon::certificates::INTERMEDIATES_MAX;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
     use rustls::ClientConfig;
     use rustls::pki_types::{PrivateKeyDer, ServerName};
@@ -285,6 +289,19 @@ pub(crate) mod tests {
         assert_eq!(ask(&own, Some(other.leaf(ADMINISTRATORS))).await, Err(Unauthenticated));
         assert_eq!(ask(&own, None).await, Err(Unauthenticated));
     }
+
+    #[tokio::test]
+    async fn only_the_first_intermediates_of_a_client_are_used() {
+        let (root, mut issuer) = (Authority::new(), Authority::new());
+        issuer.0.distinguished_name.push(DnType::CommonName, "issuer");
+        let signed = issuer.0.signed_by(&issuer.1, &Issuer::from_params(&root.0, &root.1)).unwrap().pem();
+        for (before, want) in [(INTERMEDIATES_MAX - 1, Ok(true)), (INTERMEDIATES_MAX, Err(Unauthenticated))] {
+            let (leaf, key) = issuer.leaf(ADMINISTRATORS);
+            let chain = [leaf, root.2.repeat(before), signed.clone()].concat();
+            assert_eq!(ask(&root, Some((chain, key))).await, want);
+        }
+    }
+
     // proves: SE-19
     #[tokio::test]
     async fn replaced_certificates_count_for_the_next_connection() {

@@ -3,6 +3,7 @@
 //! The files are read again for every connection, so that certificates can be replaced while the member runs. If the new files
 //! are invalid, listeners keep using the old content.
 
+use daemon::certificates::usable_intermediates;
 use parking_lot::Mutex;
 use std::fs;
 use std::io;
@@ -11,11 +12,15 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::{
+    self, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -113,6 +118,7 @@ impl Material {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
             .build()
             .map_err(|error| failed(&files.trusted_ca_file, &error))?;
+        let verifier = Arc::new(ShortChains(verifier));
         let chain = certificates(&self.certificate, &files.cert_file)?;
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| failed(&files.key_file, &error))?;
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -121,6 +127,47 @@ impl Material {
             .map_err(|error| failed(&files.cert_file, &error))?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
+    }
+}
+
+/// A verifier that gets only the [`usable_intermediates`] of a client.
+#[derive(Debug)]
+struct ShortChains(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for ShortChains {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.0.verify_client_cert(leaf, usable_intermediates(intermediates), now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
     }
 }
 
@@ -140,6 +187,9 @@ fn unusable(path: &Path, reason: &str) -> StartError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use daemon::certificates::INTERMEDIATES_MAX;
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+    use tokio_rustls::TlsConnector;
 
     #[test]
     fn a_key_that_others_can_read_is_rejected() {
@@ -153,5 +203,45 @@ mod tests {
         assert!(ServerTls::new(&tls).is_err_and(|error| error.to_string().contains("chmod 600")));
         fs::set_permissions(path("key"), fs::Permissions::from_mode(0o600)).unwrap();
         assert!(ServerTls::new(&tls).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_client_needs_a_certificate_whose_issuer_is_among_its_first_intermediates() {
+        let key = KeyPair::generate().unwrap();
+        let [root, issuer] = ["root", "issuer"].map(|name| {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.distinguished_name.push(DnType::CommonName, name);
+            params
+        });
+        let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        let [root, issuer, leaf] = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
+            .map(|(own, signer)| own.signed_by(&key, &Issuer::from_params(signer, &key)).unwrap());
+        let material = Material {
+            certificate: [leaf.pem(), issuer.pem()].concat().into(),
+            key: key.serialize_pem().into(),
+            authority: root.pem().into(),
+        };
+        let files = Tls { cert_file: "cert".into(), key_file: "key".into(), trusted_ca_file: "ca".into() };
+        let acceptor = TlsAcceptor::from(material.server_config(&files).unwrap());
+        let mut roots = RootCertStore::empty();
+        roots.add(root.der().clone()).unwrap();
+        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        let with_roots = |count| {
+            let chain =
+                [vec![leaf.der().clone()], vec![root.der().clone(); count], vec![issuer.der().clone()]].concat();
+            builder.clone().with_client_auth_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap()
+        };
+        for (client, want) in [
+            (with_roots(INTERMEDIATES_MAX - 1), true),
+            (with_roots(INTERMEDIATES_MAX), false),
+            (builder.clone().with_no_client_auth(), false),
+        ] {
+            let (near, far) = tokio::io::duplex(64 * 1024);
+            let connecting = TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), near);
+            let (_connected, accepted) = tokio::join!(connecting, acceptor.accept(far));
+            assert_eq!(accepted.is_ok(), want, "{:?}", accepted.as_ref().err());
+        }
     }
 }

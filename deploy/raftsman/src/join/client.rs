@@ -6,6 +6,7 @@ use crate::files;
 use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail, ensure};
 use api_streams::tls::{CertificateCheck, Verifier};
+use daemon::certificates::usable_intermediates;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
@@ -188,6 +189,6 @@ impl CertificateCheck for PinnedCa {
         roots.add(ca.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider));
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-        verifier.verify_server_cert(end_entity, intermediates, server_name, &[], now).map(drop)
+        verifier.verify_server_cert(end_entity, usable_intermediates(intermediates), server_name, &[], now).map(drop)
     }
 }

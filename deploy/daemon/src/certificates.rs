@@ -1,0 +1,34 @@
+//! Limits the work of verifying the certificate chain of a peer.
+//!
+//! webpki tries every order of the intermediate certificates that have matching names, and parses all of them again at each step.
+//! It checks signatures only afterwards, so a peer without any credentials could keep a thread busy for seconds.
+
+/// Intermediates that are used. Four allow at most 65 steps, five already 326. Public CAs need up to three, not counting the root.
+pub const INTERMEDIATES_MAX: usize = 4;
+/// Total length of the intermediates that are used. A real one has up to 2 KiB.
+const INTERMEDIATES_BYTES_MAX: usize = 16 * 1024;
+
+/// The first intermediates of a peer, as far as they are within the limits. Only these may be passed to a verifier.
+///
+/// Further ones are ignored and not rejected, because some peers append their root or a whole bundle to their chain.
+pub fn usable_intermediates<T: AsRef<[u8]>>(intermediates: &[T]) -> &[T] {
+    let mut bytes = 0;
+    let usable = intermediates.iter().take(INTERMEDIATES_MAX).take_while(|certificate| {
+        bytes += certificate.as_ref().len();
+        bytes <= INTERMEDIATES_BYTES_MAX
+    });
+    &intermediates[..usable.count()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn intermediates_are_limited_by_number_and_length() {
+        for (count, bytes, want) in [(0, 0, 0), (2, 2048, 2), (250, 200, 4), (4, 4096, 4), (4, 6000, 2), (1, 60_000, 0)]
+        {
+            assert_eq!(usable_intermediates(&vec![vec![0_u8; bytes]; count]).len(), want, "{count} of {bytes} bytes");
+        }
+    }
+}
