@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 /// Rules that are compared with one request. Further roles grant nothing. A user who may write roles in one namespace could
 /// otherwise slow down all requests, since changes of the policy wait for decisions and further decisions wait for them.
+/// A role with long texts counts as one rule per [`ITEM_BYTES`].
 const RULES_CHECKED_MAX: usize = 100_000;
 /// Bindings that are examined for one request.
 const BINDINGS_CHECKED_MAX: usize = 20_000;
@@ -75,8 +76,16 @@ fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer:
 /// All roles and bindings, by namespace. The empty namespace is the cluster scope.
 #[derive(Debug, Default)]
 pub struct Policy {
-    roles: HashMap<String, HashMap<String, Arc<[Rule]>>>,
+    roles: HashMap<String, HashMap<String, Rules>>,
     scopes: HashMap<String, Scope>,
+}
+
+/// The rules of a role.
+#[derive(Debug)]
+struct Rules {
+    list: Arc<[Rule]>,
+    /// The share of [`RULES_CHECKED_MAX`] that a comparison with a request takes.
+    cost: usize,
 }
 
 /// The bindings of one namespace or of the cluster.
@@ -129,7 +138,9 @@ impl fmt::Display for Grant<'_> {
 impl Policy {
     /// Adds or replaces a Role, or, without a namespace, a ClusterRole.
     pub fn set_role(&mut self, namespace: &str, name: &str, role: Role) {
-        self.roles.entry(namespace.to_owned()).or_default().insert(name.to_owned(), role.rules.into());
+        let bytes: usize = role.rules.iter().map(Rule::text_bytes).sum();
+        let rules = Rules { cost: role.rules.len().max(bytes / ITEM_BYTES), list: role.rules.into() };
+        self.roles.entry(namespace.to_owned()).or_default().insert(name.to_owned(), rules);
     }
 
     pub fn remove_role(&mut self, namespace: &str, name: &str) {
@@ -190,6 +201,10 @@ impl Policy {
 
     /// The rules of a role that is referred to from a namespace (empty: from the cluster scope).
     pub fn rules_of(&self, role: &RoleRef, namespace: &str) -> Option<&Arc<[Rule]>> {
+        self.role(role, namespace).map(|rules| &rules.list)
+    }
+
+    fn role(&self, role: &RoleRef, namespace: &str) -> Option<&Rules> {
         let namespace = if role.kind == "Role" { namespace } else { "" };
         self.roles.get(namespace)?.get(&role.name)
     }
@@ -198,9 +213,9 @@ impl Policy {
     pub fn grant<'a>(&'a self, attributes: &Attributes<'a>) -> Option<Grant<'a>> {
         let mut left = RULES_CHECKED_MAX;
         self.held(attributes.user, attributes.namespace).find_map(|(namespace, held)| {
-            let rules = self.rules_of(&held.bound.binding.role_ref, namespace)?;
-            left = left.checked_sub(rules.len())?;
-            rules.iter().any(|rule| rule.allows(attributes)).then_some(Grant { held, namespace })
+            let rules = self.role(&held.bound.binding.role_ref, namespace)?;
+            left = left.checked_sub(rules.cost)?;
+            rules.list.iter().any(|rule| rule.allows(attributes)).then_some(Grant { held, namespace })
         })
     }
 

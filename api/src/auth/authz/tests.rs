@@ -334,3 +334,19 @@ fn long_names_count_towards_the_limits_of_rbac() {
         "the rule is not broken down"
     );
 }
+
+#[test]
+fn a_decision_compares_a_limited_number_of_bytes() {
+    let (authorizer, long) = (authorizer(), "n".repeat(1 << 20));
+    authorizer.update(|policy| {
+        for verb in ["get", "delete"] {
+            let rule = json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"], "resourceNames": [long, "p"]});
+            policy.set_role("a", verb, role(json!([rule])));
+            policy.set_binding("a", verb, binding("Role", verb, json!([{"kind": "Group", "name": verb}])));
+        }
+    });
+    for (repetitions, want) in [(10, true), (100, false)] {
+        let user = UserInfo::new("joe", std::iter::repeat_n("get", repetitions).chain(["delete"]));
+        assert_eq!(authorizer.allows(&asked(&user, "delete", "a@pods/p")), want, "after {repetitions} MiB of rules");
+    }
+}
