@@ -5,6 +5,7 @@
 pub mod authority;
 pub mod authz;
 pub mod external;
+mod extract;
 pub mod jwks;
 pub mod keys;
 pub mod objects;

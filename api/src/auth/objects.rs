@@ -1,26 +1,36 @@
 //! Looks up the objects that tokens depend on, mostly in the watch caches.
 
+use crate::auth::extract::Extract;
 use crate::auth::tokens::legacy::{INVALID_SINCE, LAST_USED};
-use crate::auth::tokens::{Bound, Objects, Presence};
+use crate::auth::tokens::{Bound, LEEWAY_SECONDS, Objects, Presence, TOKEN_BYTES_MAX};
 use crate::registry::Kinds;
 use crate::registry::kind::SharedStrategy;
 use api_machinery::meta;
 use api_machinery::status::Status;
-use api_storage::{Change, Preconditions, ReadRevision, ResourceStore, StorageError, Stored};
+use api_storage::{Change, EncodingKey, Preconditions, ReadRevision, ResourceStore, StorageError, Stored};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use jiff::Timestamp;
 use jiff::civil::Date;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashSet;
+use std::hash::Hash;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Number of deleted objects that are cached. Above this the cache is cleared.
-const GONE_MAX: usize = 16 * 1024;
+/// Number of deleted objects, and of attempts to record a use, that are remembered. Above this the set is cleared.
+const REMEMBERED_MAX: usize = 16 * 1024;
+/// Longer objects must not be decoded for each request.
+const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
+/// A longer `deletionTimestamp` is invalid.
+const TIMESTAMP_BYTES_MAX: usize = 64;
 /// Concurrent reads of the store. Authentication happens before the limits of requests in flight, so it needs its own limit.
 const READS_MAX: usize = 64;
+
+const TOKEN: EncodingKey = EncodingKey("auth/token");
+const DELETED_AT: EncodingKey = EncodingKey("auth/deleted-at");
 
 /// Looks up objects in the watch caches, then in the store, because the caches may be older than the object.
 ///
@@ -34,6 +44,8 @@ pub struct LiveObjects {
     nodes: ResourceStore,
     /// Uids of deleted objects.
     gone: Mutex<HashSet<Box<str>>>,
+    /// Revisions of large Secrets, with the day whose use was written to them.
+    attempted: Mutex<HashSet<(i64, Date)>>,
     reads: Semaphore,
 }
 
@@ -60,6 +72,7 @@ impl LiveObjects {
             secret_strategy: kind("secrets")?.strategy.clone(),
             nodes: kind("nodes")?.store()?.clone(),
             gone: Mutex::default(),
+            attempted: Mutex::default(),
             reads: Semaphore::new(READS_MAX),
         })
     }
@@ -72,12 +85,27 @@ impl LiveObjects {
         name: &str,
     ) -> Result<Option<Arc<Stored>>, String> {
         let _permit = self.reads.acquire().await.map_err(|error| error.to_string())?;
-        match store.get(namespace, name, ReadRevision::Consistent).await {
+        match get(store, namespace, name, ReadRevision::Consistent).await {
             Ok(object) => Ok(Some(object)),
             Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
             Err(error) => Err(error.to_string()),
         }
     }
+}
+
+/// Gets an object. A large one starts the watch cache of its kind, because only cached versions keep their [`Extract`].
+async fn get(
+    store: &ResourceStore,
+    namespace: Option<&str>,
+    name: &str,
+    revision: ReadRevision,
+) -> Result<Arc<Stored>, StorageError> {
+    let object = store.get(namespace, name, revision).await?;
+    let needs_cache = object.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX && store.cached_objects().is_none();
+    if needs_cache && store.catch_up().await.is_ok() {
+        return store.get(namespace, name, revision).await;
+    }
+    Ok(object)
 }
 
 /// True if the label of a Secret already has this day as the last use of its token, or the next day, which another server
@@ -88,24 +116,39 @@ fn is_use_recorded(secret: &Stored, today: Date) -> bool {
 }
 
 /// The token in a Secret; `None` if the Secret is being deleted, its token is marked as invalid, or it has none.
-fn token_of(secret: &Stored) -> Result<Option<String>, String> {
+fn token_of(secret: &Stored) -> Option<String> {
     if secret.is_deleting() || secret.label(INVALID_SINCE).is_some() {
-        return Ok(None);
+        return None;
     }
-    let secret = secret.decode().map_err(|error| error.to_string())?;
-    let encoded = secret["data"]["token"].as_str().filter(|_| secret["type"] == "kubernetes.io/service-account-token");
-    let token = encoded.and_then(|encoded| BASE64.decode(encoded).ok());
-    Ok(token.and_then(|token| String::from_utf8(token).ok()))
+    // Base64 is less than twice as long as the token.
+    let encoded = Extract::of(secret, TOKEN, 2 * TOKEN_BYTES_MAX, |secret| {
+        let is_for_account = secret["type"] == "kubernetes.io/service-account-token";
+        secret["data"]["token"].as_str().filter(|_| is_for_account).into_iter().collect()
+    });
+    let token = BASE64.decode(encoded.texts().next()?).ok()?;
+    String::from_utf8(token).ok()
 }
 
-/// The state of an existing object. The object is only parsed if it is being deleted.
-fn presence(object: &Stored) -> Result<Presence, String> {
+/// The state of an existing object; `Missing` if the leeway after its `deletionTimestamp` is over.
+fn presence(object: &Stored) -> Presence {
     if !object.is_deleting() {
-        return Ok(Presence::Present);
+        return Presence::Present;
     }
-    let object = object.decode().map_err(|error| error.to_string())?;
-    let at = meta::deletion_timestamp(&object).and_then(|text| text.parse::<jiff::Timestamp>().ok());
-    Ok(at.map_or(Presence::Missing, |at| Presence::Deleted { at_seconds: at.as_second() }))
+    let at = Extract::of(object, DELETED_AT, TIMESTAMP_BYTES_MAX, |object| {
+        meta::deletion_timestamp(object).into_iter().collect()
+    });
+    let at_seconds = at.first().parse::<Timestamp>().ok().map(Timestamp::as_second);
+    let at_seconds = at_seconds.filter(|at| *at >= Timestamp::now().as_second() - LEEWAY_SECONDS as i64);
+    at_seconds.map_or(Presence::Missing, |at_seconds| Presence::Deleted { at_seconds })
+}
+
+/// Adds an item to a set of at most [`REMEMBERED_MAX`]. Returns false if it was there.
+fn remember<T: Eq + Hash>(set: &Mutex<HashSet<T>>, item: T) -> bool {
+    let mut set = set.lock();
+    if set.len() >= REMEMBERED_MAX {
+        set.clear();
+    }
+    set.insert(item)
 }
 
 #[async_trait]
@@ -120,24 +163,19 @@ impl Objects for LiveObjects {
         if self.gone.lock().contains(uid) {
             return Ok(Presence::Missing);
         }
-        if let Ok(object) = store.get(namespace, name, ReadRevision::Any).await
-            && object.uid() == uid
-        {
-            return presence(&object);
+        let object = match get(store, namespace, name, ReadRevision::Any).await {
+            Ok(object) if object.uid() == uid => Some(object),
+            _ => self.read(store, namespace, name).await?.filter(|object| object.uid() == uid),
+        };
+        let state = object.map_or(Presence::Missing, |object| presence(&object));
+        if state == Presence::Missing {
+            remember(&self.gone, uid.into());
         }
-        if let Some(object) = self.read(store, namespace, name).await?.filter(|object| object.uid() == uid) {
-            return presence(&object);
-        }
-        let mut gone = self.gone.lock();
-        if gone.len() >= GONE_MAX {
-            gone.clear();
-        }
-        gone.insert(uid.into());
-        Ok(Presence::Missing)
+        Ok(state)
     }
 
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<String>, String> {
-        self.read(&self.secrets, Some(namespace), secret).await?.map_or(Ok(None), |secret| token_of(&secret))
+        Ok(self.read(&self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
@@ -150,7 +188,12 @@ impl Objects for LiveObjects {
 
     async fn token_used(&self, namespace: &str, secret: &str, today: Date) -> Result<(), String> {
         let known = self.secrets.get(Some(namespace), secret, ReadRevision::Any).await;
-        if known.is_ok_and(|known| is_use_recorded(&known, today)) {
+        // The label may not fit into a large Secret, and each attempt decodes it. So there is one attempt per version and day.
+        let is_repeated = |known: &Stored| {
+            known.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
+                && !remember(&self.attempted, (known.resource_version(), today))
+        };
+        if known.is_ok_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
             return Ok(());
         }
         let preconditions = Preconditions::default();

@@ -32,7 +32,7 @@ const REMEMBERED_TOKEN_BYTES_MAX: usize = 2 * 1024;
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// Allowed difference between clocks (kube-apiserver's leeway). Tokens are accepted for this long after they expire, and
 /// after the `deletionTimestamp` of an object that they are bound to.
-const LEEWAY_SECONDS: u64 = 60;
+pub(super) const LEEWAY_SECONDS: u64 = 60;
 
 /// Extra attribute of a user: name of the pod that the token is bound to.
 pub const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
@@ -128,7 +128,7 @@ pub enum Bound {
 /// The state of an object that a token depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It does not exist, or an object with the same name has another uid.
+    /// It does not exist, its deletion is known to be past the leeway, or an object with the same name has another uid.
     Missing,
     /// It exists.
     Present,

@@ -3,6 +3,7 @@
 //! The references are collected on the first request of a node, and again after a pod was added or removed. Ephemeral
 //! containers can add references to a bound pod, so changed pods are parsed again before a request is denied.
 
+use super::volumes::Place;
 use crate::resources::core::pod::references::{Referenced, references};
 use api_machinery::meta;
 use api_storage::{Members, MembersVersion, Resource, ResourceStore, Storage, StorageError, Stored};
@@ -46,6 +47,24 @@ struct Object {
     name: Arc<str>,
 }
 
+/// The claims that the pods of a node refer to, sorted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claims<'a>(&'a [Object]);
+
+impl<'a> Claims<'a> {
+    pub(super) fn count(self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn contains(self, claim: Place<'_>) -> bool {
+        self.0.binary_search_by(|one| (&*one.namespace, &*one.name).cmp(&claim)).is_ok()
+    }
+
+    pub(super) fn places(self) -> impl Iterator<Item = Place<'a>> {
+        self.0.iter().map(|claim| (&*claim.namespace, &*claim.name))
+    }
+}
+
 /// The pods of one node and the objects that they refer to.
 #[derive(Debug, Default)]
 struct Related {
@@ -83,12 +102,13 @@ impl Pods {
                 && self.collect(node, &members, &related, true).contains(kind, namespace, name)
     }
 
-    /// Passes the namespaces and names of the claims that pods of the node refer to.
-    pub(super) fn with_claims<R>(&self, node: &str, act: impl FnOnce(&[(&str, &str)]) -> R) -> Option<R> {
+    /// Passes the claims that pods of the node refer to.
+    pub(super) fn with_claims<R>(&self, node: &str, act: impl FnOnce(Claims<'_>) -> R) -> Option<R> {
         let members = self.store.members(NODE_NAME, node)?;
         let related = self.related(node, &members);
-        let claims = related.objects.iter().filter(|object| object.kind == Kind::PersistentVolumeClaim);
-        Some(act(&claims.map(|claim| (&*claim.namespace, &*claim.name)).collect::<Vec<_>>()))
+        let start = related.objects.partition_point(|object| object.kind < Kind::PersistentVolumeClaim);
+        let end = related.objects.partition_point(|object| object.kind <= Kind::PersistentVolumeClaim);
+        Some(act(Claims(&related.objects[start..end])))
     }
 
     fn related(&self, node: &str, members: &Members) -> Arc<Related> {

@@ -208,15 +208,20 @@ async fn a_node_may_read_the_volumes_of_its_claims_and_the_secrets_to_mount_them
         volumes.create(None, name, new(&volume), None).await.expect("created");
         claims.create(Some("a"), name, new(&claim), None).await.expect("created");
     }
-    for (what, want) in [
-        ("persistentvolumes/one", "ok"),
-        ("persistentvolumes/two", UNRELATED),
-        ("storage@secrets/node-one", "ok"),
-        ("storage@secrets/node-two", UNRELATED),
-        ("storage@secrets/controller-one", UNRELATED),
-        ("a@secrets/node-one", UNRELATED),
-    ] {
-        assert_eq!(cluster.ask("n1", "get", what).await, want, "{what}");
+    // In the last round the node has more claims than the cluster has volumes.
+    for missing in ["x", "y"] {
+        cluster.create(missing, "n1", claimed(missing)).await;
+        for (what, want) in [
+            ("storage@secrets/node-two", UNRELATED),
+            ("persistentvolumes/one", "ok"),
+            ("persistentvolumes/two", UNRELATED),
+            ("storage@secrets/node-one", "ok"),
+            ("storage@secrets/controller-one", UNRELATED),
+            ("a@secrets/node-one", UNRELATED),
+            ("a@secrets/one", UNRELATED),
+        ] {
+            assert_eq!(cluster.ask("n1", "get", what).await, want, "{what}");
+        }
     }
 }
 

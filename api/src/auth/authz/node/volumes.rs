@@ -1,9 +1,18 @@
 //! Finds the claim that a PersistentVolume is bound to, and the secrets that a kubelet needs to mount it.
 
+use super::pods::Claims;
+use crate::auth::extract::Extract;
 use crate::resources::core::persistent_volume::mount_secrets;
 use api_machinery::value::str_or_empty;
-use api_storage::{Resource, ResourceStore, Storage, StorageError};
-use serde_json::Value;
+use api_storage::{EncodingKey, Resource, ResourceStore, Storage, StorageError, Stored};
+use std::sync::Arc;
+
+/// No object has a longer name. References to objects are not always validated.
+const NAME_BYTES_MAX: usize = 253;
+
+const ATTACHED_TO: EncodingKey = EncodingKey("auth/attached-to");
+const MOUNT: EncodingKey = EncodingKey("auth/mount");
+const VOLUME_NAME: EncodingKey = EncodingKey("auth/volume-name");
 
 /// The volumes and claims of the cluster, read from their caches.
 #[derive(Debug)]
@@ -39,34 +48,63 @@ impl Volumes {
     }
 
     /// True if the volume is bound to one of these claims.
-    pub(super) fn is_bound(&self, volume: &str, claims: &[Place<'_>]) -> bool {
-        self.volume(volume).is_some_and(|volume| claims.contains(&claim_of(&volume)))
+    pub(super) fn is_bound(&self, volume: &str, claims: Claims<'_>) -> bool {
+        let volume = self.volumes.cached_object(None, volume);
+        volume.is_some_and(|volume| claims.contains(Mount::of(&volume).claim()))
     }
 
     /// True if the attachment is for this node.
     pub(super) fn is_attached(&self, attachment: &str, node: &str) -> bool {
-        let attachment =
-            self.attachments.cached_object(None, attachment).and_then(|attachment| attachment.decode().ok());
-        attachment.is_some_and(|attachment| str_or_empty(&attachment, &["spec", "nodeName"]) == node)
+        let attachment = self.attachments.cached_object(None, attachment);
+        attachment.is_some_and(|attachment| name_in_spec(&attachment, ATTACHED_TO, "nodeName").first() == node)
     }
 
     /// True if a kubelet needs the secret to mount the volume of one of these claims.
-    pub(super) fn need_secret(&self, secret: Place<'_>, claims: &[Place<'_>]) -> bool {
-        claims.iter().any(|&(namespace, name)| {
-            let claim = self.claims.cached_object(Some(namespace), name).and_then(|claim| claim.decode().ok());
-            let volume = claim.and_then(|claim| self.volume(str_or_empty(&claim, &["spec", "volumeName"])));
-            volume.is_some_and(|volume| {
-                claim_of(&volume) == (namespace, name) && mount_secrets(&volume["spec"]).contains(&secret)
-            })
-        })
+    pub(super) fn need_secret(&self, secret: Place<'_>, claims: Claims<'_>) -> bool {
+        let needs = |volume: Arc<Stored>| {
+            let mount = Mount::of(&volume);
+            let has_secret = mount.places().skip(1).any(|own| own == secret);
+            has_secret
+                && claims.contains(mount.claim())
+                && self.volume_of(mount.claim()).is_some_and(|bound| bound.name() == volume.name())
+        };
+        // The pods of a tenant can name far more claims than the cluster has volumes.
+        if claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0) {
+            return self.volumes.cached_in("").into_iter().flatten().any(needs);
+        }
+        claims.places().filter_map(|claim| self.volume_of(claim)).any(needs)
     }
 
-    fn volume(&self, name: &str) -> Option<Value> {
-        self.volumes.cached_object(None, name)?.decode().ok()
+    /// The volume that a claim names.
+    fn volume_of(&self, (namespace, name): Place<'_>) -> Option<Arc<Stored>> {
+        let claim = self.claims.cached_object(Some(namespace), name)?;
+        self.volumes.cached_object(None, name_in_spec(&claim, VOLUME_NAME, "volumeName").first())
     }
 }
 
-fn claim_of(volume: &Value) -> Place<'_> {
-    let part = |key| str_or_empty(volume, &["spec", "claimRef", key]);
-    (part("namespace"), part("name"))
+fn name_in_spec(object: &Stored, key: EncodingKey, field: &str) -> Extract {
+    Extract::of(object, key, NAME_BYTES_MAX, |object| vec![str_or_empty(object, &["spec", field])])
+}
+
+/// The objects that a volume refers to.
+struct Mount(Extract);
+
+impl Mount {
+    fn of(volume: &Stored) -> Self {
+        Self(Extract::of(volume, MOUNT, NAME_BYTES_MAX, |volume| {
+            let claim = ["namespace", "name"].map(|key| str_or_empty(volume, &["spec", "claimRef", key]));
+            let secrets = mount_secrets(&volume["spec"]).into_iter().flat_map(|(namespace, name)| [namespace, name]);
+            claim.into_iter().chain(secrets).collect()
+        }))
+    }
+
+    fn claim(&self) -> Place<'_> {
+        self.places().next().unwrap_or_default()
+    }
+
+    /// The claim, followed by the secrets.
+    fn places(&self) -> impl Iterator<Item = Place<'_>> {
+        let mut texts = self.0.texts();
+        std::iter::from_fn(move || texts.next().zip(texts.next()))
+    }
 }

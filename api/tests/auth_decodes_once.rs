@@ -1,0 +1,95 @@
+//! Tests that authentication and authorization decode each version of an object at most once. The counter of decoded objects is
+//! global, so this test needs a process of its own.
+
+use api::auth::UserInfo;
+use api::auth::authz::{Attributes, Authorizer, NodeAuthorizer};
+use api::auth::objects::LiveObjects;
+use api::auth::tokens::{Bound, Objects, Presence};
+use api::registry::Kinds;
+use api_machinery::codec::decodes;
+use api_storage::{ContinueKey, NewObject, Storage};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use store_client::MemoryStore;
+
+/// Stores a large object whose uid is its name. No watch cache is started.
+async fn create(kinds: &Kinds, (group, resource): (&str, &str), name: &str, mut value: Value) {
+    let kind = kinds.stored(group, resource).expect("a kind");
+    value["metadata"]["name"] = name.into();
+    value["metadata"]["uid"] = name.into();
+    value["metadata"]["annotations"] = json!({"a": "x".repeat(40_000)});
+    let new = NewObject { value: &value, fields: kind.strategy.fields(&value) };
+    let store = kind.store().expect("a store");
+    store.create(kind.scope("a"), name, new, None).await.expect("created");
+}
+
+/// Runs the checks twice, and expects that the second run decodes nothing.
+async fn expect_decoded_once(check: impl AsyncFn()) {
+    check().await;
+    let before = decodes();
+    check().await;
+    assert_eq!(decodes(), before);
+}
+
+async fn tokens(kinds: &Kinds, store: &MemoryStore) {
+    let objects = LiveObjects::new(kinds).expect("stored");
+    let end: Timestamp = "2200-01-01T00:00:00Z".parse().expect("a time");
+    for (name, at) in [("ending", end), ("ended", Timestamp::UNIX_EPOCH)] {
+        create(kinds, ("", "secrets"), name, json!({"metadata": {"deletionTimestamp": at.to_string()}})).await;
+    }
+    let secret = json!({"type": "kubernetes.io/service-account-token", "data": {"token": "YWJj"}});
+    create(kinds, ("", "secrets"), "token", secret).await;
+    create(kinds, ("", "secrets"), "opaque", json!({"data": {"token": "YWJj"}})).await;
+    expect_decoded_once(async || {
+        for (name, want) in
+            [("ending", Presence::Deleted { at_seconds: end.as_second() }), ("ended", Presence::Missing)]
+        {
+            assert_eq!(objects.presence(Bound::Secret, "a", name, name).await, Ok(want));
+        }
+        assert_eq!(objects.token_in("a", "token").await, Ok(Some("abc".to_owned())));
+        assert_eq!(objects.token_in("a", "opaque").await, Ok(None));
+    })
+    .await;
+
+    store.lose_reply("/registry/secrets/", false);
+    let today = jiff::civil::date(2026, 1, 1);
+    assert!(objects.token_used("a", "token", today).await.is_err());
+    let before = decodes();
+    assert_eq!(objects.token_used("a", "token", today).await, Ok(()));
+    assert_eq!(decodes(), before, "the failed write was repeated");
+}
+
+async fn volumes(kinds: &Kinds, storage: &Storage) {
+    let authorizer = Authorizer::default().with_nodes(NodeAuthorizer::new(storage, Vec::new()));
+    let pod =
+        json!({"spec": {"nodeName": "n", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}});
+    let volume = json!({"spec": {"claimRef": {"namespace": "a", "name": "c"},
+        "csi": {"nodeStageSecretRef": {"namespace": "a", "name": "mount"}}}});
+    create(kinds, ("", "pods"), "p", pod).await;
+    create(kinds, ("", "persistentvolumeclaims"), "c", json!({"spec": {"volumeName": "v"}})).await;
+    create(kinds, ("", "persistentvolumes"), "v", volume).await;
+    create(kinds, ("storage.k8s.io", "volumeattachments"), "va", json!({"spec": {"nodeName": "n"}})).await;
+    let node = UserInfo::new("system:node:n", ["system:nodes"]);
+    expect_decoded_once(async || {
+        for (group, resource, namespace, name, want) in [
+            ("", "secrets", "a", "mount", true),
+            ("", "secrets", "a", "other", false),
+            ("", "persistentvolumes", "", "v", true),
+            ("storage.k8s.io", "volumeattachments", "", "va", true),
+        ] {
+            let attributes = Attributes::on_object(&node, "get", group, resource, name).in_namespace(namespace);
+            assert_eq!(authorizer.decide(&attributes).await.allowed, want, "{resource} {name}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn tokens_and_nodes_are_checked_without_decoding_an_object_again() {
+    let store = Arc::new(MemoryStore::new());
+    let storage = Storage::new(store.clone(), ContinueKey::new(b"test"));
+    let kinds = Kinds::new(api::resources::TABLE, &storage);
+    tokens(&kinds, &store).await;
+    volumes(&kinds, &storage).await;
+}
