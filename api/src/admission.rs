@@ -42,7 +42,8 @@ pub(crate) use plugins::Plugin;
 pub use plugins::Plugins;
 pub(crate) use quota::{Charges, Quotas, charge};
 
-/// Number and total length of the LimitRanges, or ResourceQuotas, of a namespace. Above this they are evaluated in the slow lane.
+/// Number and total length of the LimitRanges, ResourceQuotas or PodDisruptionBudgets of a namespace. Above this they are evaluated
+/// in the slow lane.
 const BRIEF_RULES_MAX: usize = 16;
 const BRIEF_RULES_BYTES_MAX: usize = 64 * 1024;
 
@@ -253,7 +254,7 @@ async fn cluster_object(registry: &Registry, resource: &str, name: &str) -> Resu
 
 /// Runs `work`, which decodes the objects and compares each with that of the request. If they are many or large, it runs in the slow
 /// lane.
-async fn with_rules<T>(registry: &Registry, rules: &[Arc<Stored>], work: impl FnOnce() -> T) -> T {
+pub(crate) async fn with_rules<T>(registry: &Registry, rules: &[Arc<Stored>], work: impl FnOnce() -> T) -> T {
     let is_brief = rules.len() <= BRIEF_RULES_MAX
         && rules.iter().map(|stored| stored.json_bytes_max()).sum::<usize>() <= BRIEF_RULES_BYTES_MAX;
     if is_brief { work() } else { registry.lane().run(work).await }

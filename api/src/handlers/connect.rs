@@ -85,7 +85,7 @@ impl Call<'_> {
         self.authorize_create().await?;
         let ports = ports(self.query())?;
         self.admit_connection("PodPortForwardOptions", json!({"ports": ports})).await?;
-        let node = value::str_or_empty(&self.read_core("pods", self.name()).await?, &["spec", "nodeName"]).to_owned();
+        let node = self.read_core("pods", self.name(), super::log::node_of).await?;
         let kubelet = self.kubelet_for_upgrade(&node).await?;
         let query: Vec<String> = ports.iter().map(|port| format!("port={port}")).collect();
         let path = format!("/portForward/{}/{}?{}", self.namespace(), self.name(), query.join("&"));

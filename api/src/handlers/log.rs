@@ -11,12 +11,14 @@ use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::time::{Layout, parse_error};
 use api_machinery::value;
-use api_storage::ReadRevision;
+use api_storage::{ReadRevision, StorageError};
 use api_streams::client;
 use serde_json::Value;
 use std::fmt::Write;
 
 const KIND: GroupKind<'static> = GroupKind { group: "", kind: "PodLogOptions" };
+/// Longer objects are decoded in the slow lane, because these requests take no seats.
+const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 
 impl Call<'_> {
     pub(super) async fn log(&self) -> Result<Response<Body>, Status> {
@@ -55,15 +57,16 @@ impl Call<'_> {
     /// The decoded pod can occupy 32 MiB, and a node can keep requests waiting for as long as it likes. So the pod and the node
     /// are decoded only in functions that return before the request to the kubelet.
     pub(super) async fn container_and_node(&self) -> Result<(String, String), Status> {
-        let pod = self.read_core("pods", self.name()).await?;
-        let container = choose_container(&pod, self.query().text("container"))?;
-        Ok((container, value::str_or_empty(&pod, &["spec", "nodeName"]).to_owned()))
+        let found = self.read_core("pods", self.name(), |pod| {
+            choose_container(pod, self.query().text("container")).map(|container| (container, node_of(pod)))
+        });
+        found.await?
     }
 
     /// The address of a node's kubelet.
     pub(super) async fn kubelet(&self, node: &str) -> Result<Endpoint, Status> {
-        let node = self.read_core("nodes", node).await?;
-        Endpoint::of(&node).ok_or_else(|| Status::failure(500, "", AskError::NoAddress.to_string()))
+        let endpoint = self.read_core("nodes", node, Endpoint::of).await?;
+        endpoint.ok_or_else(|| Status::failure(500, "", AskError::NoAddress.to_string()))
     }
 
     pub(super) fn kubelets(&self) -> Result<&Kubelets, Status> {
@@ -71,11 +74,26 @@ impl Call<'_> {
         self.handlers.kubelets.as_ref().ok_or_else(missing)
     }
 
-    /// Reads an object of the core group, in the namespace of the request.
-    pub(super) async fn read_core(&self, resource: &str, name: &str) -> Result<Value, Status> {
+    /// Reads an object of the core group, in the namespace of the request, and returns what `pick` takes from it.
+    pub(super) async fn read_core<T>(
+        &self,
+        resource: &str,
+        name: &str,
+        pick: impl FnOnce(&Value) -> T,
+    ) -> Result<T, Status> {
         let kind = self.registry().kinds().stored("", resource).ok_or_else(Status::unknown_resource)?;
-        let stored = kind.store()?.get(kind.scope(self.namespace()), name, ReadRevision::Consistent).await;
-        stored.and_then(|stored| stored.decode()).map_err(|error| kind.status(&error, name))
+        let (store, lane) = (kind.store()?, self.registry().lane());
+        let failed = |error: StorageError| kind.status(&error, name);
+        let read = || store.get(kind.scope(self.namespace()), name, ReadRevision::Consistent);
+        let stored = read().await.map_err(failed)?;
+        if stored.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX {
+            return stored.decode().map(|object| pick(&object)).map_err(failed);
+        }
+        // Requests that wait must not each keep another version of the object in memory.
+        drop(stored);
+        let _turn = lane.unseated_turn().await;
+        let stored = read().await.map_err(failed)?;
+        lane.run(|| stored.decode().map(|object| pick(&object))).await.map_err(failed)
     }
 
     /// Converts a kubelet's error response to a Status. Redirects are errors too.
@@ -133,6 +151,11 @@ impl Call<'_> {
         }
         if errors.is_empty() { Ok(out) } else { Err(Status::invalid(KIND, self.name(), &errors)) }
     }
+}
+
+/// The node of a pod, or an empty name.
+pub(super) fn node_of(pod: &Value) -> String {
+    value::str_or_empty(pod, &["spec", "nodeName"]).to_owned()
 }
 
 /// The requested container, or kube-apiserver's error.

@@ -7,35 +7,45 @@ use super::{Kind, Registry};
 use api_machinery::field::ErrorList;
 use serde_json::Value;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
 /// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
 const CORES_PER_COMPUTATION: usize = 2;
 
 #[derive(Debug)]
-pub(crate) struct Lane(Semaphore);
+pub(crate) struct Lane {
+    slots: Semaphore,
+    /// Held by the one request without seats that may wait for a slot.
+    unseated: Mutex<()>,
+}
 
 impl Default for Lane {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Self(Semaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)))
+        Self { slots: Semaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)), unseated: Mutex::default() }
     }
 }
 
 impl Lane {
     /// Waits for a slot and runs `work`, while another thread takes over the tasks of this one.
     pub(crate) async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _slot = self.0.acquire().await;
+        let _slot = self.slots.acquire().await;
         match Handle::current().runtime_flavor() {
             RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
             _ => work(),
         }
     }
 
+    /// Waits until a request without seats may call [`Self::run`]. A user can have a thousand of them, which must not all be ahead
+    /// of other requests.
+    pub(crate) async fn unseated_turn(&self) -> MutexGuard<'_, ()> {
+        self.unseated.lock().await
+    }
+
     /// Takes all slots.
     #[cfg(test)]
     pub(crate) fn fill(&self) -> tokio::sync::SemaphorePermit<'_> {
-        self.0.try_acquire_many(self.0.available_permits() as u32).unwrap()
+        self.slots.try_acquire_many(self.slots.available_permits() as u32).unwrap()
     }
 }
 

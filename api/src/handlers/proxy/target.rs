@@ -46,30 +46,37 @@ impl Call<'_> {
                 _ => kubelet,
             });
         }
-        let pod = self.read_core("pods", id.name).await?;
-        let declared =
-            items_at(&pod, &["spec", "containers"]).iter().find_map(|one| number(&one["ports"][0]["containerPort"]));
-        let port = port.or(declared).unwrap_or(if id.protocol == Protocol::Https { 443 } else { 80 });
-        of_pod(&pod, str_or_empty(&pod, &["status", "podIP"]), port, id.protocol)
+        let target = self.read_core("pods", id.name, |pod| {
+            let declared =
+                items_at(pod, &["spec", "containers"]).iter().find_map(|one| number(&one["ports"][0]["containerPort"]));
+            let port = port.or(declared).unwrap_or(if id.protocol == Protocol::Https { 443 } else { 80 });
+            of_pod(pod, str_or_empty(pod, &["status", "podIP"]), port, id.protocol)
+        });
+        target.await?
     }
 
     async fn service_target(&self, id: &Id<'_>) -> Result<Endpoint, Status> {
         let port_name = match id.port.parse::<i64>() {
             Err(_) => id.port.to_owned(),
             Ok(number) => {
-                let service = self.read_core("services", id.name).await?;
-                let port = items_at(&service, &["spec", "ports"]).iter().find(|port| port["port"] == number);
+                let name = self.read_core("services", id.name, |service| {
+                    let port = items_at(service, &["spec", "ports"]).iter().find(|port| port["port"] == number);
+                    port.map(|port| str_or_empty(port, &["name"]).to_owned())
+                });
                 let missing = || format!("no service port {number} found for service {}", quote(id.name));
-                str_or_empty(port.ok_or_else(|| Status::service_unavailable(missing()))?, &["name"]).to_owned()
+                name.await?.ok_or_else(|| Status::service_unavailable(missing()))?
             }
         };
-        let candidates = candidates(&self.read_core("endpoints", id.name).await?, self.namespace(), &port_name);
+        let found =
+            self.read_core("endpoints", id.name, |endpoints| candidates(endpoints, self.namespace(), &port_name));
         // Users can write any address into Endpoints. Only those of their own pods are reached.
-        for Candidate { pod, ip, port } in candidates {
-            if let Ok(pod) = self.read_core("pods", &pod).await
-                && items_at(&pod, &["status", "podIPs"]).iter().any(|own| own["ip"] == ip)
-            {
-                return of_pod(&pod, &ip, port, id.protocol);
+        for Candidate { pod, ip, port } in found.await? {
+            let target = self.read_core("pods", &pod, |pod| {
+                let is_own = items_at(pod, &["status", "podIPs"]).iter().any(|own| own["ip"] == ip);
+                is_own.then(|| of_pod(pod, &ip, port, id.protocol))
+            });
+            if let Ok(Some(target)) = target.await {
+                return target;
             }
         }
         Err(Status::service_unavailable(format!("no endpoints available for service {}", quote(self.name()))))

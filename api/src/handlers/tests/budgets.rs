@@ -4,6 +4,7 @@ use super::{Server, pod};
 use crate::auth::UserInfo;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -86,4 +87,19 @@ async fn a_node_cannot_use_up_the_budget_of_a_pod_on_another_node() {
     server.post(&format!("{PODS}/p/eviction"), &eviction("p", json!({}))).await.expect(403);
     server.user = admin;
     assert_eq!(server.get(&format!("{BUDGETS}/one")).await.expect(200)["status"]["disruptionsAllowed"], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_evictions_with_large_budgets_wait_for_the_slow_lane() {
+    let server = start(&["p"], 1).await;
+    let (path, body) = (format!("{PODS}/p/eviction"), eviction("p", json!({"dryRun": ["All"]})));
+    let slots = server.handlers.registry().lane().fill();
+    server.post(&path, &body).await.expect(201);
+    let large = json!({"metadata": {"name": "large", "annotations": {"a": "x".repeat(70_000)}}});
+    server.post(BUDGETS, &large).await.expect(201);
+    let mut slow = Box::pin(server.post(&path, &body));
+    // The paused clock advances only when the request cannot go on.
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut slow).await.is_err());
+    drop(slots);
+    assert_eq!(slow.await.expect(201)["status"], "Success");
 }

@@ -194,3 +194,23 @@ async fn a_log_counts_among_the_forwarded_requests_until_it_ends() {
     assert!(last.is_some(), "the log has released its capacity");
     server.get(&path).await.expect(429);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_logs_and_proxies_of_large_pods_wait_for_the_slow_lane() {
+    let server = Server::start().await;
+    let mut large = pod("large");
+    large["metadata"]["annotations"] = json!({"a": "x".repeat(40_000)});
+    server.post(PODS, &large).await.expect(201);
+    server.post(PODS, &pod("small")).await.expect(201);
+    // The pods have no node and no address.
+    for (subresource, code) in [("log", 204), ("proxy", 400)] {
+        let slots = server.handlers.registry().lane().fill();
+        let path = format!("{PODS}/large/{subresource}");
+        let mut slow = Box::pin(server.get(&path));
+        // The paused clock advances only when the request cannot go on.
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut slow).await.is_err(), "{subresource}");
+        assert_eq!(server.get(&format!("{PODS}/small/{subresource}")).await.code, code);
+        drop(slots);
+        assert_eq!(slow.await.code, code);
+    }
+}

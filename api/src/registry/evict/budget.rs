@@ -1,6 +1,7 @@
 //! The PodDisruptionBudget of a pod that is to be evicted. Its status counts the disruptions that are still allowed; the
 //! controller of budgets corrects it after the deletion.
 
+use crate::admission;
 use crate::registry::Registry;
 use crate::registry::strategy::Cx;
 use crate::registry::update::Part;
@@ -34,17 +35,20 @@ impl Registry {
         let Some(kind) = self.kinds().stored("policy", "poddisruptionbudgets") else { return Ok(Vec::new()) };
         let options = ListOptions { namespace: Some(cx.namespace.to_owned()), ..ListOptions::default() };
         let page = kind.store()?.list(options).await.map_err(|error| kind.status(&error, ""))?;
-        let mut budgets = Vec::new();
-        for item in page.items {
-            let budget = item.decode().map_err(|error| kind.status(&error, item.name()))?;
-            // An invalid selector matches no pod.
-            let selector = LabelSelector::from_object(budget["spec"].get("selector"));
-            if selector.is_ok_and(|selector| selector.matches(|key| pod.label(key))) {
-                let name = item.name().to_owned();
-                budgets.push(Budget { name, has_free_evictions: has_free_evictions(&budget) });
+        let matching = || {
+            let mut budgets = Vec::new();
+            for item in &page.items {
+                let budget = item.decode().map_err(|error| kind.status(&error, item.name()))?;
+                // An invalid selector matches no pod.
+                let selector = LabelSelector::from_object(budget["spec"].get("selector"));
+                if selector.is_ok_and(|selector| selector.matches(|key| pod.label(key))) {
+                    let name = item.name().to_owned();
+                    budgets.push(Budget { name, has_free_evictions: has_free_evictions(&budget) });
+                }
             }
-        }
-        Ok(budgets)
+            Ok(budgets)
+        };
+        admission::with_rules(self, &page.items, matching).await
     }
 
     /// Reduces the allowed disruptions of a budget by this pod.
