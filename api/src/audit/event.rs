@@ -163,6 +163,10 @@ impl Event {
         fill(&mut target.resource_version, meta::resource_version(object));
     }
 
+    pub(super) fn has_target(&self) -> bool {
+        self.target.is_some()
+    }
+
     /// One line of JSON.
     pub(super) fn to_json(&self, stage: Stage, now: Timestamp) -> Vec<u8> {
         let objects = [&self.request_object, &self.response_object].into_iter().flatten().map(|held| held.json().len());

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 pub(super) const OBJECT_BYTES_MAX: usize = 16 << 20;
 /// Length of all objects of events that are not finished. Above this, further objects are left out.
 const OBJECTS_BYTES_MAX: usize = 128 << 20;
-/// The kind of an object is within this many bytes of its beginning.
+/// The kind of a Status or a discovery document is within this many bytes of its beginning.
 const HEAD_BYTES: usize = 64;
 
 /// Memory for the objects of all unfinished events.
@@ -103,12 +103,15 @@ impl Drop for Collected {
     }
 }
 
-/// The body of a response as JSON. `None` if it is no object.
-pub(super) fn to_json(headers: &HeaderMap, body: &Bytes) -> Option<Bytes> {
+/// The body of a response as JSON. `None` if it is no object. In the response for a resource, other fields may precede the kind.
+pub(super) fn to_json(headers: &HeaderMap, body: &Bytes, is_resource: bool) -> Option<Bytes> {
     let media_type = headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()?.trim();
     match media_type {
         // Other documents, such as the version, are no objects.
-        "application/json" => memchr::memmem::find(head(body), b"\"kind\"").map(|_| body.clone()),
+        "application/json" => {
+            let searched = if is_resource { &body[..] } else { head(body) };
+            memchr::memmem::find(searched, b"\"kind\"").map(|_| body.clone())
+        }
         "application/yaml" => codec::decode(Format::Yaml, body).ok().map(|decoded| codec::encode(&decoded.value)),
         _ if media_type == Encoding::Protobuf.content_type() => {
             let any = GroupVersionKind::new("", "", "");
@@ -121,7 +124,7 @@ pub(super) fn to_json(headers: &HeaderMap, body: &Bytes) -> Option<Bytes> {
 /// The Status in the body of a response, if it has one.
 pub(super) fn status(headers: &HeaderMap, body: &Bytes) -> Option<Status> {
     memchr::memmem::find(head(body), b"Status")?;
-    let json = to_json(headers, body)?;
+    let json = to_json(headers, body, false)?;
     serde_json::from_slice::<Value>(&json).ok().filter(|value| value["kind"] == "Status")?;
     serde_json::from_slice(&json).ok()
 }

@@ -113,6 +113,10 @@ impl Record {
         self.event.lock().response_object = held;
     }
 
+    fn is_for_resource(&self) -> bool {
+        self.event.lock().has_target()
+    }
+
     fn cleaned(&self, json: Bytes) -> Bytes {
         if self.settings.omits_managed_fields { objects::without_managed_fields(json) } else { json }
     }
@@ -144,7 +148,8 @@ impl Record {
         let mut status = status.unwrap_or_else(|| Status { status: String::new(), ..Status::failure(code, "", "") });
         status.code = code;
         self.event.lock().status = Some(status);
-        if wants_object && let Some(json) = whole.as_ref().and_then(|body| objects::to_json(response.headers(), body)) {
+        let to_json = |body| objects::to_json(response.headers(), body, self.is_for_resource());
+        if wants_object && let Some(json) = whole.as_ref().and_then(to_json) {
             self.response_json(json);
         }
         if is_long_running {
@@ -236,7 +241,7 @@ impl Ending {
 impl Drop for Ending {
     fn drop(&mut self) {
         if let Some((headers, content)) = self.copy.take()
-            && let Some(json) = objects::to_json(&headers, &content.into_bytes())
+            && let Some(json) = objects::to_json(&headers, &content.into_bytes(), self.record.is_for_resource())
         {
             // The copy is incomplete if the client has disconnected.
             match serde_json::from_slice::<serde::de::IgnoredAny>(&json) {
