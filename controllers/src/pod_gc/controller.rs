@@ -98,7 +98,7 @@ impl Collector {
             "deleting a pod that no other component deletes"
         );
         if !is_finished(pod) {
-            let mut status = json!({ "phase": "Failed" });
+            let mut status = json!({ "phase": "Failed", "observedGeneration": pod.metadata.generation });
             if let Some(message) = removal.disruption {
                 status["conditions"] = json!([{
                     "type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC", "message": message,
