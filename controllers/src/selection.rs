@@ -39,10 +39,8 @@ const ENTRIES: &[Entry] = &[
     Entry(&["node-lifecycle-controller", "taint-eviction-controller"], crate::node_lifecycle::start),
     Entry(&["persistentvolume-attach-detach-controller"], crate::attach_detach::start),
     Entry(&["persistentvolume-binder-controller"], crate::persistent_volumes::start),
-    Entry(
-        &["persistentvolume-protection-controller", "persistentvolumeclaim-protection-controller"],
-        crate::storage_protection::start,
-    ),
+    Entry(&["persistentvolume-protection-controller"], crate::storage_protection::start_volumes),
+    Entry(&["persistentvolumeclaim-protection-controller"], crate::storage_protection::start_claims),
     Entry(&["persistentvolume-expander-controller"], crate::volume_expansion::start),
     Entry(&["pod-garbage-collector-controller"], crate::pod_gc::start),
     Entry(&["replicaset-controller", "replicationcontroller-controller"], crate::replicaset::start),
@@ -55,6 +53,9 @@ const ENTRIES: &[Entry] = &[
     Entry(&["storage-version-migrator-controller"], crate::storage_migration::start),
     Entry(&["ttl-after-finished-controller"], crate::ttl_after_finished::start),
     Entry(&["ttl-controller"], crate::ttl::start),
+    // The API server writes this status when it loads a policy, also if the name is left out.
+    Entry(&["validatingadmissionpolicy-status-controller"], |_| ()),
+    Entry(&["volumeattributesclass-protection-controller"], crate::storage_protection::start_classes),
 ];
 
 /// Stands for all controllers.
@@ -153,6 +154,12 @@ mod tests {
         assert!(!without.contains(&"ttl-controller"));
         assert_eq!(selected(&["-ttl-controller"]), Vec::<&str>::new());
         assert_eq!(selected(&["-ttl-controller", "ttl-controller"]), Vec::<&str>::new());
+    }
+
+    #[test]
+    fn the_controllers_of_policies_and_volume_classes_have_names() {
+        let names = ["validatingadmissionpolicy-status-controller", "volumeattributesclass-protection-controller"];
+        assert_eq!(selected(&names), names);
     }
 
     #[test]

@@ -6,4 +6,4 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-pub use controller::start;
+pub use controller::{start_claims, start_classes, start_volumes};

@@ -19,13 +19,7 @@ const WORKERS: usize = 1;
 /// Page size of the pods that are searched before a claim is released.
 const PAGE_PODS: u32 = 500;
 
-pub fn start(context: &Context) {
-    start_claims(context);
-    start_volumes(context);
-    start_classes(context);
-}
-
-fn start_claims(context: &Context) {
+pub fn start_claims(context: &Context) {
     let queue = Queue::new(CLAIMS);
     add_changed(&context.informers.claims, &queue, plan::CLAIM);
     let keys = queue.clone();
@@ -75,7 +69,7 @@ async fn is_claim_used(client: &Client, informers: &Informers, claim: &Persisten
     }
 }
 
-fn start_volumes(context: &Context) {
+pub fn start_volumes(context: &Context) {
     let queue = Queue::new(VOLUMES);
     add_changed(&context.informers.volumes, &queue, plan::VOLUME);
     let (client, informers) = ((context.client_for)(VOLUMES), Arc::clone(&context.informers));
@@ -94,7 +88,7 @@ pub(super) async fn reconcile_volume(client: &Client, informers: &Informers, key
     update(&Api::all(client.clone()), &*volume, plan::VOLUME, step).await
 }
 
-fn start_classes(context: &Context) {
+pub fn start_classes(context: &Context) {
     let queue: Queue<Key> = Queue::new(CLASSES);
     add_changed(&context.informers.volume_classes, &queue, plan::CLASS);
     // A claim or a volume that is deleted or gets another class may have been the last user.
