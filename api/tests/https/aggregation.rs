@@ -82,7 +82,7 @@ async fn discovered(admin: &mut Connection, group: &str) -> Value {
     found.map_or(Value::Null, |group| group["versions"][0].clone())
 }
 
-// proves: EX-27
+// proves: EX-27, CT-32
 #[tokio::test]
 async fn an_extension_is_discovered_and_gets_requests_while_it_is_available() {
     const THINGS: &str = "/apis/g.io/v1/things";

@@ -189,7 +189,7 @@ async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_versio
     assert!(server.redefine("/spec/versions", json!([only])).await.rejection().2.contains("status.storedVersions[0]"));
 }
 
-// proves: EX-08
+// proves: EX-08, CT-32
 #[tokio::test]
 async fn a_deleted_definition_waits_for_its_objects_and_then_releases_its_names() {
     let server = Server::with_hats().await;

@@ -102,6 +102,7 @@ async fn the_example_injects_settings_into_labelled_pods() {
     assert_eq!(env(pod("b")).await, Value::Null);
 }
 
+// proves: CT-32
 #[tokio::test]
 async fn a_running_server_follows_policies_and_reports_wrong_types() {
     let store = Arc::new(MemoryStore::new());
