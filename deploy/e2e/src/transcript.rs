@@ -37,12 +37,12 @@ pub struct Shell {
 
 /// A command and its expected output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Step {
+pub struct Step {
     /// Comments and blank lines above it.
-    above: Vec<String>,
-    command: Vec<String>,
+    pub above: Vec<String>,
+    pub command: Vec<String>,
     repeat: bool,
-    expected: Vec<String>,
+    pub expected: Vec<String>,
 }
 
 /// Runs a transcript and returns the number of its commands.
@@ -100,7 +100,8 @@ impl Step {
     }
 }
 
-fn execute(command: &str, shell: &Shell) -> Result<Vec<String>> {
+/// Runs a command and returns its output in the form of a transcript.
+pub fn execute(command: &str, shell: &Shell) -> Result<Vec<String>> {
     let output = Command::new("bash")
         .args(["-c", command])
         .current_dir(&shell.folder)
@@ -123,7 +124,7 @@ fn text_lines(bytes: &[u8]) -> impl Iterator<Item = String> {
     String::from_utf8_lossy(bytes).lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().into_iter()
 }
 
-fn parse(text: &str) -> Vec<Step> {
+pub fn parse(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut above = Vec::new();
     let mut after_blank = true;
@@ -153,7 +154,7 @@ fn parse(text: &str) -> Vec<Step> {
     steps
 }
 
-fn render(steps: &[Step]) -> String {
+pub fn render(steps: &[Step]) -> String {
     let mut text = String::new();
     for step in steps {
         let sign = if step.repeat { "$~" } else { "$" };
