@@ -45,13 +45,9 @@ pub(super) async fn start(
     let handle = api.clone();
     // Leases are written without a fence, because renewing them opens it.
     let connect = move |component| clients::component(&handle, component, &Fence::open());
-    let elections = Elections::new(identity(config), connect, &stages.candidates);
-    if let Some(address) = config.virtual_address {
-        let own = config.advertise_address;
-        elections.compete(CONTROLLER_MANAGER, virtual_address::LEASE, move |term, fence| async move {
-            virtual_address::hold(address, own, &term, fence);
-        });
-    }
+    let identity = identity(config);
+    virtual_address::start(config, &identity, api, &stages.candidates);
+    let elections = Elections::new(identity, connect, &stages.candidates);
     // Controllers and scheduler share informers, which read as the controller manager, as in kube-controller-manager.
     let requests = stages.api.on(tokio::runtime::Handle::current());
     let reader = clients::on_own_thread(api, &requests, CONTROLLER_MANAGER, &Fence::open());

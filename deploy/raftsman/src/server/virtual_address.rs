@@ -1,54 +1,119 @@
-//! An address of the API that moves to another server when its server fails. The holder of a Lease adds it to its network device.
+//! An address of the API and of Ingresses that moves to another server when its server fails. The holder of a Lease adds it to its
+//! network device.
 //!
 //! The address has a lifetime of seconds, which the holder extends. So the kernel removes it before the Lease expires, even if
-//! the process is killed or hangs.
+//! the process is killed or hangs. Other servers take the Lease as soon as the address is gone: see [`takeover`].
 
-use anyhow::{Context, Result};
-use api_client::leader::Fence;
+mod takeover;
+
+use super::clients;
+use super::control::CONTROLLER_MANAGER;
+use crate::config::Config;
+use anyhow::{Context, Result, ensure};
+use api::server::Handle;
+use api_client::leader::{self, Election, Fence, Term};
 use daemon::{OnError, Supervisor, TaskKind};
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::Api;
 use node::pod_network::host;
 use node::programs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-pub(super) const LEASE: &str = "raftsman-virtual-address";
-/// A failure ends the term, so that another server can try.
-const HOLDER: TaskKind = TaskKind { name: "virtual address", on_error: OnError::ShutDown };
-/// The time between the end of a term that is not renewed and the beginning of the next one.
-const LIFETIME_SECONDS: &str = "5";
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval of the announcements with which neighbors update their ARP caches. They are repeated because they can be lost.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+const LEASE: &str = "raftsman-virtual-address";
+const CANDIDATE: TaskKind = TaskKind { name: "virtual address", on_error: OnError::ShutDown };
+/// Time for which the address outlives a killed process. No other server takes it before that.
+const LIFETIME: Duration = Duration::from_secs(3);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause between the announcements with which neighbors update their ARP caches. They are repeated because they can be lost.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Holds `address` until the end of the term, on the device that has the address `own`.
-pub(super) fn hold(address: Ipv4Addr, own: IpAddr, term: &Supervisor, fence: Fence) {
-    let token = term.token().clone();
-    term.spawn(HOLDER, async move {
+struct Candidate {
+    address: Ipv4Addr,
+    /// Selects the network device.
+    own: IpAddr,
+    identity: String,
+    leases: Api<Lease>,
+}
+
+/// Competes for the virtual address, if there is one. `candidates` has the thread of elections, so that a server with too many
+/// requests keeps the address.
+pub(super) fn start(config: &Config, identity: &str, api: &Handle, candidates: &Supervisor) {
+    let Some(address) = config.virtual_address else { return };
+    let (own, probed) = (config.advertise_address, SocketAddr::from((address, config.secure_port)));
+    let (identity, api, token) = (identity.to_owned(), api.clone(), candidates.token().clone());
+    candidates.spawn(CANDIDATE, async move {
+        let leases = Api::namespaced(clients::component(&api, CONTROLLER_MANAGER, &Fence::open()), "kube-system");
+        let candidate = &Candidate { address, own, identity, leases };
+        // A new election finds the Lease that was taken over in its first attempt.
+        loop {
+            let election = Election { lease: LEASE, identity: candidate.identity.clone() };
+            let elected = leader::run(candidate.leases.clone(), election, token.clone(), |term| candidate.lead(term));
+            tokio::select! {
+                () = elected => return Ok::<(), Infallible>(()),
+                () = takeover::run(&candidate.leases, &candidate.identity, probed) => {}
+            }
+        }
+    });
+}
+
+impl Candidate {
+    /// A failure ends the term, so that another server can try.
+    async fn lead(&self, term: Term) {
+        if let Err(error) = self.hold(&term).await {
+            tracing::error!(error = format!("{error:#}"), "failed to hold the virtual address; releasing the lease");
+        }
+        term.token.cancel();
+    }
+
+    /// Holds the address until the end of the term.
+    async fn hold(&self, term: &Term) -> Result<()> {
+        let Self { address, own, .. } = *self;
         let has_own = |interface: &host::Interface| interface.addresses.iter().any(|network| network.addr() == own);
         let found = host::interfaces().await?.into_iter().find(has_own);
         let device = found.with_context(|| format!("no network device has the address {own}"))?.name;
-        let network = format!("{address}/32");
-        let extend = async || {
-            let lifetime = ["valid_lft", LIFETIME_SECONDS, "preferred_lft", LIFETIME_SECONDS];
-            fence.check()?;
-            programs::run("ip", &[&["address", "replace", &network, "dev", &device][..], &lifetime].concat()).await?;
-            anyhow::Ok(())
-        };
-        extend().await?;
+        let extended = self.extend(&device, &term.fence).await?;
         tracing::info!(%address, device, "serving the virtual address");
-        let extending = async {
-            while token.run_until_cancelled(tokio::time::sleep(REFRESH_INTERVAL)).await.is_some() {
-                extend().await?;
-            }
-            Ok(())
-        };
-        let outcome: Result<()> = tokio::select! {
-            outcome = extending => outcome,
+        let outcome = tokio::select! {
+            biased;
+            () = term.token.cancelled() => Ok(()),
+            outcome = self.keep(&device, &term.fence, extended) => outcome,
             () = announce(address.to_string(), &device) => Ok(()),
         };
-        let removed = programs::run("ip", &["address", "delete", &network, "dev", &device]).await;
+        let removed = programs::run("ip", &["address", "delete", &format!("{address}/32"), "dev", &device]).await;
         outcome.and(removed.map(drop).map_err(Into::into))
-    });
+    }
+
+    /// Extends the lifetime until that fails.
+    async fn keep(&self, device: &str, fence: &Fence, mut extended: Instant) -> Result<()> {
+        loop {
+            sleep(REFRESH_INTERVAL).await;
+            // The address has expired while this process was stalled, so the open fence proves nothing.
+            if extended.elapsed() >= LIFETIME {
+                let lease = self.leases.get(LEASE).await?;
+                ensure!(holder(&lease) == self.identity, "{} has taken it over", holder(&lease));
+            }
+            extended = self.extend(device, fence).await?;
+        }
+    }
+
+    /// Adds the address or renews its lifetime. Returns the earliest time at which the new lifetime began.
+    async fn extend(&self, device: &str, fence: &Fence) -> Result<Instant> {
+        let (network, seconds, began) =
+            (format!("{}/32", self.address), LIFETIME.as_secs().to_string(), Instant::now());
+        fence.check()?;
+        let arguments =
+            ["address", "replace", &network, "dev", device, "valid_lft", &seconds, "preferred_lft", &seconds];
+        programs::run("ip", &arguments).await?;
+        Ok(began)
+    }
+}
+
+/// Empty for a released Lease.
+fn holder(lease: &Lease) -> &str {
+    lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default()
 }
 
 async fn announce(address: String, device: &str) {
@@ -57,7 +122,7 @@ async fn announce(address: String, device: &str) {
         tracing::warn!(%error, "failed to announce the virtual address; clients find it when their ARP caches expire");
     }
     loop {
-        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+        sleep(ANNOUNCE_INTERVAL).await;
         // The first failure was logged.
         let _ = programs::run("busybox", &arguments).await;
     }
