@@ -19,6 +19,7 @@ use kube::core::Request;
 use kube::{Resource, ResourceExt};
 use plan::Nodes;
 use serde_json::{Value, json};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub struct Options {
     pub is_served: fn(&Ingress, &Index<IngressClass>) -> bool,
     /// Reserved as long as there are such Ingresses.
     pub ingress_ports: [u16; 2],
+    /// The address that moves between the servers.
+    pub virtual_address: Option<IpAddr>,
 }
 
 struct Controller {
@@ -97,7 +100,7 @@ impl Controller {
             return Ok(Next::After(BATCH_DELAY));
         }
         let nodes = Nodes::new(&nodes.index().list());
-        let servers = nodes.of_servers(&slices::of_service(slices.index(), &api_service()));
+        let servers = nodes.of_servers(&slices::of_service(slices.index(), &api_service()), options.virtual_address);
         let mut ingresses = ingresses.index().list();
         ingresses.retain(|ingress| (options.is_served)(ingress, classes.index()));
         let mut outcome = Ok(());

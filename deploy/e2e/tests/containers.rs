@@ -43,6 +43,8 @@ mod streams;
 mod survival;
 #[path = "containers/updates.rs"]
 mod updates;
+#[path = "containers/visitors.rs"]
+mod visitors;
 #[path = "containers/volumes.rs"]
 mod volumes;
 #[path = "containers/web.rs"]

@@ -9,10 +9,13 @@ use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// Time for which an endpoint is avoided after a failure.
 const PENALTY: Duration = Duration::from_secs(10);
+/// Time without a connection after which further requests avoid an endpoint.
+const CONNECT_SLOW: Duration = Duration::from_millis(250);
 /// Maximum number of failed endpoints that are remembered.
 const FAILED_MAX: usize = 4096;
 /// Maximum number of endpoints that are tried for one request.
@@ -36,6 +39,24 @@ impl Endpoints {
         ready.sort_by_cached_key(|endpoint| failed.get(endpoint).is_some_and(|time| now < *time + PENALTY));
         ready.truncate(ATTEMPTS_MAX);
         ready
+    }
+
+    /// Waits for an attempt, and records a failure early if it gets no connection. A client with a short timeout cancels the
+    /// attempt before it fails.
+    pub(crate) async fn observe<T>(
+        &self,
+        endpoint: SocketAddr,
+        is_connected: impl FnOnce() -> bool,
+        attempt: impl Future<Output = T>,
+    ) -> T {
+        let mut attempt = pin!(attempt);
+        if let Ok(outcome) = tokio::time::timeout(CONNECT_SLOW, &mut attempt).await {
+            return outcome;
+        }
+        if !is_connected() {
+            self.record_failure(endpoint);
+        }
+        attempt.await
     }
 
     pub(crate) fn record_failure(&self, endpoint: SocketAddr) {
@@ -72,18 +93,31 @@ impl Endpoints {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api_client::{Informer, Key};
+    use crate::tests::informers;
+    use api_client::Key;
     use serde_json::{from_value, json};
+    use tokio::sync::Notify;
+
+    #[tokio::test]
+    async fn an_endpoint_without_a_connection_is_avoided_even_if_the_client_gives_up() {
+        for is_connected in [true, false] {
+            let (endpoints, endpoint) = (Endpoints::new(informers()), SocketAddr::from(([10, 42, 0, 2], 80)));
+            let gives_up = Notify::new();
+            let check = || {
+                gives_up.notify_one();
+                is_connected
+            };
+            tokio::select! {
+                () = endpoints.observe(endpoint, check, std::future::pending::<()>()) => {}
+                () = gives_up.notified() => {}
+            }
+            assert_eq!(endpoints.failed.lock().contains_key(&endpoint), !is_connected);
+        }
+    }
 
     #[test]
     fn only_the_first_family_of_a_service_is_used() {
-        let informers = Informers {
-            ingresses: Informer::detached(),
-            classes: Informer::detached(),
-            services: Informer::detached(),
-            slices: Informer::detached(),
-            secrets: Informer::detached(),
-        };
+        let informers = informers();
         let service = json!({"metadata": {"namespace": "n", "name": "web"},
             "spec": {"clusterIPs": ["fd96::5", "10.96.0.5"], "ports": [{"port": 80}]}});
         informers.services.apply(from_value(service).unwrap());

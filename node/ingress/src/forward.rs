@@ -15,7 +15,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_sockets::{Quota, Slot, spawn};
 use parking_lot::{Mutex, RwLock};
@@ -117,7 +117,9 @@ impl Forwarder {
             let mut attempt = Request::from_parts(request.clone(), body.clone());
             let uri = format!("http://{endpoint}{}{query}", request.uri.path());
             *attempt.uri_mut() = uri.parse().map_err(|_| StatusCode::URI_TOO_LONG)?;
-            let error = match client.request(attempt).await {
+            let connection = capture_connection(&mut attempt);
+            let is_connected = || connection.connection_metadata().is_some();
+            let error = match self.endpoints.observe(endpoint, is_connected, client.request(attempt)).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };

@@ -19,13 +19,15 @@ use api_client::Informer;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub http: SocketAddr,
     pub https: SocketAddr,
+    /// A further address for both ports, which the machine has only at times.
+    pub virtual_address: Option<IpAddr>,
 }
 
 /// The objects that the proxy reads.

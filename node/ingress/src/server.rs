@@ -55,7 +55,12 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
     let open_ports = || {
         let ports = supervisor.child();
         for (address, tls) in [(options.http, None), (options.https, Some(Arc::clone(&certificates).acceptor()))] {
-            spawn(&ports, "Ingress port", listen(address, tls, Arc::clone(&forwarder), ports.clone()));
+            let quota = Quota::per_network(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
+            for ip in [address.ip()].into_iter().chain(options.virtual_address) {
+                let address = SocketAddr::new(ip, address.port());
+                let port = listen(address, tls.clone(), quota.clone(), Arc::clone(&forwarder), ports.clone());
+                spawn(&ports, "Ingress port", port);
+            }
         }
         ports.token().clone().drop_guard()
     };
@@ -72,9 +77,14 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
     }
 }
 
-async fn listen(address: SocketAddr, tls: Option<TlsAcceptor>, forwarder: Arc<Forwarder>, supervisor: Supervisor) {
+async fn listen(
+    address: SocketAddr,
+    tls: Option<TlsAcceptor>,
+    quota: Quota,
+    forwarder: Arc<Forwarder>,
+    supervisor: Supervisor,
+) {
     let listener = bind_when_free(address, node_sockets::listen).await;
-    let quota = Quota::per_network(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
     loop {
         let (stream, slot) = accept(&listener, &quota).await;
         let peer = Peer { address: slot.client(), is_tls: tls.is_some(), port: address.port() };

@@ -138,6 +138,18 @@ async fn tls_uses_the_current_secret_and_offers_http2() {
 }
 
 #[tokio::test]
+async fn both_ports_are_also_open_on_the_virtual_address() {
+    let (_informers, Options { http, https, virtual_address }, _) = proxy(18100).await;
+    let connect = async |port: u16| TcpStream::connect((virtual_address.unwrap(), port)).await.ok();
+    until(async || connect(https.port()).await).await;
+    let mut stream = until(async || connect(http.port()).await).await;
+    stream.write_all(b"GET /web HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+}
+
+#[tokio::test]
 async fn neither_a_service_nor_an_ipv6_network_takes_all_slots() {
     let forwarder = Forwarder::new(informers(), &Supervisor::new());
     let admit = |network: u16, host: u16, service: &str| {
@@ -151,7 +163,7 @@ async fn neither_a_service_nor_an_ipv6_network_takes_all_slots() {
     assert!(admit(0, 1, "web").is_some());
 }
 
-fn informers() -> Informers {
+pub(crate) fn informers() -> Informers {
     Informers {
         ingresses: Informer::detached(),
         classes: Informer::detached(),
@@ -182,9 +194,10 @@ async fn proxy(port: u16) -> (Informers, Options, Supervisor) {
     });
     let [_, a, b, c] = std::process::id().to_be_bytes();
     let [http, https] = [port, port + 1].map(|port| SocketAddr::from(([127, a | 128, b, c], port)));
-    start(informers.clone(), Options { http, https }, &supervisor);
+    let options = Options { http, https, virtual_address: Some([127, (a & 63) | 64, b, c].into()) };
+    start(informers.clone(), options, &supervisor);
     until(async || TcpStream::connect(http).await.ok()).await;
-    (informers, Options { http, https }, supervisor)
+    (informers, options, supervisor)
 }
 
 /// Responds with the request or, after an upgrade, with the first byte.

@@ -29,10 +29,18 @@ impl Nodes {
     }
 
     /// The addresses of the nodes on servers. `api` are the slices of the Service `kubernetes`, which lack loopback addresses.
-    pub(super) fn of_servers(&self, api: &[Arc<EndpointSlice>]) -> Vec<IngressLoadBalancerIngress> {
+    ///
+    /// The virtual address replaces them if all servers have a node, since any server can hold it.
+    pub(super) fn of_servers(
+        &self,
+        api: &[Arc<EndpointSlice>],
+        virtual_address: Option<IpAddr>,
+    ) -> Vec<IngressLoadBalancerIngress> {
         let servers: HashSet<_> = api.iter().flat_map(|slice| slices::ready(slice)).map(|(ip, _)| ip).collect();
         let is_server = |ip: &&IpAddr| servers.contains(*ip) || (servers.is_empty() && ip.is_loopback());
-        let addresses = self.0.iter().filter_map(|node| node.addresses.iter().find(is_server)).take(ADDRESSES_MAX);
+        let own: Vec<_> = self.0.iter().filter_map(|node| node.addresses.iter().find(is_server).copied()).collect();
+        let shared = virtual_address.filter(|_| !own.is_empty() && servers.iter().all(|ip| own.contains(ip)));
+        let addresses = shared.map_or(own, |ip| vec![ip]).into_iter().take(ADDRESSES_MAX);
         addresses.map(|ip| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..Default::default() }).collect()
     }
 

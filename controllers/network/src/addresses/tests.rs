@@ -46,7 +46,22 @@ fn only_nodes_that_can_serve_are_published() {
         let service = from_value(json!({"spec": {"ipFamilies": ["IPv4"], "externalTrafficPolicy": policy}})).unwrap();
         assert_eq!(Vec::from_iter(nodes.of_service(&service, &slices).into_iter().flat_map(|point| point.ip)), wanted);
     }
-    assert_eq!(json!(nodes.of_servers(&slices)), json!([{"ip": "192.0.2.2"}]));
+    assert_eq!(json!(nodes.of_servers(&slices, None)), json!([{"ip": "192.0.2.2"}]));
+}
+
+#[test]
+fn the_virtual_address_is_published_if_all_servers_have_a_node() {
+    let node = |address: &str| {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}],
+            "addresses": [{"type": "InternalIP", "address": address}]});
+        from_value(json!({"metadata": {"name": address}, "status": status})).unwrap()
+    };
+    let nodes = Nodes::new(&[node("192.0.2.1"), node("192.0.2.2")]);
+    for (second_server, wanted) in [("192.0.2.2", "192.0.2.100"), ("192.0.2.3", "192.0.2.1")] {
+        let endpoints = ["192.0.2.1", second_server].map(|address| json!({"addresses": [address]}));
+        let slices = [from_value(json!({"addressType": "IPv4", "endpoints": endpoints})).unwrap()];
+        assert_eq!(json!(nodes.of_servers(&slices, Some([192, 0, 2, 100].into()))), json!([{"ip": wanted}]));
+    }
 }
 
 #[test]
@@ -60,6 +75,6 @@ fn a_server_on_the_loopback_address_is_published_in_one_family() {
     let addresses = ["127.0.0.1", "::1"].map(|address| json!({"type": "InternalIP", "address": address}));
     let node = json!({"metadata": {"name": "a"},
         "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}});
-    let published = Nodes::new(&[std::sync::Arc::new(from_value(node).unwrap())]).of_servers(&[]);
+    let published = Nodes::new(&[std::sync::Arc::new(from_value(node).unwrap())]).of_servers(&[], None);
     assert_eq!(Vec::from_iter(published.iter().map(|ingress| ingress.ip.as_deref())), [Some("127.0.0.1")]);
 }

@@ -1,18 +1,21 @@
-//! Runs three servers and two agents, each in its own network namespace and each node with its own containerd.
+//! Runs three servers and two agents, each in its own network namespace and with its own containerd.
 //!
 //! ```text
-//! first (server with a node)  .1 -+
-//! second, third (servers)  .2 .3 -+- 192.0.2.0/24 - router - 198.51.100.0/24 - .1 far (agent)
-//! near (agent)               .11 -+
+//! first, second, third (servers)  .1 .2 .3 -+- 192.0.2.0/24 - router - 198.51.100.0/24 - .1 far (agent)
+//! near (agent)                         .11 -+
 //! ```
-//! kubectl runs on the router, which has no route to pods. It uses the virtual address .100. `far` accepts no TCP connections.
+//! kubectl and the clients of the Ingress run on the router, which has no route to pods. They use the virtual address .100.
+//! `far` accepts no TCP connections.
 
 use crate::cluster::{Cluster, IMAGE, pod};
 use crate::services::{SHOP, STOCK};
+use crate::visitors::Visitors;
 use anyhow::{Context, Result, ensure};
 use e2e::{Process, binary, containers_are_skipped};
 
 const FIRST_SERVER: &str = "https://192.0.2.1:6443";
+const VIRTUAL_ADDRESS: &str = "192.0.2.100";
+/// The nodes that run pods.
 const NODES: [&str; 3] = ["first", "near", "far"];
 const IMAGE_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../hello-image");
 
@@ -80,7 +83,7 @@ impl Machines {
         self.far.shell(&raftsman(&self.far, "stop-containers")?)?;
         self.far.until("(ip link; nft list tables) | grep -c -e raftsman-vxlan -e raftsman-pods || true", "0\n")?;
         self.router.until_holds("kubectl delete node far --ignore-not-found && echo deleted", "deleted")?;
-        self.near.until("ip route show proto 114 | cut -d' ' -f1", "10.42.0.0/24\n")?;
+        self.near.until("ip route show proto 114 | cut -d' ' -f3 | sort", "192.0.2.1\n192.0.2.2\n192.0.2.3\n")?;
         self.router.until("kubectl -n kube-node-lease get lease far --ignore-not-found", "")
     }
 
@@ -98,12 +101,12 @@ impl Machines {
             let invitation = self.first.shell(&raftsman(&self.first, "member add")?)?;
             let flags =
                 invitation.lines().find_map(|line| line.split_once("raftsman server ")).context("no command")?.1;
-            server.run(&format!("server --name {name} --no-node {flags}"))?;
+            server.run(&format!("server --name {name} --node-name {name} {flags}"))?;
             server.until_holds(&raftsman(server, "status")?, "is ready")?;
             self.first
                 .until_some(&raftsman(&self.first, "member list")?, |out| (!out.contains("learner")).then_some(()))?;
         }
-        self.router.until("kubectl get nodes | grep -cw Ready", "3\n")?;
+        self.router.until("kubectl get nodes | grep -cw Ready", "5\n")?;
         Ok(token)
     }
 
@@ -187,13 +190,13 @@ impl Machines {
 
     /// Each agent runs one pod of the shop. No request to the Ingress fails while one of them is cut off.
     fn the_shop_survives_a_node(&self) -> Result<()> {
-        self.router.shell(&format!("kubectl cordon first && kubectl apply -f {SHOP}"))?;
+        self.router.shell(&format!("kubectl cordon first second third && kubectl apply -f {SHOP}"))?;
         self.router
             .shell("kubectl expose service shop --name public --type LoadBalancer --port 8800 --target-port http")?;
         self.router.until("kubectl get job shop-delivery -o jsonpath={.status.succeeded}", "1")?;
         let nodes = "kubectl get endpoints shop -o jsonpath='{..addresses[*].nodeName}' | xargs -n1 | sort";
         self.router.until(nodes, "far\nnear\n")?;
-        self.router.until("kubectl get ingress shop -o jsonpath={..ip}", "192.0.2.1")?;
+        self.router.until("kubectl get ingress shop -o jsonpath={..ip}", VIRTUAL_ADDRESS)?;
         let get = |port: u16| {
             format!(
                 "for i in $(seq 20); do timeout 60 busybox wget -qO- --header 'Host: shop.example' 192.0.2.1:{port}; done"
@@ -201,10 +204,12 @@ impl Machines {
         };
         self.router.until(&get(8800), &STOCK.repeat(20))?;
         self.router.until(&get(80), &STOCK.repeat(20))?;
-        let pages =
-            self.router.shell(&format!("ip link set near nomaster; {}; ip link set near master lan", get(80)))?;
+        let visitors = Visitors::start(&self.router, VIRTUAL_ADDRESS, "node")?;
+        let pages = self.router.shell(&format!("ip link set near nomaster; {}", get(80)))?;
         ensure!(pages == STOCK.repeat(20), "{pages}");
-        self.router.shell("kubectl uncordon first").map(drop)
+        visitors.until_served_again()?;
+        self.router.shell("ip link set near master lan")?;
+        self.router.shell("kubectl uncordon first second third").map(drop)
     }
 
     fn agents_follow_a_new_ca(&self) -> Result<()> {
@@ -226,8 +231,10 @@ impl Machines {
             agent.until(&format!("wc -l <{}", agent.path("data/agent/servers").display()), "3\n")?;
         }
         self.router.until_holds("kubectl config view", "https://192.0.2.100:6443")?;
+        let visitors = Visitors::start(&self.router, VIRTUAL_ADDRESS, "server")?;
         self.first.shell("ip link set eth0 down")?;
         self.first.kill_server()?;
+        visitors.until_served_again()?;
         self.far.end_server()?;
         self.far.run(&format!("agent --server {FIRST_SERVER} --node-name far"))?;
         self.router.until("kubectl get --raw /readyz --request-timeout 3s", "ok")?;
@@ -240,11 +247,14 @@ impl Machines {
         self.first.until("ip address show to 192.0.2.100", "")?;
         let servers = "kubectl get endpointslice kubernetes -o jsonpath='{..addresses[0]}' | xargs -n1 | sort";
         self.router.until(servers, "192.0.2.2\n192.0.2.3\n")?;
-        Ok(())
+        self.router.until("kubectl get ingress shop -o jsonpath={..ip}", VIRTUAL_ADDRESS)
     }
 
-    /// The remaining servers have no node, and so no route to pods.
+    /// The remaining servers cannot send packets to pods, like servers without a node.
     fn servers_reach_pods_through_tunnels(&self) -> Result<()> {
+        for server in [&self.second, &self.third] {
+            server.shell("iptables -w -I OUTPUT -d 10.42.0.0/16 -j DROP")?;
+        }
         let echoed = "head -c 1000000 /dev/zero | kubectl exec -i web-far -- busybox cat | wc -c";
         self.router.until(echoed, "1000000\n")?;
         let proxy =

@@ -11,7 +11,7 @@ use daemon::Supervisor;
 use kube::Api;
 use kube::api::WatchParams;
 use network_controllers::{Context, NAME, addresses, policies};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
@@ -27,6 +27,7 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
         reserved_ports: crate::network::reserved_ports(config),
         is_served: if has_ingress { node_ingress::is_served } else { |_, _| false },
         ingress_ports: INGRESS_PORTS,
+        virtual_address: config.virtual_address.map(IpAddr::V4),
     };
     let api = api.clone();
     // The flow schema of leader elections matches the controller manager. As `NAME`, renewals would wait behind all users.
@@ -57,5 +58,6 @@ pub(super) fn start_ingress(config: &Config, api: &Handle, supervisor: &Supervis
         secrets: Informer::start(Api::all(client), WatchParams::default().fields("type=kubernetes.io/tls"), supervisor),
     };
     let [http, https] = INGRESS_PORTS.map(|port| SocketAddr::new(config.bind_address, port));
-    node_ingress::start(informers, node_ingress::Options { http, https }, supervisor);
+    let virtual_address = config.virtual_address.filter(|_| !config.bind_address.is_unspecified()).map(IpAddr::V4);
+    node_ingress::start(informers, node_ingress::Options { http, https, virtual_address }, supervisor);
 }
