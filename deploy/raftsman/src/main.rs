@@ -49,7 +49,7 @@ enum Command {
     Server(Box<server::Arguments>),
     /// Run this machine as a node of a cluster
     Agent(Box<agent::Arguments>),
-    /// Create, list and delete the tokens with which agents join
+    /// Create, list, rotate and delete the tokens with which agents join
     Token(token::Arguments),
     /// Report what this machine lacks to run a server or an agent
     Check(Box<check::Arguments>),

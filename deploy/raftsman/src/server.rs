@@ -74,6 +74,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     open_files::raise_limit();
     let runtimes = Runtimes::start()?;
     let threads = ClientThreads::start()?;
+    let config = runtimes.requests.block_on(nodes::check(config));
     runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), &threads)))
 }
 

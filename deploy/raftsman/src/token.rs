@@ -6,9 +6,11 @@ use anyhow::{Context, Result};
 use api_machinery::machines::TOKEN_GROUP;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
+use serde_json::json;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -46,6 +48,11 @@ enum Command {
     },
     /// Show all tokens, without their secret part
     List,
+    /// Replace the secret part of a token and print the new token; id, description and expiration stay
+    Rotate {
+        /// The token or its id
+        token: String,
+    },
     /// Delete a token; agents that have joined with it keep running
     Delete {
         /// The token or its id
@@ -72,10 +79,10 @@ async fn execute(arguments: &Arguments) -> Result<()> {
     let cluster = kubeconfig::read(&kubeconfig::path(&data_dir)).await?;
     let client = Client::try_from(cluster.clone())?;
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
+    let ca_hash = cluster.root_cert.iter().flatten().next().map(|ca| hash(ca)).context("the kubeconfig has no CA");
     match &arguments.command {
         Command::Create { ttl, description, print_join_command } => {
-            let ca = cluster.root_cert.iter().flatten().next().context("the kubeconfig has no CA")?;
-            let (id, secret) = (random(ID_CHARACTERS), random(SECRET_CHARACTERS));
+            let (id, secret, ca_hash) = (random(ID_CHARACTERS), random(SECRET_CHARACTERS), ca_hash?);
             let stored = stored(&id, &secret, config::parse_duration("--ttl", ttl)?, description)?;
             // Servers without a node have not created it.
             node::provisioner::create_class(&client).await.context("failed to create the default StorageClass")?;
@@ -83,7 +90,7 @@ async fn execute(arguments: &Arguments) -> Result<()> {
             if *print_join_command {
                 print!("raftsman agent --server {} --token ", cluster.cluster_url.to_string().trim_end_matches('/'));
             }
-            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hash: hash(ca) });
+            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hash });
         }
         Command::List => {
             let listed = secrets.list(&ListParams::default().fields(&format!("type={TYPE}"))).await?;
@@ -94,14 +101,23 @@ async fn execute(arguments: &Arguments) -> Result<()> {
                 println!("{id:8} {:22} {description}", text("expiration").unwrap_or("never"));
             }
         }
+        Command::Rotate { token } => {
+            let (id, secret, ca_hash) = (id_of(token)?, random(SECRET_CHARACTERS), ca_hash?);
+            let patch = Patch::Merge(json!({"data": {"token-secret": ByteString(secret.clone().into_bytes())}}));
+            secrets.patch(&format!("bootstrap-token-{id}"), &PatchParams::default(), &patch).await?;
+            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hash });
+        }
         Command::Delete { token } => {
-            let id =
-                token.split('.').next().filter(|id| is_part(id, ID_CHARACTERS)).context("not the id of a token")?;
+            let id = id_of(token)?;
             secrets.delete(&format!("bootstrap-token-{id}"), &DeleteParams::default()).await?;
             println!("token {id} deleted");
         }
     }
     Ok(())
+}
+
+fn id_of(token: &str) -> Result<&str> {
+    token.split('.').next().filter(|id| is_part(id, ID_CHARACTERS)).context("not the id of a token")
 }
 
 fn stored(id: &str, secret: &str, ttl: Duration, description: &str) -> Result<Secret> {

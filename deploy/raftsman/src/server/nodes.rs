@@ -22,6 +22,18 @@ const HOLLOW_CERTIFICATE_AGE: Duration = Duration::from_secs(200 * 24 * 60 * 60)
 /// The kubelet's default of `podLogsDir`, where log collectors read.
 const POD_LOGS_DIR: &str = "/var/log/pods";
 
+/// Logs the requirements of a node that this machine does not meet. If one is essential, the server runs without its node: the
+/// other nodes still need it.
+pub(super) async fn check(mut config: Config) -> Config {
+    if config.node.is_wanted
+        && let Err(error) = crate::check::require(crate::check::node(&config).await)
+    {
+        tracing::warn!("cannot run containers: {error} (--no-node disables the node)");
+        config.node.is_wanted = false;
+    }
+    config
+}
+
 /// Starts the simulated nodes, and this machine's node if it is wanted and the machine can run containers.
 pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: &Supervisor) -> Result<()> {
     let client = |name: &str| client(api, name);

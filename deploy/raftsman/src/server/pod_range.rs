@@ -30,6 +30,5 @@ fn wanted(config: &Config) -> Option<Vec<IpNet>> {
         !config.disabled.contains(&Component::Controllers) && config.controllers.contains(node_ipam::NAME);
     let needs_one = !is_assigned && node.runtime_socket.is_none() && node.pod_network != PodNetwork::Cni;
     let first = needs_one.then(|| config.pod_pools.iter().map(|pool| pool.range(0)).collect());
-    let will_run = |_: &Vec<IpNet>| node.is_wanted && (node.runtime_socket.is_some() || node::Tools::find().is_ok());
-    node.pod_cidr.map(|ranges| ranges.iter().map(|range| range.trunc()).collect()).or(first).filter(will_run)
+    node.pod_cidr.map(|ranges| ranges.iter().map(|range| range.trunc()).collect()).or(first).filter(|_| node.is_wanted)
 }
