@@ -3,6 +3,7 @@
 #
 # A row is `RESULT DATE VERSION TEST => REASON`. Date and version are those of the first run with this result, so that a row changes
 # only if the result or the reason does. RESULT is pass, fail, skip, or BROKEN: a failure of a test that passed before.
+# The indented lines of the header list the failures of the last complete run, since later runs of single tests change their rows.
 
 def absent: "the server could not find the requested resource";
 def lines: split("\n") | map(select(test("\\S")));
@@ -56,8 +57,9 @@ def counts: "\(count("pass")) of \(length) passed, \(count("fail") + count("BROK
     table: ([
         "# Results of Kubernetes' conformance tests, written by deploy/conformance. Columns: result, date and version of",
         "# Raftsman since when the test has this result, test, reason. BROKEN is a failure of a test that passed before.",
-        (if $complete then "# Last complete run: \($date), Raftsman \($version), tests of Kubernetes \($suite): \($ran | counts)"
-         else $old[] | select(startswith("# Last complete run: ")) end),
+        (if $complete then "# Last complete run: \($date), Raftsman \($version), tests of Kubernetes \($suite): \($ran | counts)",
+            ($ran[] | select(.result == "fail" or .result == "BROKEN") | "#   failed: \(.test) => \(.reason)")
+         else $old[] | select(startswith("# Last complete run: ") or startswith("#   ")) end),
         ($after[] | row)
     ] | join("\n")),
     summary: ([($ran[] | select(.changed or .result == "BROKEN") | row), ($ran | counts)] | join("\n")),

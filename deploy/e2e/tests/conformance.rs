@@ -123,6 +123,9 @@ fn a_test_that_fails_after_it_has_passed_is_recorded_as_broken() -> Result<()> {
     let crashed = folder.record(&[&passed("b"), &passed("c")], &[])?;
     let missing = "BROKEN Deployment a => the test did not end";
     assert_eq!(crashed, (Some(1), rows(&[missing, "pass Deployment b", "pass Deployment c"])), "all tests must end");
+    folder.record(&[&passed("a")], &some)?;
+    let table = fs::read_to_string(folder.path("table"))?;
+    assert!(table.contains("\n#   failed: Deployment a => the test did not end\npass "), "a rerun hides it: {table}");
     folder.suite(&["Deployment b"])?;
     let fewer = folder.record(&[&passed("b")], &[])?;
     assert_eq!(fewer, (Some(0), rows(&["pass Deployment b"])), "the rows of tests that no longer exist are deleted");
