@@ -148,6 +148,10 @@ impl Cgroups {
     }
 }
 
+pub(crate) fn is_v2() -> bool {
+    Hierarchy::of_machine().is_v2
+}
+
 /// Removes the cgroups of the agent with this folder, after all of its containers were stopped.
 pub(crate) fn remove_all(root: &Path) -> io::Result<()> {
     let Some(top) = stored_name(root) else { return Ok(()) };

@@ -35,6 +35,7 @@ pub struct KubeletConfig {
     pub(crate) cgroup_driver: CgroupDriver,
     /// Parent of the cgroup `kubepods`. Without it, that cgroup gets a name that no other agent of the machine has.
     pub(crate) cgroup_root: Option<String>,
+    single_process_oom_kill: bool,
     pub(crate) eviction: eviction::Policy,
     pub(crate) image_gc: image_gc::Policy,
     pub(crate) allowed_unsafe_sysctls: Vec<String>,
@@ -121,6 +122,7 @@ impl KubeletConfig {
                 Some(other) => return Err(format!("cgroupDriver: {other:?} is neither cgroupfs nor systemd")),
             },
             cgroup_root: fields.text("cgroupRoot")?,
+            single_process_oom_kill: fields.take("singleProcessOOMKill")?.unwrap_or(false),
             eviction: eviction::Policy::from_fields(fields)?,
             image_gc: image_gc::Policy::from_fields(fields)?,
             allowed_unsafe_sysctls,
@@ -128,6 +130,11 @@ impl KubeletConfig {
             shutdown: shutdown::stages(fields)?,
             seccomp_default: fields.take("seccompDefault")?.unwrap_or(false),
         })
+    }
+
+    /// True if an OOM kill ends all processes of a container, so that it does not run on without one of them.
+    pub(crate) fn oom_kills_all(&self, has_cgroup_v2: bool) -> bool {
+        has_cgroup_v2 && !self.single_process_oom_kill
     }
 
     /// The capacity without the reserved resources and without the amounts that hard eviction keeps free.
@@ -187,6 +194,13 @@ mod tests {
             check("evictionHard: {nodefs.available: 100%}\nmergeDefaultEvictionSettings: true"),
             (4000, 3996, 1000)
         );
+    }
+
+    #[test]
+    fn with_cgroup_v2_an_oom_kill_ends_the_whole_container_by_default() {
+        let check = |text: &str| [true, false].map(|is_v2| kubelet_config(text).unwrap().oom_kills_all(is_v2));
+        assert_eq!(check("maxPods: 1"), [true, false]);
+        assert_eq!(check("singleProcessOOMKill: true"), [false, false]);
     }
 
     #[test]

@@ -218,6 +218,8 @@ pub struct Resources {
     pub memory_limit_bytes: i64,
     /// From -1000 to 1000.
     pub oom_score_adj: i64,
+    /// True if an OOM kill ends all processes of the container. Runtimes reject this without cgroup v2.
+    pub oom_kills_all: bool,
 }
 
 /// Security settings of a container.

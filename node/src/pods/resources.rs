@@ -92,7 +92,7 @@ impl Size {
             cpu_quota: self.cpu_quota_microseconds().unwrap_or(0).cast_signed(),
             cpu_shares: self.cpu_shares().cast_signed(),
             memory_limit_bytes: self.memory_limit.unwrap_or(0).cast_signed(),
-            oom_score_adj: 0,
+            ..Resources::default()
         }
     }
 }

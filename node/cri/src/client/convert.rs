@@ -102,12 +102,14 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
 }
 
 pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources {
+    let oom_group = resources.oom_kills_all.then(|| ("memory.oom.group".to_owned(), "1".to_owned()));
     proto::LinuxContainerResources {
         cpu_period: resources.cpu_period,
         cpu_quota: resources.cpu_quota,
         cpu_shares: resources.cpu_shares,
         memory_limit_in_bytes: resources.memory_limit_bytes,
         oom_score_adj: resources.oom_score_adj,
+        unified: oom_group.into_iter().collect(),
     }
 }
 
@@ -322,6 +324,13 @@ mod tests {
         assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()));
         let unmasked = Security { unmasked_proc: true, ..Security::default() };
         assert!(security(&unmasked, HostNamespaces::default()).masked_paths.is_empty());
+    }
+
+    #[test]
+    fn files_of_cgroup_v2_are_set_only_on_request() {
+        let files = |oom_kills_all| resources(&Resources { oom_kills_all, ..Resources::default() }).unified;
+        assert_eq!(Vec::from_iter(files(true)), [("memory.oom.group".to_owned(), "1".to_owned())]);
+        assert!(files(false).is_empty());
     }
 
     #[test]
