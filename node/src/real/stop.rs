@@ -6,7 +6,7 @@ use crate::cgroups;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
 use node_cri::supervise::{Containerd, Settings, Tools};
-use node_cri::{Client, ContainerState, Error, Runtime, SandboxStatus};
+use node_cri::{Client, ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
 use std::path::Path;
 use std::time::Duration;
 
@@ -42,10 +42,16 @@ pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: 
 async fn stop_all(containerd: &Containerd, runtime: &Client) -> Result<usize, Error> {
     containerd.ready(runtime).await?;
     let mut sandboxes = runtime.list_pod_sandboxes(None).await?;
-    sandboxes.retain(|sandbox| sandbox.ready);
+    let containers = runtime.list_containers(None).await?;
+    sandboxes.retain(|sandbox| has_processes(sandbox, &containers));
     let stops = sandboxes.iter().map(|sandbox| stop(runtime, sandbox));
     join_all(stops).await.into_iter().collect::<Result<Vec<()>, Error>>()?;
     Ok(sandboxes.len())
+}
+
+/// Containers keep running if the process of their sandbox ends, or if containerd loses track of it.
+fn has_processes(sandbox: &SandboxStatus, containers: &[ContainerStatus]) -> bool {
+    sandbox.ready || containers.iter().any(|one| one.sandbox_id == sandbox.id && one.state == ContainerState::Running)
 }
 
 async fn stop(runtime: &Client, sandbox: &SandboxStatus) -> Result<(), Error> {
@@ -53,4 +59,26 @@ async fn stop(runtime: &Client, sandbox: &SandboxStatus) -> Result<(), Error> {
     let running = containers.iter().filter(|one| one.state == ContainerState::Running);
     try_join_all(running.map(|one| runtime.stop_container(&one.id, GRACE))).await?;
     runtime.stop_pod_sandbox(&sandbox.id).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use node_cri::fake::{FakeRuntime, Options};
+    use node_cri::{ContainerConfig, SandboxConfig};
+
+    #[tokio::test]
+    async fn a_sandbox_that_is_not_ready_is_stopped_if_one_of_its_containers_runs() {
+        let (runtime, pod) = (FakeRuntime::new(Options::default()), SandboxConfig::default());
+        let id = runtime.run_pod_sandbox(&pod).await.unwrap();
+        let container = runtime.create_container(&id, &ContainerConfig::default(), &pod).await.unwrap();
+        runtime.start_container(&container).await.unwrap();
+        let mut sandbox = runtime.pod_sandbox_status(&id).await.unwrap();
+        assert!(has_processes(&sandbox, &[]));
+
+        sandbox.ready = false;
+        assert!(has_processes(&sandbox, &runtime.list_containers(None).await.unwrap()));
+        runtime.crash(&container, 1);
+        assert!(!has_processes(&sandbox, &runtime.list_containers(None).await.unwrap()));
+    }
 }
