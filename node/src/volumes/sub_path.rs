@@ -19,6 +19,8 @@ use std::path::{Component, Path, PathBuf};
 const NEW_FOLDER_MODE: u32 = 0;
 /// The permission bits of a file's mode.
 const PERMISSIONS: u32 = 0o7777;
+/// The setgid bit, which a new folder inherits from its parent. Volumes with an `fsGroup` have it.
+const INHERITED_MODE: u32 = 0o2000;
 
 /// A `subPath` cannot be mounted.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +76,7 @@ fn make(root: &OwnedFd, parent: &Path, name: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let made = openat(&parent, name, flags, Mode::empty())?;
     // The container can have replaced it by another folder, whose mode must not change.
-    if fstat(&made)?.st_mode & PERMISSIONS != NEW_FOLDER_MODE {
+    if fstat(&made)?.st_mode & PERMISSIONS & !INHERITED_MODE != NEW_FOLDER_MODE {
         return Ok(());
     }
     fs::set_permissions(by_descriptor(&made), fs::Permissions::from_mode(fstat(root)?.st_mode & PERMISSIONS))
@@ -124,6 +126,15 @@ mod tests {
             assert!(open(&volume, path).is_err(), "{path}");
         }
         assert!(!Path::new("/etc/new").exists());
+    }
+
+    #[test]
+    fn new_folders_get_the_mode_of_a_volume_with_an_fs_group() {
+        let volume = tempfile::tempdir().unwrap();
+        fs::set_permissions(volume.path(), fs::Permissions::from_mode(0o2775)).unwrap();
+        open(volume.path(), "a/b").unwrap();
+        let mode = |path: &str| fs::metadata(volume.path().join(path)).unwrap().permissions().mode() & PERMISSIONS;
+        assert_eq!([mode("a"), mode("a/b")], [0o2775; 2]);
     }
 
     #[test]
