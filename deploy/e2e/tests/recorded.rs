@@ -11,7 +11,7 @@ mod history;
 
 use anyhow::{Context, Result, ensure};
 use case::Case;
-use e2e::transcript::Shell;
+use e2e::transcript::{self, Shell};
 use e2e::{Process, Server, binary};
 use history::History;
 use std::path::{Path, PathBuf};
@@ -61,6 +61,8 @@ async fn run_all(folder: &str, hollow_nodes: usize, controllers: &str) -> Result
         ],
         folder: root.clone(),
     };
+    // Fills kubectl's cache of discovery once, instead of in all cases at the same time.
+    transcript::execute("$KUBECTL api-resources", &shell)?;
     let history = Mutex::new(History::open(&audit_log)?);
     let files = std::fs::read_dir(root.join(folder))?;
     let cases = files.map(|file| Case::read(file?.path(), &shell, &history)).collect::<Result<Vec<_>>>()?;
