@@ -148,8 +148,10 @@ impl Record {
         let mut status = status.unwrap_or_else(|| Status { status: String::new(), ..Status::failure(code, "", "") });
         status.code = code;
         self.event.lock().status = Some(status);
-        let to_json = |body| objects::to_json(response.headers(), body, self.is_for_resource());
-        if wants_object && let Some(json) = whole.as_ref().and_then(to_json) {
+        if wants_object
+            && let Some(body) = &whole
+            && let Some(json) = objects::to_json(response.headers(), body, self.is_for_resource())
+        {
             self.response_json(json);
         }
         if is_long_running {
