@@ -76,6 +76,8 @@ pub struct Registry {
     pub(crate) table_turns: WatchTurns,
     /// The same for large objects, which wait for the slow lane during their turn.
     pub(crate) large_table_turns: WatchTurns,
+    /// Requests for logs and streams that decode a large object: one per user waits for the slow lane.
+    pub(crate) stream_turns: WatchTurns,
 }
 
 impl Registry {
@@ -102,6 +104,7 @@ impl Registry {
             memory: Memory::default(),
             table_turns: WatchTurns::default(),
             large_table_turns: WatchTurns::default(),
+            stream_turns: WatchTurns::default(),
             lane: Lane::default(),
         }
     }

@@ -91,6 +91,7 @@ impl Call<'_> {
         }
         // Requests that wait must not each keep another version of the object in memory.
         drop(stored);
+        let _users_turn = self.registry().stream_turns.take(&self.cx.user, std::time::Duration::MAX).await;
         let _turn = lane.unseated_turn().await;
         let stored = read().await.map_err(failed)?;
         lane.run(|| stored.decode().map(|object| pick(&object))).await.map_err(failed)
