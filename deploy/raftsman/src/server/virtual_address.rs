@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 const LEASE: &str = "raftsman-virtual-address";
 const CANDIDATE: TaskKind = TaskKind { name: "virtual address", on_error: OnError::ShutDown };
 /// Time for which the address outlives a killed process. No other server takes it before that.
-const LIFETIME: Duration = Duration::from_secs(3);
+const LIFETIME: Duration = Duration::from_secs(4);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between the announcements with which neighbors update their ARP caches. They are repeated because they can be lost.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

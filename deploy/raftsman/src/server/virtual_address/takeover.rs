@@ -20,9 +20,9 @@ const READ_INTERVAL: Duration = Duration::from_millis(250);
 const READ_MAX: Duration = Duration::from_secs(1);
 /// Age at which a Lease is late. The holder renews it every 2 s.
 const LATE: Duration = Duration::from_millis(2250);
-/// Connections that must all get no response, since single packets can be lost.
-const PROBES: usize = 3;
-const PROBE_MAX: Duration = Duration::from_millis(250);
+/// A port on which nothing listens. The kernel refuses connections to it even if the API's backlog is full.
+const CLOSED_PORT: u16 = 1;
+const PROBE_MAX: Duration = Duration::from_millis(200);
 
 /// The last change of the Lease, and when this server first read it.
 struct Renewal {
@@ -61,8 +61,9 @@ impl Renewal {
 
 /// True if no machine accepts or refuses connections. The machine of a killed server refuses them until the address expires.
 async fn is_absent(address: SocketAddr) -> bool {
-    for _ in 0..PROBES {
-        match timeout(PROBE_MAX, TcpStream::connect(address)).await {
+    // Single packets can be lost, and a firewall may drop those for the closed port.
+    for port in [address.port(), CLOSED_PORT, address.port(), CLOSED_PORT] {
+        match timeout(PROBE_MAX, TcpStream::connect((address.ip(), port))).await {
             Err(_) => {}
             Ok(Err(error)) if error.kind() == ErrorKind::HostUnreachable => {}
             Ok(_) => return false,
