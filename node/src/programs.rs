@@ -25,6 +25,8 @@ pub async fn run(program: &str, arguments: &[impl AsRef<OsStr>]) -> io::Result<S
 pub async fn run_with_input(program: &str, arguments: &[impl AsRef<OsStr>], input: &str) -> io::Result<String> {
     let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{program} is not installed"));
     let mut command = Command::new(find_program(program).ok_or_else(missing)?);
+    // `busctl` would report its exit status to systemd as if it were that of this service.
+    command.env_remove("NOTIFY_SOCKET");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut stdin = child.stdin.take().expect("the input is a pipe");
