@@ -39,7 +39,9 @@ fn scenario(server: &Cluster, worker: &mut Cluster) -> Result<()> {
     server.until("kubectl auth can-i get cm/kubelet-config -n kube-system --as a --as-group system:nodes", "yes\n")?;
     let token = server.shell(&format!("{program} token create --data-dir {data} | cut -d. -f1,2"))?;
     worker.shell(&format!("mkdir -m 700 {0} && cp {data}/pki/ca.crt {0}", worker.path("data/agent").display()))?;
-    let agent = format!("{AGENT} --discovery-token-ca-cert-hash sha256:{:064}", 0);
+    let key = format!("openssl x509 -pubkey -noout -in {data}/pki/ca.crt | openssl pkey -pubin -outform der");
+    let hash = server.shell(&format!("{key} | sha256sum | cut -d' ' -f1"))?;
+    let agent = format!("{AGENT} --discovery-token-ca-cert-hash sha256:{}", hash.trim());
     worker.run_without_kubelet_config(&format!("{agent} --token {token}"))?;
     check_dns_of_pod(server, "first")?;
 
