@@ -73,13 +73,13 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     );
     let server = Server::start_with(&arguments.server, &[format!("--hollow-nodes={nodes}")]).await?;
     let mut tasks = JoinSet::new();
-    let open = async |tasks: &mut JoinSet<()>| Connection::open(&server.target, GO_STREAM_WINDOW_BYTES, tasks).await;
-    let (mut admin, watcher) = (open(&mut tasks).await?, open(&mut tasks).await?);
+    // Requests share the connection of the watches, because the server closes an idle one.
+    let mut admin = Connection::open(&server.target, GO_STREAM_WINDOW_BYTES, &mut tasks).await?;
     let user = users::create(&server.target, &mut admin, 1).await?.pop().context("one user was created")?;
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments");
-    let node_watch = Watch::start(&watcher, "/api/v1/nodes", Some(is_ready), &mut tasks).await?;
-    let pod_watch = Watch::start(&watcher, "/api/v1/pods", None, &mut tasks).await?;
-    let deployments = Watch::start(&watcher, &path, Some(is_complete), &mut tasks).await?;
+    let node_watch = Watch::start(&admin, "/api/v1/nodes", Some(is_ready), &mut tasks).await?;
+    let pod_watch = Watch::start(&admin, "/api/v1/pods", None, &mut tasks).await?;
+    let deployments = Watch::start(&admin, &path, Some(is_complete), &mut tasks).await?;
     let meter = Meter { server: &server, user, memory_bytes_max: arguments.memory_mebibytes_max * MEBIBYTE };
 
     meter.measure("until all nodes are ready", None, node_watch.until(|seen| seen.ready == nodes)).await?;
