@@ -24,9 +24,6 @@ const BANNED: &[(&str, &str)] = &[
     (concat!("X", "XX"), "fix it, or write an issue"),
 ];
 
-/// The end of the only accepted reason for ignoring a test. Many kernels lack IPVS, and the script runs these tests in a virtual machine.
-const IPVS_TEST: &str = ": run deploy/test-ipvs\"]";
-
 /// Checks all files. The error contains every finding.
 pub(crate) fn check(root: &Path) -> Result<()> {
     let mut findings = Vec::new();
@@ -60,7 +57,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
         for (number, line) in text.lines().enumerate() {
             let place = format!("{}:{}", file.display(), number + 1);
             for (word, reason) in BANNED {
-                if line.contains(word) && !line.ends_with(IPVS_TEST) {
+                if line.contains(word) {
                     findings.push(format!("{place}: `{word}`: {reason}"));
                 }
             }

@@ -14,7 +14,6 @@ use std::time::Duration;
 const OTHER_MACHINE: [&str; 2] = ["192.0.2.9", "2001:db8::9"];
 
 #[test]
-#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
 fn ipvs_takes_only_the_packets_for_frontends() {
     let Some(lab) = Lab::new("ipvs-addresses") else { return };
     lab.block_on(crate::check_ipvs()).unwrap();
@@ -52,7 +51,6 @@ fn ipvs_takes_only_the_packets_for_frontends() {
 }
 
 #[test]
-#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
 fn ipvs_keeps_connections_to_removed_endpoints() {
     let Some(lab) = Lab::new("ipvs-draining") else { return };
     let mut node = Node::new(&lab, Mode::Ipvs);
@@ -73,7 +71,6 @@ fn ipvs_keeps_connections_to_removed_endpoints() {
 }
 
 #[test]
-#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
 fn ipvs_is_repaired_and_removed_without_other_virtual_servers() {
     let Some(lab) = Lab::new("ipvs-repair") else { return };
     let state = || {
@@ -115,7 +112,6 @@ fn ipvs_is_repaired_and_removed_without_other_virtual_servers() {
 }
 
 #[test]
-#[ignore = "needs a kernel with IPVS and SCTP: run deploy/test-ipvs"]
 fn ipvs_forwards_sctp_and_the_icmp_errors_of_clients() {
     let Some(lab) = Lab::new("ipvs-protocols") else { return };
     let ports = ["SCTP", "UDP"].map(|name| json!({"name": name, "protocol": name, "port": 80, "targetPort": 9000}));

@@ -147,6 +147,7 @@ impl Lab {
     }
 
     /// Opens a connection for a later [`request`]. Its host serves no other one until then.
+    #[cfg(feature = "ipvs-tests")]
     pub(super) fn connect(&self, from: &str, to: &str) -> TcpStream {
         self.try_connect(from, to, PATIENT).unwrap()
     }

@@ -10,7 +10,7 @@ fn isolated_pods_have_only_the_allowed_connections() {
 }
 
 #[test]
-#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
+#[cfg(feature = "ipvs-tests")]
 fn ipvs_does_not_bypass_policies() {
     isolate_pods("ipvs-policies", Mode::Ipvs);
 }

@@ -24,7 +24,7 @@ fn iptables_forwards_packets() {
 
 // proves: NW-03
 #[test]
-#[ignore = "needs a kernel with IPVS: run deploy/test-ipvs"]
+#[cfg(feature = "ipvs-tests")]
 fn ipvs_forwards_packets() {
     run("ipvs", Mode::Ipvs);
 }
@@ -157,6 +157,7 @@ pub(super) fn reached(lab: &Lab, from: &str, to: &str) -> String {
 pub(super) struct Node<'a> {
     lab: &'a Lab,
     informers: Informers,
+    #[cfg_attr(not(feature = "ipvs-tests"), expect(dead_code, reason = "only `restart` reads it"))]
     options: Options,
     pub(super) proxy: Proxy,
     version: u32,
@@ -228,6 +229,7 @@ impl<'a> Node<'a> {
     }
 
     /// Replaces the proxy by a new one, which finds the same objects.
+    #[cfg(feature = "ipvs-tests")]
     pub(super) fn restart(&mut self, mode: Mode) {
         let options = Options { mode, ..self.options.clone() };
         self.proxy = self.lab.block_on(Proxy::new(self.informers.clone(), options, &self.lab.supervisor));
