@@ -12,6 +12,7 @@
 //! for the next call.
 
 pub(crate) mod change;
+mod dropped;
 pub(crate) mod feed;
 pub(crate) mod objects;
 pub(crate) mod snapshots;

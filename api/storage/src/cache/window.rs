@@ -4,6 +4,7 @@
 //! cursor falls below the floor continues from the store's history.
 
 use super::change::ObjectChange;
+use super::dropped::Dropped;
 use super::topics::{Armed, TopicKey, Topics};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -52,6 +53,7 @@ pub(crate) enum TakeOutcome {
 pub(crate) struct Window {
     changes: VecDeque<Arc<ObjectChange>>,
     floor: i64,
+    dropped: Dropped,
     bytes: usize,
     topics: Topics,
     indexed_fields: &'static [&'static str],
@@ -63,6 +65,7 @@ impl Window {
         Self {
             changes: VecDeque::new(),
             floor: revision,
+            dropped: Dropped::new(revision),
             bytes: 0,
             topics: Topics::new(indexed_fields),
             indexed_fields,
@@ -96,16 +99,22 @@ impl Window {
             while let Some(oldest) = self.changes.pop_front_if(|oldest| oldest.revision() == revision) {
                 self.bytes -= oldest.bytes();
                 self.topics.drop_oldest(&oldest);
+                self.dropped.record(&oldest, self.indexed_fields);
             }
             self.floor = revision;
         }
     }
 
-    /// A cursor before the first change after `revision`. `None` if the window does not reach back so far.
+    /// A cursor before the first change after `revision`. `None` if the window may lack a change of the topic since then.
     pub(crate) fn subscribe(&mut self, key: &TopicKey, revision: i64) -> Option<Cursor> {
-        if revision < self.floor {
+        let floor = match key {
+            TopicKey::Field(_, value) => self.dropped.floor_of(value),
+            _ => self.floor,
+        };
+        if revision < floor {
             return None;
         }
+        let revision = revision.max(self.floor);
         let end = self.changes.back().map_or(self.floor, |last| last.revision()).max(self.floor);
         let at = self.topics.join(key, end);
         let topic = self.topics.topic(at);

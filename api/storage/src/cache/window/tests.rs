@@ -212,3 +212,24 @@ async fn a_watcher_takes_one_large_change_at_a_time() {
         assert_eq!(taken.iter().map(|change| change.revision()).collect::<Vec<_>>(), [wanted]);
     }
 }
+
+#[tokio::test]
+async fn a_node_resumes_from_before_the_window_unless_one_of_its_changes_was_dropped() {
+    let mut rig = Rig::new();
+    rig.push("a", "n1");
+    let moved = ObjectChange::put(stored("a", "n2", 12, 0), Some(stored("a", "n1", 11, 0)), false, Instant::now());
+    rig.window.push(moved, &mut Vec::new());
+    for revision in 13..30 {
+        rig.push_at("b", "busy", revision, 1 << 20);
+    }
+    let kept = rig.push("c", "n1");
+    assert!(rig.window.floor > 13);
+    let mut resume = |name: &str, revision: i64| {
+        let mut cursor = rig.window.subscribe(&node(name), revision)?;
+        rig.take(&mut cursor, Waker::noop())
+    };
+    assert_eq!((resume("n1", 11), resume("n1", 12)), (None, Some(vec![kept])));
+    assert_eq!((resume("n2", 11), resume("n2", 12)), (None, Some(vec![])));
+    assert_eq!((resume("quiet", 9), resume("quiet", 10)), (None, Some(vec![])), "the window began after 10");
+    assert_eq!(resume("busy", 13), None);
+}

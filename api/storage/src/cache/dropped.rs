@@ -1,0 +1,64 @@
+//! The last change that the window has dropped, per value of an indexed field.
+//!
+//! In a large cluster the window of pods covers only seconds, but most nodes have no change for much longer. Their watches can
+//! resume from the window although their revision has left it. From the store's history each would read the changes of all nodes.
+
+use super::change::ObjectChange;
+use std::collections::HashMap;
+
+/// Number of values that are remembered. When there are more, all are forgotten.
+const VALUES_MAX: usize = 16_384;
+
+pub(super) struct Dropped {
+    /// Revisions by value. All indexed fields share the entries, which can only make a revision too high.
+    last: HashMap<Box<str>, i64>,
+    /// `last` includes every dropped change after this revision.
+    complete_from: i64,
+}
+
+impl Dropped {
+    /// For a window that begins after `revision`.
+    pub(super) fn new(revision: i64) -> Self {
+        Self { last: HashMap::new(), complete_from: revision }
+    }
+
+    /// Records a dropped change. Changes must be recorded in order.
+    pub(super) fn record(&mut self, change: &ObjectChange, indexed_fields: &[&str]) {
+        for field in indexed_fields {
+            for object in change.previous().into_iter().chain([change.object()]) {
+                self.set(object.field(field).unwrap_or_default(), change.revision());
+            }
+        }
+    }
+
+    /// The revision after which the window has every change of the objects with this value.
+    pub(super) fn floor_of(&self, value: &str) -> i64 {
+        self.last.get(value).copied().unwrap_or(self.complete_from)
+    }
+
+    fn set(&mut self, value: &str, revision: i64) {
+        if let Some(last) = self.last.get_mut(value) {
+            *last = revision;
+        } else if self.last.len() < VALUES_MAX {
+            self.last.insert(value.into(), revision);
+        } else {
+            *self = Self::new(revision);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgotten_values_count_as_changed() {
+        let mut dropped = Dropped::new(10);
+        (0..VALUES_MAX).for_each(|number| dropped.set(&format!("n{number}"), 11));
+        dropped.set("n1", 12);
+        assert_eq!(["n0", "n1", "other"].map(|value| dropped.floor_of(value)), [11, 12, 10]);
+        dropped.set("one too many", 13);
+        assert!(dropped.last.is_empty());
+        assert_eq!(["n0", "one too many", "other"].map(|value| dropped.floor_of(value)), [13; 3]);
+    }
+}
