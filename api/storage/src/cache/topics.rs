@@ -196,6 +196,11 @@ impl Topics {
         self.slots.iter().flatten().map(|topic| topic.subscribers as usize).sum()
     }
 
+    /// Number of values of indexed fields that have a log.
+    pub(crate) fn watched_values(&self) -> usize {
+        self.fields.iter().map(HashMap::len).sum()
+    }
+
     /// Collects all wakers, before the logs are discarded.
     pub(crate) fn take_all_wakers(&mut self, wakers: &mut Vec<Waker>) {
         for topic in self.slots.iter_mut().flatten() {

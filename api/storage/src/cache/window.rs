@@ -13,7 +13,7 @@ use std::task::Waker;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Changes younger than this are kept unless [`WINDOW_BYTES_MAX`] is exceeded; the "fresh duration" of kube-apiserver's
+/// Changes younger than this are kept unless the memory limit is exceeded; the "fresh duration" of kube-apiserver's
 /// watch cache.
 const WINDOW_SECONDS_MIN: u64 = 75;
 /// This many changes are kept regardless of their age.
@@ -21,6 +21,11 @@ const WINDOW_CHANGES_MIN: usize = 100;
 /// Memory that the window of one resource may use. When it is exceeded, the oldest changes are dropped, and watchers that
 /// have not read them continue from the store's history.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
+/// Memory per watched value of an indexed field, such as a node, if the sum is above [`WINDOW_BYTES_MAX`]. Both the rate of
+/// changes and the number of watchers that can fall behind grow with the number of nodes.
+const WINDOW_BYTES_PER_VALUE: usize = 64 << 10;
+/// Limit of that sum.
+const LARGE_WINDOW_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of changes that one call of [`Window::take`] returns, so that a slow watcher does not hold the lock for
 /// long. A revision is never split, even if it has more changes.
 const TAKE_CHANGES_MAX: usize = 64;
@@ -90,9 +95,10 @@ impl Window {
 
     /// Drops changes that are too old or exceed the memory limit, whole revisions at a time.
     pub(crate) fn trim(&mut self, now: Instant) {
+        let bytes_max = bytes_max(self.topics.watched_values());
         while let Some(oldest) = self.changes.front() {
             let old = now.duration_since(oldest.at) > Duration::from_secs(WINDOW_SECONDS_MIN);
-            if !(self.bytes > WINDOW_BYTES_MAX || (old && self.changes.len() > WINDOW_CHANGES_MIN)) {
+            if !(self.bytes > bytes_max || (old && self.changes.len() > WINDOW_CHANGES_MIN)) {
                 break;
             }
             let revision = oldest.revision();
@@ -167,6 +173,10 @@ impl Window {
     pub(crate) fn take_all_wakers(&mut self, wakers: &mut Vec<Waker>) {
         self.topics.take_all_wakers(wakers);
     }
+}
+
+fn bytes_max(watched_values: usize) -> usize {
+    (watched_values * WINDOW_BYTES_PER_VALUE).clamp(WINDOW_BYTES_MAX, LARGE_WINDOW_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -233,3 +233,20 @@ async fn a_node_resumes_from_before_the_window_unless_one_of_its_changes_was_dro
     assert_eq!((resume("quiet", 9), resume("quiet", 10)), (None, Some(vec![])), "the window began after 10");
     assert_eq!(resume("busy", 13), None);
 }
+
+#[tokio::test]
+async fn the_window_grows_with_the_number_of_watched_nodes() {
+    assert_eq!([0, 256, 1024, 100_000].map(|nodes| bytes_max(nodes) >> 20), [16, 16, 64, 256]);
+    let mut rig = Rig::new();
+    let mut cursors: Vec<Cursor> =
+        (0..1024).map(|number| rig.window.subscribe(&node(&format!("n{number}")), 10).unwrap()).collect();
+    let first = rig.push("a", "n0");
+    for revision in 12..24 {
+        rig.push_at("b", "n1", revision, 1 << 20);
+    }
+    assert!(rig.window.bytes > WINDOW_BYTES_MAX);
+    assert_eq!(rig.take(&mut cursors[0], Waker::noop()), Some(vec![first]));
+    cursors.iter().for_each(|cursor| rig.window.unsubscribe(cursor));
+    rig.window.trim(Instant::now());
+    assert!(rig.window.bytes <= WINDOW_BYTES_MAX);
+}
