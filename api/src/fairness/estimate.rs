@@ -1,7 +1,7 @@
 //! Estimates the seats of a request from the number of objects that a list reads, or of watches that a write notifies.
 
 use super::flow::Flow;
-use super::watches::Watches;
+use super::watches::{NODE_NAME, Watches, selected_node};
 use crate::filters::request_info::{RequestInfo, Verb};
 use crate::registry::Registry;
 use api_machinery::flowcontrol::Work;
@@ -35,7 +35,11 @@ fn objects(info: &RequestInfo, registry: &Registry) -> u64 {
     }
     let snapshot = registry.snapshot();
     let kind = snapshot.kinds().stored(info.group(), info.resource());
-    let stored = kind.and_then(|kind| kind.store().ok()).and_then(|store| store.cached_objects()).unwrap_or_default();
+    let Some(store) = kind.and_then(|kind| kind.store().ok()) else { return 0 };
+    if let Some(pods) = indexed_node(info).and_then(|node| store.members(NODE_NAME, &node)) {
+        return pods.count() as u64;
+    }
+    let stored = store.cached_objects().unwrap_or_default();
     let query = info.query();
     let is_filtered = ["labelSelector", "fieldSelector"].iter().any(|name| !query.text(name).is_empty());
     match query.number("limit") {
@@ -44,5 +48,36 @@ fn objects(info: &RequestInfo, registry: &Registry) -> u64 {
             stored.min(limit.unsigned_abs())
         }
         _ => stored,
+    }
+}
+
+/// The node whose pods a list reads from the index of the cache. A list at an older revision may read all pods from the store.
+fn indexed_node(info: &RequestInfo) -> Option<String> {
+    let query = info.query();
+    let is_current = matches!(query.text("resourceVersion"), "" | "0") && query.text("continue").is_empty();
+    selected_node(info).filter(|_| is_current)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ::http::Method;
+
+    #[test]
+    fn only_a_list_of_the_current_pods_of_one_node_is_estimated_by_the_index() {
+        for (resource, query, expected) in [
+            ("pods", "fieldSelector=spec.nodeName%3Dn&limit=500", Some("n")),
+            ("pods", "fieldSelector=spec.nodeName%3Dn&resourceVersion=0", Some("n")),
+            ("pods", "fieldSelector=spec.nodeName%3Dn&resourceVersion=7&resourceVersionMatch=Exact", None),
+            ("pods", "fieldSelector=spec.nodeName%3Dn&continue=x", None),
+            ("pods", "fieldSelector=spec.nodeName!%3Dn", None),
+            ("pods", "fieldSelector=spec.nodeName%3D", None),
+            ("pods", "", None),
+            ("services", "fieldSelector=spec.nodeName%3Dn", None),
+        ] {
+            let path = format!("/api/v1/{resource}");
+            let info = RequestInfo::from_parts(&Method::GET, &path, query).expect("a good path");
+            assert_eq!(indexed_node(&info).as_deref(), expected, "{resource}?{query}");
+        }
     }
 }

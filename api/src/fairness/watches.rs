@@ -8,6 +8,9 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+/// The field by which the watch cache indexes pods.
+pub(super) const NODE_NAME: &str = "spec.nodeName";
+
 /// The watches of this server.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
@@ -31,7 +34,7 @@ impl Watches {
     /// Counts a watch; `None` for other requests, and for watches of the pods of one node: few of them get the event of a
     /// write, because the watch cache has an index for them.
     pub(super) fn register(self: &Arc<Self>, info: &RequestInfo) -> Option<Watching> {
-        if info.verb() != Verb::Watch || is_of_one_node(info) {
+        if info.verb() != Verb::Watch || selected_node(info).is_some() {
             return None;
         }
         let key = self.key(info, info.namespace(), info.authorized_name());
@@ -66,13 +69,13 @@ impl Drop for Watching {
     }
 }
 
-fn is_of_one_node(info: &RequestInfo) -> bool {
-    let selects_node = |text: &str| {
-        let selector = FieldSelector::parse(text).ok();
-        selector
-            .is_some_and(|selector| selector.requires_exact_match("spec.nodeName").is_some_and(|node| !node.is_empty()))
-    };
-    info.resource() == "pods" && info.query().get("fieldSelector").is_some_and(selects_node)
+/// The node whose pods a request selects.
+pub(super) fn selected_node(info: &RequestInfo) -> Option<String> {
+    if info.resource() != "pods" {
+        return None;
+    }
+    let selector = FieldSelector::parse(info.query().text("fieldSelector")).ok()?;
+    selector.requires_exact_match(NODE_NAME).filter(|node| !node.is_empty()).map(str::to_owned)
 }
 
 #[cfg(test)]

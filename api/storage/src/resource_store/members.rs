@@ -22,6 +22,11 @@ impl Members {
         self.version
     }
 
+    /// Number of objects.
+    pub fn count(&self) -> usize {
+        self.members.objects.len()
+    }
+
     /// The objects, ordered by namespace and name.
     pub fn objects(&self) -> impl Iterator<Item = &Arc<Stored>> {
         self.members.objects.values()
