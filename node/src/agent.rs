@@ -83,8 +83,27 @@ pub fn start(
     first_delay: Duration,
     supervisor: &Supervisor,
 ) -> BoxFuture<'_, Result<Agent, StartError>> {
+    let heartbeat = HeartbeatContext { client: client.clone(), supervisor: supervisor.clone() };
+    start_with(client, options, runtime, first_delay, supervisor, heartbeat)
+}
+
+/// The client and the supervisor of the task that reports the node's status and renews its Lease.
+pub(crate) struct HeartbeatContext {
+    pub(crate) client: Client,
+    pub(crate) supervisor: Supervisor,
+}
+
+/// As [`start`], for a heartbeat that runs on other threads than the rest of the agent.
+pub(crate) fn start_with(
+    client: Client,
+    options: Options,
+    runtime: Arc<dyn Runtime>,
+    first_delay: Duration,
+    supervisor: &Supervisor,
+    heartbeat: HeartbeatContext,
+) -> BoxFuture<'_, Result<Agent, StartError>> {
     // Boxed, because each crate that awaits an `async fn` compiles it again with all that it calls.
-    start_agent(client, options, runtime, first_delay, supervisor).boxed()
+    start_agent(client, options, runtime, first_delay, supervisor, heartbeat).boxed()
 }
 
 async fn start_agent(
@@ -93,6 +112,7 @@ async fn start_agent(
     runtime: Arc<dyn Runtime>,
     first_delay: Duration,
     supervisor: &Supervisor,
+    for_heartbeat: HeartbeatContext,
 ) -> Result<Agent, StartError> {
     let version = runtime.version().await?;
     let mut options = options;
@@ -123,7 +143,7 @@ async fn start_agent(
     let heartbeat = {
         let node = node.clone();
         let (client, options, runtime, recorder) =
-            (client.clone(), Arc::clone(&options), Arc::clone(&runtime), recorder.clone());
+            (for_heartbeat.client, Arc::clone(&options), Arc::clone(&runtime), recorder.clone());
         move || {
             Heartbeat::new(
                 &client,
@@ -138,7 +158,7 @@ async fn start_agent(
             .run(first_delay)
         }
     };
-    spawn(supervisor, HEARTBEAT, heartbeat);
+    spawn(&for_heartbeat.supervisor, HEARTBEAT, heartbeat);
     if let Some(real) = &options.real {
         let (folders, runtime) = (real.logs(), Arc::clone(&runtime));
         spawn(supervisor, LOGS, move || rotation::run(folders.clone(), Arc::clone(&runtime)));

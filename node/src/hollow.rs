@@ -1,6 +1,6 @@
 //! Runs simulated nodes: the ordinary agent with a fake container runtime that starts no processes.
 
-use crate::agent::{self, StartError};
+use crate::agent::{self, HeartbeatContext, StartError};
 use crate::options::{HollowOptions, Options, ServerOptions};
 use crate::tasks;
 use daemon::{OnError, Supervisor, TaskKind};
@@ -22,7 +22,8 @@ const FIRST_NODE_IP: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 1);
 const IPS_PER_NODE: u32 = 254;
 
 /// Starts `count` simulated nodes. `client_for` returns the API client for a node's name, `server_for` the settings of
-/// its server.
+/// its server. Their heartbeats are tasks of `heartbeats`, which should have its own threads: all nodes would lose their readiness
+/// if the renewals of their Leases waited behind the work for thousands of pods.
 ///
 /// # Errors
 /// The server of a node cannot start.
@@ -32,6 +33,7 @@ pub async fn start_hollow(
     count: usize,
     hollow: &HollowOptions,
     supervisor: &Supervisor,
+    heartbeats: &Supervisor,
 ) -> Result<(), StartError> {
     let mut runtimes = Vec::with_capacity(count);
     for number in 0..count {
@@ -57,7 +59,12 @@ pub async fn start_hollow(
         };
         let delay = SPREAD.mul_f64(f64::from(index) / f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
         let client = client_for(&options.node_name);
-        agent::start(client, options, Arc::new(runtime.clone()), delay, supervisor).await?;
+        let heartbeat = {
+            // Each request passes a task of its client, which runs in the runtime in which the client was created.
+            let _entered = heartbeats.runtime().map(tokio::runtime::Handle::enter);
+            HeartbeatContext { client: client_for(&options.node_name), supervisor: heartbeats.clone() }
+        };
+        agent::start_with(client, options, Arc::new(runtime.clone()), delay, supervisor, heartbeat).await?;
         runtimes.push(runtime);
     }
     let runtimes = Arc::new(runtimes);
@@ -71,4 +78,22 @@ pub async fn start_hollow(
         }
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::api::FakeApi;
+
+    #[test]
+    fn a_lease_is_renewed_while_the_other_tasks_of_the_node_get_no_thread() {
+        let [stalled, free] =
+            [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
+        let supervisor = Supervisor::new().on(stalled.handle().clone());
+        let heartbeats = supervisor.on(free.handle().clone());
+        let (api, options) = (FakeApi::new([]), HollowOptions::default());
+        stalled.block_on(start_hollow(|_| api.client(), |_, _| None, 1, &options, &supervisor, &heartbeats)).unwrap();
+        let renewal = api.until(|write| write.path.ends_with("/leases/hollow-0").then_some(()));
+        free.block_on(async { tokio::time::timeout(Duration::from_secs(60), renewal).await }).unwrap();
+    }
 }

@@ -7,6 +7,9 @@ use tokio::runtime::{Builder, Runtime};
 /// Threads of consensus: one applies entries while the other sends heartbeats. Its work is short, and log and state have
 /// threads of their own for the disk.
 const CONSENSUS_THREADS: usize = 2;
+/// Threads for the heartbeats of simulated nodes. 5,000 nodes renew 500 Leases per second, and on busy cores a thread gets only a
+/// part of one.
+const HEARTBEAT_THREADS: usize = 2;
 
 /// Both runtimes. `requests` stops first.
 pub(crate) struct Runtimes {
@@ -39,7 +42,9 @@ pub(crate) struct ClientThreads {
     pub(crate) informers: Runtime,
     /// Decisions, bindings and events of the scheduler. A long decision delays neither requests nor informers.
     pub(crate) scheduler: Runtime,
-    /// Controllers and nodes, and the handlers of the requests of all clients except elections: one thread per core.
+    /// Status reports and Leases of simulated nodes, with the handlers of these requests.
+    pub(crate) heartbeats: Runtime,
+    /// Controllers and nodes, and the handlers of the requests of all clients except elections and heartbeats: one thread per core.
     pub(crate) others: Runtime,
 }
 
@@ -50,6 +55,7 @@ impl ClientThreads {
             elections: thread("elections")?,
             informers: thread("informers")?,
             scheduler: thread("scheduler")?,
+            heartbeats: start(Builder::new_multi_thread().worker_threads(HEARTBEAT_THREADS).thread_name("heartbeats"))?,
             others: start(Builder::new_multi_thread().thread_name("clients"))?,
         })
     }

@@ -115,7 +115,7 @@ async fn run_clients(
 ) -> Result<()> {
     pod_range::assign(config, api).await;
     stages.start_clients(control::start(config, pki, root_ca, api, stages)).await?;
-    stages.start_clients(nodes::start(config, pki, api, &stages.clients)).await?;
+    stages.start_clients(nodes::start(config, pki, api, &stages.clients, &stages.heartbeats)).await?;
     tracing::info!(kubeconfig = %kubeconfig::path(&config.data_dir).display(), "ready");
     systemd::report_ready();
 

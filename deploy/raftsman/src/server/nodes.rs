@@ -35,7 +35,13 @@ pub(super) async fn check(mut config: Config) -> Config {
 }
 
 /// Starts the simulated nodes, and this machine's node if it is wanted and the machine can run containers.
-pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: &Supervisor) -> Result<()> {
+pub(super) async fn start(
+    config: &Config,
+    pki: &Pki,
+    api: &Handle,
+    supervisor: &Supervisor,
+    heartbeats: &Supervisor,
+) -> Result<()> {
     let client = |name: &str| client(api, name);
     let server = |name: &str, address| match pki.signer("ca") {
         Ok(_) => Some(hollow_server(pki, name, address)),
@@ -45,7 +51,7 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, supervisor: 
         }
     };
     let hollow = HollowOptions::default();
-    node::start_hollow(client, server, config.node.hollow_nodes, &hollow, supervisor).await?;
+    node::start_hollow(client, server, config.node.hollow_nodes, &hollow, supervisor, heartbeats).await?;
     let engine =
         match config.node.is_wanted.then(|| engine(config, Peers::All(machine(api, &config.node.name)))).transpose() {
             Ok(engine) => engine,

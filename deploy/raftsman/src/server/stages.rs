@@ -18,6 +18,7 @@ pub(super) struct Stages {
     pub(super) candidates: Supervisor,
     pub(super) informers: Supervisor,
     pub(super) scheduler: Supervisor,
+    pub(super) heartbeats: Supervisor,
     pub(super) api: Supervisor,
     pub(super) store: Supervisor,
 }
@@ -26,9 +27,10 @@ impl Stages {
     /// Supervisors of a server whose consensus and clients run on these runtimes.
     pub(super) fn new(consensus: &tokio::runtime::Handle, threads: &ClientThreads) -> Self {
         let [clients, store] = [threads.others.handle(), consensus].map(|one| Supervisor::new().on(one.clone()));
-        let [candidates, informers, scheduler] =
-            [&threads.elections, &threads.informers, &threads.scheduler].map(|one| clients.on(one.handle().clone()));
-        Self { candidates, informers, scheduler, clients, api: Supervisor::new(), store }
+        let [candidates, informers, scheduler, heartbeats] =
+            [&threads.elections, &threads.informers, &threads.scheduler, &threads.heartbeats]
+                .map(|one| clients.on(one.handle().clone()));
+        Self { candidates, informers, scheduler, heartbeats, clients, api: Supervisor::new(), store }
     }
 
     /// Runs code that starts clients. The tasks, timers and sockets that it creates belong to the runtime of the clients, also those
