@@ -2,6 +2,7 @@
 
 mod images;
 mod readiness;
+mod status;
 
 use super::*;
 use crate::pods::config::IMAGE_ANNOTATION;

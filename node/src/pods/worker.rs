@@ -9,6 +9,7 @@ mod resizing;
 mod starting;
 mod stopping;
 mod volumes;
+mod written;
 
 use super::backoff::Backoff;
 use super::observed::{Observed, uid};
@@ -95,6 +96,7 @@ pub struct Worker {
     backoff: Backoff,
     health: Health,
     context: status::Context,
+    written: written::Written,
     probes: Probes,
     volumes: storage::State,
     /// True if the pod has ended and its volumes are removed.
@@ -141,6 +143,7 @@ impl Worker {
             health: Health { rejection, ..Health::default() },
             probes,
             context,
+            written: written::Written::default(),
             volumes: storage::State::default(),
             has_removed_volumes: false,
             volume_error: None,
@@ -161,6 +164,7 @@ impl Worker {
             let woken = Arc::clone(&self.wake);
             let woken = woken.notified();
             let pod = self.next_pod();
+            let pod = self.written.apply(pod);
             // Boxed, so that a waiting worker does not keep the memory of a whole sync.
             let outcome = Box::pin(self.step(&pod)).await;
             if self.removed.is_cancelled() {
@@ -400,24 +404,29 @@ impl Worker {
         self.write_status(pod, &status).await
     }
 
-    async fn write_status(&self, pod: &Pod, status: &Value) -> Result<(), Failure> {
+    async fn write_status(&mut self, pod: &Pod, status: &Value) -> Result<(), Failure> {
         let patch = match is_static(pod) {
             true => self.shared.roster.set_status(uid(pod), status).and_then(|mirror| status::patch(&mirror, status)),
             false => status::patch(pod, status),
         };
         let Some(patch) = patch else { return Ok(()) };
-        self.patch_status(pod, patch).await
+        // The response for a static pod is its mirror pod.
+        if let Some(response) = self.patch_status(pod, patch).await?.filter(|_| !is_static(pod)) {
+            self.written.record(response);
+        }
+        Ok(())
     }
 
-    /// Fails at once when the pod is gone from the API server, so that a slow response does not delay the end of its containers.
-    async fn patch_status(&self, pod: &Pod, patch: Value) -> Result<(), Failure> {
+    /// Returns the patched pod. Fails at once when the pod is gone from the API server, so that a slow response does not delay the
+    /// end of its containers.
+    async fn patch_status(&self, pod: &Pod, patch: Value) -> Result<Option<Pod>, Failure> {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let (pods, patch) = (self.pods(pod), Patch::Strategic(patch));
         let parameters = PatchParams::default();
         let request = tokio::time::timeout(API_MAX, pods.patch_status(name, &parameters, &patch));
         match self.removed.run_until_cancelled(request).await.ok_or(Failure::Interrupted)?? {
-            Ok(_) => Ok(()),
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            Ok(patched) => Ok(Some(patched)),
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

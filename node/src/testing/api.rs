@@ -29,6 +29,7 @@ pub(crate) struct FakeApi {
     writes: watch::Sender<Vec<Write>>,
     hangs: Arc<AtomicBool>,
     hanging_path: Arc<OnceLock<&'static str>>,
+    response: Arc<OnceLock<(&'static str, Value)>>,
 }
 
 impl FakeApi {
@@ -40,6 +41,7 @@ impl FakeApi {
             writes: watch::Sender::new(Vec::new()),
             hangs: Arc::default(),
             hanging_path: Arc::default(),
+            response: Arc::default(),
         }
     }
 
@@ -51,6 +53,11 @@ impl FakeApi {
     /// Records the writes whose path ends with this text, but does not respond to them.
     pub(crate) fn hang_at(&self, path: &'static str) {
         self.hanging_path.set(path).expect("only one path");
+    }
+
+    /// Responds with this object to the writes whose path ends with this text.
+    pub(crate) fn respond_at(&self, path: &'static str, object: Value) {
+        self.response.set((path, object)).expect("only one path");
     }
 
     /// Sends a changed object to the watches of its resource.
@@ -110,7 +117,10 @@ impl FakeApi {
             if self.hanging_path.get().is_some_and(|path| parts.uri.path().ends_with(path)) {
                 std::future::pending::<()>().await;
             }
-            (StatusCode::OK, json!({"metadata": {"name": name, "uid": "u"}}))
+            match self.response.get() {
+                Some((path, object)) if parts.uri.path().ends_with(path) => (StatusCode::OK, object.clone()),
+                _ => (StatusCode::OK, json!({"metadata": {"name": name, "uid": "u"}})),
+            }
         };
         Ok(Response::builder().status(code).body(Body::from(response.to_string())).unwrap())
     }
