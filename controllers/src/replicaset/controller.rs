@@ -63,7 +63,10 @@ impl<K: Kind> Controller<K> {
 
     fn watch(self: &Arc<Self>) {
         let keys = self.queue.clone();
-        self.informer.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
+        self.informer.on_change(move |delta| {
+            let set = delta.object().as_ref();
+            keys.add_after(Key::of(set), plan::batch_delay(set.reported_pods()));
+        });
         let controller = Arc::clone(self);
         self.context.informers.pods.on_change(move |delta| controller.pod_changed(delta));
     }
@@ -92,7 +95,9 @@ impl<K: Kind> Controller<K> {
             }
             return;
         };
-        self.queue.add(key(owner));
+        let key = key(owner);
+        let pods = self.informer.index().get(&key).map_or(0, |set| set.reported_pods());
+        self.queue.add_after(key, plan::batch_delay(pods));
     }
 
     fn orphan_changed(&self, pod: &Pod) {

@@ -23,6 +23,9 @@ pub(super) trait Kind: Cached + Serialize + Resource<DynamicType = (), Scope = N
     /// The object as a ReplicaSet, on which decisions are made.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
+    /// Number of pods in the status.
+    fn reported_pods(&self) -> i32;
+
     fn with_status(&self, status: ReplicaSetStatus) -> Self;
 }
 
@@ -36,6 +39,10 @@ impl Kind for ReplicaSet {
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
+    }
+
+    fn reported_pods(&self) -> i32 {
+        self.status.as_ref().map_or(0, |status| status.replicas)
     }
 
     fn with_status(&self, status: ReplicaSetStatus) -> Self {
@@ -71,6 +78,10 @@ impl Kind for ReplicationController {
                 terminating_replicas: None,
             }),
         })
+    }
+
+    fn reported_pods(&self) -> i32 {
+        self.status.as_ref().map_or(0, |status| status.replicas)
     }
 
     fn with_status(&self, status: ReplicaSetStatus) -> Self {

@@ -9,6 +9,13 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStat
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Sets with at most this many pods are reconciled at once after each change.
+const UNBATCHED_PODS_MAX: u32 = 200;
+/// Delay of a reconciliation for each further pod, and its limit.
+const BATCH_DELAY_PER_POD: Duration = Duration::from_micros(50);
+const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Action that brings the number of pods to the requested one.
 #[derive(Clone, Debug)]
@@ -61,6 +68,13 @@ pub fn status(
         observed_generation: set.metadata.generation,
         conditions: conditions(set, failure, now),
     }
+}
+
+/// Time for which the changes of a set with this many pods are collected. A reconciliation reads all its pods, and during a
+/// rollout one of them changes all the time: without a delay, each large set would occupy a core.
+pub fn batch_delay(pods: i32) -> Duration {
+    let further = u32::try_from(pods).unwrap_or(0).saturating_sub(UNBATCHED_PODS_MAX);
+    (BATCH_DELAY_PER_POD * further).min(BATCH_DELAY_MAX)
 }
 
 /// Requested number of replicas (default: 1).

@@ -133,3 +133,22 @@ async fn a_replication_controller_keeps_its_number_of_pods() {
     assert_eq!(pods.iter().map(|pod| &pod["metadata"]["ownerReferences"][0]).collect::<Vec<_>>(), [&owner, &owner]);
     assert_eq!(server.get(PATH).unwrap()["status"], json!({"observedGeneration": 1, "replicas": 0}));
 }
+
+#[tokio::test(start_paused = true)]
+async fn changes_of_a_large_set_and_of_its_pods_are_collected() {
+    for (pods, milliseconds) in [(-1, 0), (200, 0), (5200, 250), (i32::MAX, 1000)] {
+        let context = testing::context(&Server::default().client());
+        let controller = Controller::<ReplicaSet>::new(&context);
+        let mut object = set("s", 1);
+        object["status"] = json!({ "replicas": pods });
+        let began = tokio::time::Instant::now();
+        context.informers.replica_sets.apply(serde_json::from_value(object).unwrap());
+        controller.queue.done(&controller.queue.next().await);
+        assert_eq!(began.elapsed().as_millis(), milliseconds, "{pods} pods");
+        for name in ["one", "two"] {
+            show(&context.informers.pods, pod(name, Some("s"), 1));
+        }
+        assert_eq!(controller.queue.next().await, key());
+        assert_eq!(began.elapsed().as_millis(), 2 * milliseconds, "{pods} pods");
+    }
+}
