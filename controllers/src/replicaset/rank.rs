@@ -4,7 +4,7 @@
 use crate::objects::{created, node_name, phase, ready_condition};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -19,16 +19,17 @@ pub fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now: Times
         *per_node.entry(node_name(pod)).or_default() += 1;
     }
     let pods_on_node = |pod: &Pod| per_node.get(node_name(pod)).copied().unwrap_or(0);
-    pods.sort_by(|left, right| {
-        assigned(left)
-            .cmp(&assigned(right))
-            .then_with(|| phase_rank(left).cmp(&phase_rank(right)))
-            .then_with(|| ready_condition(left).is_some().cmp(&ready_condition(right).is_some()))
-            .then_with(|| deletion_cost(left).cmp(&deletion_cost(right)))
-            .then_with(|| Reverse(pods_on_node(left)).cmp(&Reverse(pods_on_node(right))))
-            .then_with(|| by_age(ready_since(left), ready_since(right), now))
-            .then_with(|| Reverse(restarts(left)).cmp(&Reverse(restarts(right))))
-            .then_with(|| by_age(Some(created(&left.metadata)), Some(created(&right.metadata)), now))
+    pods.sort_by_cached_key(|pod| {
+        (
+            assigned(pod),
+            phase_rank(pod),
+            ready_condition(pod).is_some(),
+            deletion_cost(pod),
+            Reverse(pods_on_node(pod)),
+            age_rank(ready_since(pod), now),
+            Reverse(restarts(pod)),
+            age_rank(Some(created(&pod.metadata)), now),
+        )
     });
 }
 
@@ -54,11 +55,8 @@ pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Puts younger pods first. Ages are compared by order of magnitude, so that a few seconds make no difference.
-fn by_age(left: Option<Timestamp>, right: Option<Timestamp>, now: Timestamp) -> Ordering {
-    let magnitude = |time: Option<Timestamp>| {
-        time.map_or(0, |time| (now.as_second() - time.as_second()).max(0).checked_ilog2().map_or(0, |log| log + 1))
-    };
-    magnitude(left).cmp(&magnitude(right))
+fn age_rank(since: Option<Timestamp>, now: Timestamp) -> u32 {
+    since.map_or(0, |time| (now.as_second() - time.as_second()).max(0).checked_ilog2().map_or(0, |log| log + 1))
 }
 
 pub(crate) fn restarts(pod: &Pod) -> i32 {
