@@ -32,6 +32,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 const ROLLED: &str = "rolled";
 /// Counts the watches that the server has ended with an error, also those of its own controllers and nodes.
 const TERMINATED_WATCHES: &str = "apiserver_terminated_watchers_total{";
+/// Counts the watches that were too late for the cache, which is the first sign of an overload.
+const HISTORY_WATCHES: &str = "apiserver_watch_cache_history_watches_total{";
 
 /// Flags of `load scale`.
 #[derive(Args)]
@@ -118,7 +120,8 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
 
     let unready = node_watch.seen().setbacks;
     let own = [&node_watch, &pod_watch, &deployments].iter().filter(|watch| watch.seen().is_cut).count();
-    let terminated = terminated_watches(&mut admin).await?;
+    let terminated = sum_of_counter(&mut admin, TERMINATED_WATCHES).await?;
+    println!("watches that read the store's history: {}", sum_of_counter(&mut admin, HISTORY_WATCHES).await?);
     println!(
         "nodes that lost their readiness: {unready}; cut watches: {own} of this program, {terminated} counted by the server; {} \
          events of pods; at most {} MiB resident",
@@ -202,12 +205,13 @@ async fn stable_pod(admin: &mut Connection) -> Result<String> {
     Ok(format!("{pods}/{name}"))
 }
 
-async fn terminated_watches(admin: &mut Connection) -> Result<u64> {
+/// Adds up the values of the server's metrics whose lines begin with `prefix`.
+async fn sum_of_counter(admin: &mut Connection, prefix: &str) -> Result<u64> {
     let (status, metrics) = admin.fetch(Method::GET, "/metrics", Bytes::new()).await?;
-    let lines = std::str::from_utf8(&metrics)?.lines().filter(|line| line.starts_with(TERMINATED_WATCHES));
+    let lines = std::str::from_utf8(&metrics)?.lines().filter(|line| line.starts_with(prefix));
     let counts: Option<Vec<u64>> = lines.map(|line| line.rsplit_once(' ')?.1.parse().ok()).collect();
     let counts = counts.filter(|counts| !counts.is_empty());
-    Ok(counts.with_context(|| format!("/metrics ({status}) has no number of terminated watches"))?.iter().sum())
+    Ok(counts.with_context(|| format!("/metrics ({status}) has no line that begins with {prefix}"))?.iter().sum())
 }
 
 #[cfg(test)]
