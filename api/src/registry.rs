@@ -14,7 +14,7 @@ mod evict;
 pub mod form;
 mod info;
 pub mod kind;
-mod lane;
+pub(crate) mod lane;
 pub(crate) mod memory;
 pub mod metadata;
 pub mod options;

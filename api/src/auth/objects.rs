@@ -5,6 +5,7 @@ use crate::auth::tokens::legacy::{INVALID_SINCE, LAST_USED};
 use crate::auth::tokens::{Bound, LEEWAY_SECONDS, Objects, Presence, TOKEN_BYTES_MAX};
 use crate::registry::Kinds;
 use crate::registry::kind::SharedStrategy;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_storage::{Change, EncodingKey, Preconditions, ReadRevision, ResourceStore, StorageError, Stored};
@@ -22,8 +23,6 @@ use tokio::sync::Semaphore;
 
 /// Number of deleted objects, and of attempts to record a use, that are remembered. Above this the set is cleared.
 const REMEMBERED_MAX: usize = 16 * 1024;
-/// Longer objects must not be decoded for each request.
-const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 /// A longer `deletionTimestamp` is invalid.
 const TIMESTAMP_BYTES_MAX: usize = 64;
 /// Concurrent reads of the store. Authentication happens before the limits of requests in flight, so it needs its own limit.

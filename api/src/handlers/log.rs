@@ -3,6 +3,7 @@
 use super::Call;
 use super::kubelets::{AskError, Endpoint, Kubelets, RESPONSE_TIMEOUT, error_text};
 use crate::http::{Body, respond};
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::header::{CONTENT_TYPE, HeaderValue};
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -17,8 +18,6 @@ use serde_json::Value;
 use std::fmt::Write;
 
 const KIND: GroupKind<'static> = GroupKind { group: "", kind: "PodLogOptions" };
-/// Longer objects are decoded in the slow lane, because these requests take no seats.
-const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 
 impl Call<'_> {
     pub(super) async fn log(&self) -> Result<Response<Body>, Status> {

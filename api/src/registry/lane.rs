@@ -9,6 +9,8 @@ use serde_json::Value;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
+/// Longer stored objects take too long to decode for each request on the threads of the runtime. Callers use the lane or a cache.
+pub(crate) const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 /// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
 const CORES_PER_COMPUTATION: usize = 2;
 
