@@ -20,6 +20,12 @@ use std::sync::Arc;
 
 /// Longer user agents are cut (kube-apiserver's value).
 const USER_AGENT_BYTES_MAX: usize = 1024;
+/// Longer names and other identifiers from a body are cut. They are recorded before their validation.
+const NAME_BYTES_MAX: usize = 1024;
+/// A longer message of a status is cut. Its causes are left out as far as they exceed this length together.
+const MESSAGE_BYTES_MAX: usize = 16 * 1024;
+/// Longer annotations are cut. They can quote the object, or be the patch of a webhook.
+pub(super) const ANNOTATION_BYTES_MAX: usize = 64 * 1024;
 /// Addresses from headers of one request; more are left out. kube-apiserver has no limit.
 const SOURCES_MAX: usize = 32;
 
@@ -121,11 +127,7 @@ impl Event {
         });
         let text = |name| request.headers.get(name).map_or(&[][..], |value: &header::HeaderValue| value.as_bytes());
         let mut user_agent = String::from_utf8_lossy(text(header::USER_AGENT)).into_owned();
-        if user_agent.len() > USER_AGENT_BYTES_MAX {
-            user_agent.truncate(user_agent.floor_char_boundary(USER_AGENT_BYTES_MAX));
-            user_agent.push_str("...TRUNCATED");
-            user_agent.shrink_to_fit();
-        }
+        cut(&mut user_agent, USER_AGENT_BYTES_MAX);
         Self {
             level,
             id: String::from_utf8_lossy(request.id.as_bytes()).into_owned(),
@@ -155,12 +157,27 @@ impl Event {
         let fill = |field: &mut String, value: &str| {
             if field.is_empty() {
                 value.clone_into(field);
+                cut(field, NAME_BYTES_MAX);
             }
         };
         fill(&mut target.namespace, meta::namespace(object));
         fill(&mut target.name, meta::name(object));
         fill(&mut target.uid, meta::uid(object));
         fill(&mut target.resource_version, meta::resource_version(object));
+    }
+
+    /// Sets the status of the response, which can quote the request several times.
+    pub(super) fn set_status(&mut self, mut status: Status) {
+        cut(&mut status.message, MESSAGE_BYTES_MAX);
+        if let Some(details) = &mut status.details {
+            cut(&mut details.name, NAME_BYTES_MAX);
+            let mut bytes = 0;
+            details.causes.retain(|cause| {
+                bytes += cause.message.len() + cause.field.len();
+                bytes <= MESSAGE_BYTES_MAX
+            });
+        }
+        self.status = Some(status);
     }
 
     pub(super) fn has_target(&self) -> bool {
@@ -255,6 +272,15 @@ impl Event {
 
     fn time(&self, stage: Stage, now: Timestamp) -> Timestamp {
         if stage == Stage::RequestReceived { self.received } else { now }
+    }
+}
+
+/// Shortens a text that is too long, and marks it as kube-apiserver marks a user agent.
+pub(super) fn cut(text: &mut String, bytes_max: usize) {
+    if text.len() > bytes_max {
+        text.truncate(text.floor_char_boundary(bytes_max));
+        text.push_str("...TRUNCATED");
+        text.shrink_to_fit();
     }
 }
 

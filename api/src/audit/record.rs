@@ -1,6 +1,6 @@
 //! The record of one request, from its arrival to the end of its response.
 
-use super::event::{Event, Stage};
+use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, cut};
 use super::objects::{self, Collected};
 use super::policy::{Level, Settings};
 use super::{Audit, Format, Mode};
@@ -68,7 +68,9 @@ impl Record {
 
     /// Adds an annotation, unless it has a value already.
     pub(crate) fn annotate(&self, key: impl Into<std::borrow::Cow<'static, str>>, value: impl Into<String>) {
-        self.event.lock().annotations.entry(key.into()).or_insert_with(|| value.into());
+        let mut value: String = value.into();
+        cut(&mut value, ANNOTATION_BYTES_MAX);
+        self.event.lock().annotations.entry(key.into()).or_insert(value);
     }
 
     /// True if the event may reveal the content of the request.
@@ -147,7 +149,7 @@ impl Record {
         let wants_object = self.settings.level == Level::RequestResponse && (!is_long_running || status.is_some());
         let mut status = status.unwrap_or_else(|| Status { status: String::new(), ..Status::failure(code, "", "") });
         status.code = code;
-        self.event.lock().status = Some(status);
+        self.event.lock().set_status(status);
         if wants_object
             && let Some(body) = &whole
             && let Some(json) = objects::to_json(response.headers(), body, self.is_for_resource())

@@ -5,6 +5,9 @@ use super::*;
 use crate::config::{AuditConfig, Config, KubeletClient};
 use crate::http::{Body, TlsMaterial, respond};
 use ::http::{Method, Request, Response, StatusCode};
+use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::gvk::GroupKind;
+use api_machinery::status::Status;
 use api_storage::{ContinueKey, Storage};
 use bytes::Bytes;
 use daemon::Supervisor;
@@ -165,6 +168,24 @@ async fn unread_lists_leave_memory_for_the_objects_of_writes() {
     let fixture = Fixture::new(Mode::Blocking);
     let _lists = futures::future::join_all((0..8).map(|_| unfinished(&fixture, OBJECT_BYTES_MAX))).await;
     assert!(fixture.audit.budget.hold(Bytes::from_static(b"{}")).is_some());
+}
+
+#[tokio::test]
+async fn long_texts_of_a_body_are_cut_outside_of_the_objects_of_an_event() {
+    let (fixture, long) = (Fixture::new(Mode::Blocking), "x".repeat(200_000));
+    let record = fixture.record();
+    record.request_object(&json!({"metadata": {"name": long, "uid": long, "resourceVersion": long}}), || json!({}));
+    record.annotate("quoted", long.clone());
+    let errors: ErrorList =
+        ["short", long.as_str()].into_iter().map(|value| Error::invalid(&Path::root("a"), value, "wrong")).collect();
+    let status = Status::invalid(GroupKind { group: "", kind: "ConfigMap" }, &long, &errors);
+    drop(record.respond(false, respond::status(&status)).await);
+
+    let mut event = fixture.events().await.remove(0);
+    assert_eq!(event["responseObject"].take()["details"]["name"], long);
+    assert!(event.to_string().len() < long.len() / 2);
+    assert_eq!(event["objectRef"]["name"], format!("{}...TRUNCATED", &long[..1024]));
+    assert_eq!(event["responseStatus"]["details"]["causes"][0]["field"], "a");
 }
 
 /// A server that writes an audit log.
