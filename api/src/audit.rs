@@ -8,6 +8,7 @@
 mod event;
 mod file;
 mod log;
+mod managed_fields;
 mod objects;
 pub mod policy;
 mod record;

@@ -132,28 +132,3 @@ pub(super) fn status(headers: &HeaderMap, body: &Bytes) -> Option<Status> {
 fn head(body: &[u8]) -> &[u8] {
     &body[..body.len().min(HEAD_BYTES)]
 }
-
-/// Removes the owners of fields from an object, the items of a list, or the rows of a table.
-pub(super) fn without_managed_fields(json: Bytes) -> Bytes {
-    if memchr::memmem::find(&json, b"\"managedFields\"").is_none() {
-        return json;
-    }
-    let Ok(mut value) = codec::decode_json(&json) else { return json };
-    remove_managed_fields(&mut value);
-    for (list, object) in [("items", None), ("rows", Some("object"))] {
-        for item in value.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            let item = match object {
-                Some(name) => item.get_mut(name),
-                None => Some(item),
-            };
-            item.into_iter().for_each(remove_managed_fields);
-        }
-    }
-    codec::encode(&value)
-}
-
-fn remove_managed_fields(object: &mut Value) {
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.remove("managedFields");
-    }
-}

@@ -3,7 +3,7 @@
 use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, cut};
 use super::objects::{self, Collected};
 use super::policy::{Level, Settings};
-use super::{Audit, Format, Mode};
+use super::{Audit, Format, Mode, managed_fields};
 use crate::auth::UserInfo;
 use crate::filters::contain::Panicked;
 use crate::http::{Body, respond};
@@ -120,7 +120,7 @@ impl Record {
     }
 
     fn cleaned(&self, json: Bytes) -> Bytes {
-        if self.settings.omits_managed_fields { objects::without_managed_fields(json) } else { json }
+        if self.settings.omits_managed_fields { managed_fields::without(json) } else { json }
     }
 
     /// Makes [`Self::respond`] do nothing, because the task of a write calls [`Self::complete`]. The task has the result of the
