@@ -8,10 +8,16 @@ use std::collections::BTreeMap;
 
 /// A discovery document with more resources is invalid. Adapters of custom metrics have one per metric and kind.
 const RESOURCES_MAX: usize = 50_000;
+/// Memory of a decoded document, which is enough for that many resources. A document that needs more is invalid.
+const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+fn decode(document: &[u8]) -> Option<Value> {
+    codec::decode_within(document, DECODED_BYTES_MAX).ok().map(|decoded| decoded.value)
+}
 
 /// Converts an APIResourceList to the resources of aggregated discovery; `None` if it is invalid.
 pub(super) fn resources(document: &[u8]) -> Option<Vec<Value>> {
-    let list = codec::decode_json(document).ok()?;
+    let list = decode(document)?;
     let listed = Some(items_at(&list, &["resources"])).filter(|listed| listed.len() <= RESOURCES_MAX)?;
     let mut resources: BTreeMap<&str, Value> = BTreeMap::new();
     for one in listed {
@@ -42,7 +48,7 @@ pub(super) fn resources(document: &[u8]) -> Option<Vec<Value>> {
 /// An OpenAPI v3 document without the paths of other group versions. `None` if it refers to a missing schema, for which kubectl
 /// would reject the whole v2 document.
 pub(super) fn openapi(document: &[u8], own_path: &str) -> Option<Vec<u8>> {
-    let (mut document, prefix) = (codec::decode_json(document).ok()?, format!("/{own_path}/"));
+    let (mut document, prefix) = (decode(document)?, format!("/{own_path}/"));
     document.get_mut("paths")?.as_object_mut()?.retain(|path, _| path.starts_with(&prefix));
     let mut unchecked = vec![&document];
     while let Some(value) = unchecked.pop() {
@@ -73,5 +79,14 @@ mod tests {
         let kept = openapi(br#"{"paths": {"/api/v1/pods": {}, "/apis/g/v1/a": {}}}"#, "apis/g/v1");
         assert_eq!(kept.unwrap(), br#"{"paths":{"/apis/g/v1/a":{}}}"#);
         assert_eq!(openapi(br##"{"paths": {}, "x": [{"$ref": "#/components/schemas/A"}]}"##, "apis/g/v1"), None);
+    }
+
+    #[test]
+    fn a_document_that_needs_too_much_memory_is_invalid() {
+        for (maps, is_valid) in [(1, true), (DECODED_BYTES_MAX / 512, false)] {
+            let document = format!(r#"{{"resources":[],"paths":{{}},"x":[{}0]}}"#, r#"{"a":0},"#.repeat(maps));
+            assert_eq!(resources(document.as_bytes()).is_some(), is_valid);
+            assert_eq!(openapi(document.as_bytes(), "apis/a/v1").is_some(), is_valid);
+        }
     }
 }
