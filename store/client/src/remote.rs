@@ -3,6 +3,7 @@
 //! Connections are restored automatically. If a watch breaks, it ends, and the caller must open a new one after the
 //! last revision it received. Requests are never retried, because only the caller knows if a write may be repeated.
 
+mod tls;
 mod watch;
 
 use crate::Store;
@@ -11,7 +12,7 @@ use crate::watch::WatchHandle;
 use async_trait::async_trait;
 use std::time::Duration;
 use store_types::etcdserverpb as pb;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code as Grpc, Status};
 
 #[allow(clippy::all, unreachable_pub)]
@@ -73,7 +74,7 @@ pub enum RemoteError {
     NoEndpoint,
     /// A URL is invalid, or the TLS certificates and keys are.
     #[error("invalid store endpoint {0:?}")]
-    Endpoint(String, #[source] tonic::transport::Error),
+    Endpoint(String, #[source] Box<dyn std::error::Error + Send + Sync>),
     /// An `https://` URL without TLS settings.
     #[error("store endpoint {0:?} requires TLS certificates")]
     TlsMissing(String),
@@ -112,9 +113,8 @@ impl RemoteStore {
 }
 
 fn endpoint(url: &str, options: &RemoteOptions) -> std::result::Result<Endpoint, RemoteError> {
-    let invalid = |error| RemoteError::Endpoint(url.to_owned(), error);
     let endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(invalid)?
+        .map_err(|error| RemoteError::Endpoint(url.to_owned(), error.into()))?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
@@ -125,11 +125,7 @@ fn endpoint(url: &str, options: &RemoteOptions) -> std::result::Result<Endpoint,
         return Ok(endpoint);
     }
     let tls = options.tls.as_ref().ok_or_else(|| RemoteError::TlsMissing(url.to_owned()))?;
-    let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.trusted_ca_pem));
-    if let Some((certificate, key)) = &tls.identity_pem {
-        config = config.identity(Identity::from_pem(certificate, key));
-    }
-    endpoint.tls_config(config).map_err(invalid)
+    tls.secure(endpoint).map_err(|error| RemoteError::Endpoint(url.to_owned(), error))
 }
 
 #[async_trait]

@@ -77,7 +77,7 @@ impl GrpcTransport {
                 .initial_connection_window_size(WINDOW_BYTES)
                 .initial_stream_window_size(WINDOW_BYTES);
             if let Some(tls) = &tls {
-                endpoint = endpoint.tls_config(tls.clone()).map_err(unreachable)?;
+                endpoint = tls.secure(endpoint).map_err(|error| CallError::Unreachable(describe(&*error)))?;
             }
             endpoints.push(endpoint);
         }

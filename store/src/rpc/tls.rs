@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use store_client::RemoteTls;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
@@ -22,7 +23,6 @@ use tokio_rustls::rustls::{
     self, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::server::TlsStream;
-use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use crate::config::Tls;
 use crate::error::StartError;
@@ -85,10 +85,9 @@ impl ServerTls {
 }
 
 /// For a connection to another member.
-pub(crate) fn client_config(files: &Tls) -> Result<ClientTlsConfig, StartError> {
+pub(crate) fn client_config(files: &Tls) -> Result<RemoteTls, StartError> {
     let Material { certificate, key, authority } = Material::read(files)?;
-    let identity = Identity::from_pem(certificate, key);
-    Ok(ClientTlsConfig::new().identity(identity).ca_certificate(Certificate::from_pem(authority)))
+    Ok(RemoteTls { trusted_ca_pem: authority, identity_pem: Some((certificate, key)) })
 }
 
 impl Material {
@@ -205,8 +204,8 @@ mod tests {
         assert!(ServerTls::new(&tls).is_ok());
     }
 
-    #[tokio::test]
-    async fn a_client_needs_a_certificate_whose_issuer_is_among_its_first_intermediates() {
+    /// A root, an intermediate CA and a leaf, and the key of all of them.
+    fn chain() -> ([rcgen::Certificate; 3], KeyPair) {
         let key = KeyPair::generate().unwrap();
         let [root, issuer] = ["root", "issuer"].map(|name| {
             let mut params = CertificateParams::default();
@@ -214,9 +213,15 @@ mod tests {
             params.distinguished_name.push(DnType::CommonName, name);
             params
         });
-        let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap();
-        let [root, issuer, leaf] = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
+        let leaf = CertificateParams::new(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+        let certificates = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
             .map(|(own, signer)| own.signed_by(&key, &Issuer::from_params(signer, &key)).unwrap());
+        (certificates, key)
+    }
+
+    #[tokio::test]
+    async fn a_client_needs_a_certificate_whose_issuer_is_among_its_first_intermediates() {
+        let ([root, issuer, leaf], key) = chain();
         let material = Material {
             certificate: [leaf.pem(), issuer.pem()].concat().into(),
             key: key.serialize_pem().into(),
@@ -242,6 +247,28 @@ mod tests {
             let connecting = TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), near);
             let (_connected, accepted) = tokio::join!(connecting, acceptor.accept(far));
             assert_eq!(accepted.is_ok(), want, "{:?}", accepted.as_ref().err());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_needs_a_certificate_whose_issuer_is_among_its_first_intermediates() {
+        let ([root, issuer, leaf], key) = chain();
+        let files = Tls { cert_file: "cert".into(), key_file: "key".into(), trusted_ca_file: "ca".into() };
+        let identity = ([leaf.pem(), issuer.pem()].concat().into_bytes(), key.serialize_pem().into_bytes());
+        let client = RemoteTls { trusted_ca_pem: root.pem().into(), identity_pem: Some(identity) };
+        for before in [INTERMEDIATES_MAX - 1, INTERMEDIATES_MAX] {
+            let material = Material {
+                certificate: [leaf.pem(), root.pem().repeat(before), issuer.pem()].concat().into(),
+                key: key.serialize_pem().into(),
+                authority: root.pem().into(),
+            };
+            let acceptor = TlsAcceptor::from(material.server_config(&files).unwrap());
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("https://{}", listener.local_addr().unwrap());
+            let endpoint = client.secure(tonic::transport::Endpoint::from_shared(url).unwrap()).unwrap();
+            let accepting = async move { acceptor.accept(listener.accept().await.unwrap().0).await.map(drop) };
+            let (_connected, accepted) = tokio::join!(endpoint.connect(), accepting);
+            assert_eq!(accepted.is_ok(), before < INTERMEDIATES_MAX, "{accepted:?}");
         }
     }
 }
