@@ -30,7 +30,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 pub use pool::Body;
-pub(crate) use tls::Trust;
+pub use tls::Trust;
 
 /// Time limit for connecting, including the lookup of the host name and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

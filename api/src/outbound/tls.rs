@@ -72,7 +72,7 @@ fn certificates(mut pem: &[u8]) -> Vec<CertificateDer<'static>> {
 
 /// Accepts the servers with a certificate of these CAs.
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub struct Trust {
     certificates: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
 }

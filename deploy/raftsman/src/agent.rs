@@ -11,6 +11,7 @@
 //! ```
 
 mod certificates;
+mod https;
 mod join;
 mod kubeadm;
 mod link;
