@@ -21,8 +21,9 @@ use tokio::sync::mpsc;
 const RECORDER: TaskKind = TaskKind { name: "event recorder", on_error: OnError::Log };
 /// Events that wait to be posted. Further ones are dropped and counted (client-go: 1,000).
 const QUEUE_EVENTS_MAX: usize = 1000;
-/// Events that are posted at the same time. The next one waits until one of them is done.
-const POSTS_IN_FLIGHT_MAX: usize = 16;
+/// Events that are posted at the same time. The next one waits until one of them is done. The scheduler has as many bindings in
+/// flight, and posts an event for each.
+const POSTS_IN_FLIGHT_MAX: usize = 64;
 /// Longest message of an event with an action, in bytes; longer ones are truncated (client-go: 1,024).
 const ACTION_MESSAGE_BYTES_MAX: usize = 1024;
 /// Longest message of other events, in bytes. client-go has no limit here, but messages can quote errors with user input.
