@@ -116,16 +116,10 @@ impl<K: Cached> Index<K> {
     pub(crate) fn apply(&self, object: K) -> Option<Delta<K>> {
         let new = Arc::new(object);
         let old = self.inner.write().put(Arc::clone(&new));
-        let version = |object: &K| (object.meta().resource_version.clone(), object.meta().uid.clone());
-        let is_same = old.as_ref().is_some_and(|old| version(old) == version(&new));
+        let is_same = old.as_ref().is_some_and(|old| {
+            old.meta().resource_version == new.meta().resource_version && old.meta().uid == new.meta().uid
+        });
         (!is_same).then_some(Delta::Applied { old, new })
-    }
-
-    /// Removes the object that has the name of `object` but another uid.
-    pub(crate) fn remove_replaced(&self, object: &K) -> Option<Delta<K>> {
-        let key = Key::of(object);
-        let is_replaced = self.inner.read().objects.get(&key).is_some_and(|old| old.meta().uid != object.meta().uid);
-        is_replaced.then(|| self.delete(&key)).flatten()
     }
 
     pub(crate) fn delete(&self, key: &Key) -> Option<Delta<K>> {

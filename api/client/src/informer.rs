@@ -165,10 +165,16 @@ impl<K: Cached> Shared<K> {
     /// index shows completely with this change.
     fn apply(&self, object: K, seen: Option<u64>) {
         let handlers = self.handlers.lock();
-        let deleted = self.index.remove_replaced(&object);
         let applied = self.index.apply(object);
         self.advance(seen);
-        deleted.iter().chain(&applied).for_each(|delta| call(&handlers, delta));
+        match applied {
+            Some(Delta::Applied { old: Some(old), new }) if old.meta().uid != new.meta().uid => {
+                call(&handlers, &Delta::Deleted(old));
+                call(&handlers, &Delta::Applied { old: None, new });
+            }
+            Some(delta) => call(&handlers, &delta),
+            None => {}
+        }
     }
 
     fn delete(&self, key: &Key, seen: Option<u64>) {
