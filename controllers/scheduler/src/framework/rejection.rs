@@ -2,14 +2,16 @@
 
 use super::Step;
 use crate::plugins::default_preemption::Candidate;
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Rejection of a pod for one node or for all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// Messages for events, which contain the number of nodes per message.
-    pub reasons: Vec<Cow<'static, str>>,
+    /// Messages for events, which contain the number of nodes per message. A cycle can reject most nodes, so a single message
+    /// needs no allocation.
+    pub reasons: SmallVec<[Cow<'static, str>; 1]>,
     /// True if removing pods from the node cannot help (kube-scheduler: `UnschedulableAndUnresolvable`).
     pub is_final: bool,
 }
@@ -17,12 +19,12 @@ pub struct Rejection {
 impl Rejection {
     /// A rejection that the removal of other pods could resolve.
     pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: vec![reason.into()], is_final: false }
+        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: false }
     }
 
     /// A rejection that the removal of other pods cannot resolve.
     pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: vec![reason.into()], is_final: true }
+        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: true }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::Node;
 use serde::Deserialize;
+use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
 const BUILT_IN: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
@@ -35,7 +36,7 @@ impl Plugin for NodeResourcesFit {
     }
 
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        let mut rejection = Rejection { reasons: Vec::new(), is_final: false };
+        let mut rejection = Rejection { reasons: SmallVec::new(), is_final: false };
         if node.pod_count() >= node.info.pods_max {
             rejection.reasons.push("Too many pods".into());
         }
