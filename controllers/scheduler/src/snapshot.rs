@@ -20,6 +20,8 @@ pub struct Snapshot {
     /// True for each node with nominated pods. A search would otherwise have to read every node.
     has_nominated: Vec<bool>,
     generation: u64,
+    /// Generation of the last change of any node's labels or taints.
+    relabelled: u64,
     epoch: u64,
     /// Number of nodes by the images that they have.
     images: BTreeMap<String, i64>,
@@ -63,6 +65,10 @@ impl Snapshot {
         &self.generations
     }
 
+    pub(crate) fn is_relabelled_since(&self, generation: u64) -> bool {
+        self.relabelled > generation
+    }
+
     pub(crate) fn has_nominated(&self, position: usize) -> bool {
         self.has_nominated[position]
     }
@@ -88,7 +94,8 @@ impl Snapshot {
         let old = std::mem::replace(&mut self.nodes[position], Arc::clone(node));
         let is_same_object = old.node.as_ref().map(Arc::as_ptr) == node.node.as_ref().map(Arc::as_ptr);
         if !is_same_object && (old.labels() != node.labels() || old.taints() != node.taints()) {
-            self.discard_results();
+            self.relabelled = self.generation;
+            self.counts.get_mut().discard_moved(&old, node);
         }
         self.update_sums(&old, node);
     }

@@ -9,12 +9,13 @@ mod terms;
 pub use query::{Nodes, Pods, Query, Subject};
 pub use terms::{Effect, Term, with_label_keys};
 
+use crate::node_info::NodeInfo;
 use crate::node_view::NodeView;
 use crate::snapshot::Snapshot;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Queries whose counts are kept; the least recently used one is dropped. Each takes up to 34 bytes per node.
+/// Queries whose counts are kept; the least recently used one is dropped. Each takes up to 37 bytes per node.
 const QUERIES_MAX: usize = 128;
 /// Largest [`Query::size`] that is kept. A query has copies of parts of a pod, and would outlive it.
 const KEPT_SIZE_MAX: usize = 10_000;
@@ -30,7 +31,7 @@ impl Registry {
             let same_key = self.0.iter().find(|counts| counts.query.key == query.key);
             let domains = same_key.map(|counts| Arc::clone(&counts.domains));
             let domains = domains.unwrap_or_else(|| number_domains(query.key.as_deref(), snapshot));
-            Arc::new(Counts::new(query, domains, snapshot))
+            Arc::new(Counts::new(query, domains))
         });
         // Cycles release their counts before the snapshot changes, so this does not copy.
         Arc::make_mut(&mut counts).update(snapshot);
@@ -42,6 +43,11 @@ impl Registry {
         self.0.truncate(QUERIES_MAX + 2 * snapshot.term_keys().count());
         counts
     }
+
+    /// Drops the counts of the topologies in which a node has moved to another domain.
+    pub(crate) fn discard_moved(&mut self, old: &NodeInfo, new: &NodeInfo) {
+        self.0.retain(|counts| counts.query.key.as_deref().is_none_or(|key| old.label(key) == new.label(key)));
+    }
 }
 
 /// Result of a query.
@@ -51,7 +57,8 @@ pub struct Counts {
     /// Number of each node's domain; `None` if the node lacks the label.
     domains: Arc<[Option<usize>]>,
     is_node_counted: Vec<bool>,
-    is_domain_counted: Vec<bool>,
+    /// Number of counted nodes in each domain.
+    counted_nodes: Vec<i32>,
     by_node: Vec<i64>,
     by_domain: Vec<i64>,
     total: i64,
@@ -86,7 +93,7 @@ impl Counts {
 
     /// Numbers and counts of the domains that have a counted node.
     pub fn by_domain(&self) -> impl Iterator<Item = (usize, i64)> {
-        self.by_domain.iter().copied().enumerate().filter(|(domain, _)| self.is_domain_counted[*domain])
+        self.by_domain.iter().copied().enumerate().filter(|(domain, _)| self.counted_nodes[*domain] > 0)
     }
 
     fn difference(&self, node: &NodeView) -> i64 {
@@ -96,25 +103,25 @@ impl Counts {
         node.differences().map(|(pod, sign)| sign * self.query.weight(pod)).sum()
     }
 
-    fn new(query: Query, domains: Arc<[Option<usize>]>, snapshot: &Snapshot) -> Self {
+    fn new(query: Query, domains: Arc<[Option<usize>]>) -> Self {
         let domain_count = domains.iter().flatten().max().map_or(0, |last| last + 1);
-        let (mut is_node_counted, mut is_domain_counted) = (vec![false; domains.len()], vec![false; domain_count]);
-        for (position, node) in snapshot.nodes().iter().enumerate() {
-            if let Some(domain) = domains[position].filter(|_| query.nodes.include(node)) {
-                is_node_counted[position] = true;
-                is_domain_counted[domain] = true;
-            }
-        }
+        let (is_node_counted, counted_nodes) = (vec![false; domains.len()], vec![0; domain_count]);
         let (by_node, by_domain) = (vec![0; domains.len()], vec![0; domain_count]);
-        Self { query, domains, is_node_counted, is_domain_counted, by_node, by_domain, total: 0, generation: 0 }
+        Self { query, domains, is_node_counted, counted_nodes, by_node, by_domain, total: 0, generation: 0 }
     }
 
     fn update(&mut self, snapshot: &Snapshot) {
         let seen = self.generation;
+        let selects_nodes = seen == 0 || snapshot.is_relabelled_since(seen);
         for (position, generation) in snapshot.generations().iter().enumerate().filter(|(_, at)| **at > seen) {
             self.generation = self.generation.max(*generation);
-            let Some(domain) = self.domains[position].filter(|_| self.is_node_counted[position]) else { continue };
-            let change = self.query.count(&snapshot.nodes()[position]) - self.by_node[position];
+            let Some(domain) = self.domains[position] else { continue };
+            let (node, was_counted) = (&snapshot.nodes()[position], self.is_node_counted[position]);
+            let is_counted = if selects_nodes { self.query.nodes.include(node) } else { was_counted };
+            self.is_node_counted[position] = is_counted;
+            self.counted_nodes[domain] += i32::from(is_counted) - i32::from(was_counted);
+            let count = if is_counted { self.query.count(node) } else { 0 };
+            let change = count - self.by_node[position];
             self.by_node[position] += change;
             self.by_domain[domain] += change;
             self.total += change;

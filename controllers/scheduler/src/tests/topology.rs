@@ -197,3 +197,26 @@ fn large_queries_are_not_kept() {
     assert_eq!((Arc::strong_count(&small), Arc::strong_count(&large)), (2, 1));
     assert_eq!((counts(0).by_domain().count(), large.by_domain().count()), (2, 0));
 }
+
+#[test]
+fn other_labels_and_taints_of_a_node_discard_only_the_counts_of_topologies_in_which_it_moves() {
+    let mut bench = Bench::new(NODES, &["w label=app:web node=a", "v label=app:web node=c"]);
+    let selector = Some(object(json!({"matchLabels": {"app": "web"}})));
+    let untainted = Arc::new(Nodes { tolerations: Some(Vec::new()), ..Nodes::default() });
+    let query = Query { nodes: untainted, ..Query::new("zone", Pods::Spread { namespace: "a".to_owned(), selector }) };
+    bench.cache.refresh(&mut bench.snapshot);
+    let epoch = bench.snapshot.epoch();
+    for (changed, is_kept, expected) in [
+        ("c label=zone:2 label=other:1", true, vec![1, 1]),
+        ("c label=zone:2 taint=k:v:NoSchedule", true, vec![1]),
+        ("c label=zone:2", true, vec![1, 1]),
+        ("c label=zone:1", false, vec![2]),
+    ] {
+        let before = Arc::downgrade(&bench.snapshot.counts(query.clone()));
+        bench.cache.set_node(node(changed));
+        bench.cache.refresh(&mut bench.snapshot);
+        assert_eq!((before.strong_count() > 0, bench.snapshot.epoch()), (is_kept, epoch), "{changed}");
+        let counts: Vec<i64> = bench.snapshot.counts(query.clone()).by_domain().map(|(_, count)| count).collect();
+        assert_eq!(counts, expected, "{changed}");
+    }
+}
