@@ -8,7 +8,7 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::Node;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The state from which snapshots are made.
@@ -20,7 +20,8 @@ pub struct Cache {
     assumed: BTreeSet<String>,
     /// Name of the nominated node, by uid of the pod.
     nominations: HashMap<String, String>,
-    dirty: BTreeSet<String>,
+    /// Nodes that differ from the snapshot. False if they only have newer states of pods that count as before.
+    dirty: BTreeMap<String, bool>,
 }
 
 impl Cache {
@@ -51,6 +52,13 @@ impl Cache {
     pub fn confirm(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         self.assumed.remove(pod.uid());
         let node = pod.node_name().to_owned();
+        if let Some(info) = self.nodes.get_mut(&node)
+            && info.pods.get(pod.uid()).is_some_and(|old| old.counts_like(&pod))
+        {
+            self.dirty.entry(node).or_insert(false);
+            let old = Arc::make_mut(info).pods.get_mut(pod.uid())?;
+            return Some(std::mem::replace(old, pod));
+        }
         self.put_on_node(pod, &node)
     }
 
@@ -98,9 +106,10 @@ impl Cache {
 
     /// Updates a snapshot with the changes since the last call.
     pub fn refresh(&mut self, snapshot: &mut Snapshot) {
-        for name in std::mem::take(&mut self.dirty) {
+        for (name, affects_results) in std::mem::take(&mut self.dirty) {
             match self.nodes.get(&name).filter(|info| info.node.is_some()) {
-                Some(info) => snapshot.put(&name, info),
+                Some(info) if affects_results => snapshot.put(&name, info),
+                Some(info) => snapshot.put_equivalent(&name, info),
                 None => snapshot.remove(&name),
             }
         }
@@ -125,7 +134,7 @@ impl Cache {
         if info.node.is_none() && info.pods.is_empty() && info.nominated.is_empty() {
             self.nodes.remove(node);
         }
-        self.dirty.insert(node.to_owned());
+        self.dirty.insert(node.to_owned(), true);
         result
     }
 }

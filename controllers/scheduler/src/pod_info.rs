@@ -146,6 +146,18 @@ impl PodInfo {
         own == others && self.pod.spec == other.pod.spec && self.pod.metadata.labels == other.pod.metadata.labels
     }
 
+    /// True if two states of a pod add the same to the sums of their node and to the counts of every topology.
+    pub(crate) fn counts_like(&self, other: &Self) -> bool {
+        self.requests == other.requests
+            && self.scored == other.scored
+            && self.host_ports == other.host_ports
+            && self.terms == other.terms
+            && self.namespace() == other.namespace()
+            && self.labels() == other.labels()
+            && self.is_terminating() == other.is_terminating()
+            && self.spec().volumes == other.spec().volumes
+    }
+
     /// Priority of the pod. Higher ones are scheduled first.
     pub fn priority(&self) -> i32 {
         self.spec().priority.unwrap_or(0)

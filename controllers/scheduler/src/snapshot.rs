@@ -100,6 +100,14 @@ impl Snapshot {
         self.update_sums(&old, node);
     }
 
+    /// Like [`Self::put`], for a node that differs in nothing on which kept results depend. It keeps its generation.
+    pub(crate) fn put_equivalent(&mut self, name: &str, node: &Arc<NodeInfo>) {
+        match self.position(name) {
+            Some(position) => self.nodes[position] = Arc::clone(node),
+            None => self.put(name, node),
+        }
+    }
+
     /// Removes a node. The last node moves to its position.
     pub(crate) fn remove(&mut self, name: &str) {
         let Some(position) = self.positions.remove(name) else { return };

@@ -183,6 +183,27 @@ fn a_snapshot_shares_unchanged_nodes_with_the_previous_one() {
 }
 
 #[test]
+fn a_new_state_of_a_pod_outdates_the_results_for_its_node_only_if_it_counts_differently() {
+    for (words, is_outdated) in [
+        ("cpu=1", false),
+        (r#"cpu=1 status={"phase":"Running"}"#, false),
+        ("cpu=2", true),
+        ("cpu=1 port=80", true),
+        ("cpu=1 label=app:web", true),
+        ("cpu=1 deleted=EvictionByEvictionAPI", true),
+    ] {
+        let (mut cache, mut snapshot) = (cluster(&["a"], &[]), Snapshot::default());
+        cache.assume(pod("p cpu=1"), "a");
+        cache.refresh(&mut snapshot);
+        let (generation, bound) = (snapshot.generations()[0], pod(&format!("p node=a {words}")));
+        assert_eq!(cache.confirm(Arc::clone(&bound)).unwrap().node_name(), "");
+        cache.refresh(&mut snapshot);
+        assert!(Arc::ptr_eq(&snapshot.nodes()[0].pods["p"], &bound), "{words}");
+        assert_eq!(snapshot.generations()[0] != generation, is_outdated, "{words}");
+    }
+}
+
+#[test]
 fn identical_pods_spread_over_identical_nodes() {
     let names: Vec<String> = (0..10).map(|number| format!("n{number}")).collect();
     let mut bench = Bench::new(&names.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
