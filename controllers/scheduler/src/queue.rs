@@ -54,7 +54,7 @@ pub struct Queued {
     pub pod: Arc<PodInfo>,
     /// Number of scheduling attempts.
     pub attempts: u32,
-    /// Order of arrival.
+    /// Order of arrival or of the last rejection.
     arrival: u64,
     /// Plugins that rejected the pod in its last attempt.
     rejected_by: BTreeSet<&'static str>,
@@ -214,7 +214,9 @@ impl SchedulingQueue {
         let InFlight { since, is_updated } =
             self.in_flight.get(uid).copied().unwrap_or(InFlight { since: self.events, is_updated: false });
         let Some(queued) = self.take(uid) else { return };
-        let queued = Queued { rejected_by, since: now, ..queued };
+        // As in kube-scheduler, the pod loses its position. Enough pods with slow attempts would otherwise starve all newer ones.
+        self.arrivals += 1;
+        let queued = Queued { rejected_by, since: now, arrival: self.arrivals, ..queued };
         let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
         let missed_help = since < self.dropped
             || is_updated && self.helps(&queued, &ClusterEvent::Updated)

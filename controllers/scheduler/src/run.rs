@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use state::{State, was_finished};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -33,6 +34,8 @@ const SCHEDULING: TaskKind = TaskKind { name: "scheduler", on_error: OnError::Sh
 const BINDER: TaskKind = TaskKind { name: "binding", on_error: OnError::Log };
 /// Bindings and status updates in flight. Scheduling waits for a free slot beyond that.
 const WRITES_IN_FLIGHT_MAX: usize = 64;
+/// After a decision that took longer, the pending requests are sent before the next decision. They share its thread.
+const SLOW_DECISION: Duration = Duration::from_millis(10);
 
 /// Starts the scheduler; it runs until the supervisor's token is cancelled.
 pub fn start<'a>(
@@ -147,6 +150,9 @@ impl Scheduler {
             let attempt = Attempt { scheduler, profile, pod: queued.pod, number: queued.attempts, nodes, since };
             let work = decision.map_or_else(Work::Fail, |decision| attempt.begin(decision));
             self.supervisor.spawn(BINDER, attempt.finish(work, slot).map(Ok::<(), Infallible>));
+            if since.elapsed() > SLOW_DECISION {
+                tokio::task::yield_now().await;
+            }
         }
     }
 

@@ -235,6 +235,18 @@ async fn the_queue_orders_by_priority_then_arrival() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_is_retried_after_the_pods_that_arrived_during_its_attempt() {
+    let mut queue = queue();
+    queue.put(pod("slow"), Instant::now());
+    pop(&mut queue).unwrap();
+    queue.put(pod("new"), Instant::now());
+    queue.reject("slow", ["DynamicResources"].into(), Instant::now());
+    queue.handle_event(&ClusterEvent::Devices, Instant::now());
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!([pop(&mut queue), pop(&mut queue)].map(Option::unwrap_or_default), ["new", "slow"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_pod_backs_off_longer_each_time() {
     let mut queue = queue();
     queue.put(pod("p"), Instant::now());
