@@ -36,6 +36,7 @@ pub mod volumes;
 pub use agent::{Agent, StartError, start};
 pub use hollow::start_hollow;
 pub use kubelet_config::KubeletConfig;
+pub use node_cri::image::tar;
 pub use node_cri::supervise::{Mirror, Missing, Tools, find_program};
 pub use options::{Capacity, CertificateSource, Certificates, HollowOptions, Options, Real, ServerOptions};
 pub use real::{Engine, start_real, stop_containers};

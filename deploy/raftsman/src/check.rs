@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use node::pod_network::host;
 use node::programs;
 use node::{Tools, find_program};
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
@@ -46,10 +47,28 @@ impl Finding {
     }
 }
 
+impl fmt::Display for Finding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (level, text) = match &self.outcome {
+            Ok(text) => ("ok", text),
+            Err(text) => (if self.is_required { "error" } else { "warning" }, text),
+        };
+        write!(out, "{level:8} {:18} {text}", self.subject)
+    }
+}
+
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let file = arguments.config.as_deref().map(Settings::read).transpose()?.unwrap_or_default();
-    let mut settings = arguments.settings.or(file);
-    if arguments.agent {
+    let findings = findings(arguments.settings.or(file), arguments.agent)?;
+    for finding in &findings {
+        println!("{finding}");
+    }
+    require(findings)
+}
+
+/// Runs all checks for a server or an agent with these settings.
+pub(crate) fn findings(mut settings: Settings, is_agent: bool) -> Result<Vec<Finding>> {
+    if is_agent {
         settings.data_dir.get_or_insert_with(|| agent::DATA_DIR.into());
         settings.advertise_address = settings.advertise_address.or(settings.node_ip.first().copied());
         settings.bind_address.get_or_insert(Ipv4Addr::UNSPECIFIED.into());
@@ -58,7 +77,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let at = |port| SocketAddr::new(config.bind_address, port);
     let runtime = runtimes::one()?;
     let mut findings = vec![disk::space(&config.data_dir)];
-    if !arguments.agent {
+    if !is_agent {
         findings.extend([disk::sync_time(&config.data_dir), port("--secure-port", at(config.secure_port))]);
         // A single server opens them only when another one is added.
         let later = [port("--peer-port", at(config.peer_port)), port("--join-port", at(config.join_port))];
@@ -69,14 +88,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         findings.push(port("--kubelet-port", at(config.node.port)));
         findings.extend(runtime.block_on(node(&config)));
     }
-    for Finding { subject, outcome, is_required } in &findings {
-        let (level, text) = match outcome {
-            Ok(text) => ("ok", text),
-            Err(text) => (if *is_required { "error" } else { "warning" }, text),
-        };
-        println!("{level:8} {subject:18} {text}");
-    }
-    require(findings)
+    Ok(findings)
 }
 
 /// Logs the warnings.

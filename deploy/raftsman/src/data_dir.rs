@@ -5,8 +5,8 @@ use crate::{local_socket, status};
 use std::path::{Path, PathBuf};
 
 /// Configuration file of the systemd service.
-const SERVICE_FILE: &str = "/etc/raftsman/config.toml";
-const AGENT_SERVICE_FILE: &str = "/etc/raftsman/agent.toml";
+pub(crate) const SERVICE_FILE: &str = "/etc/raftsman/config.toml";
+pub(crate) const AGENT_SERVICE_FILE: &str = "/etc/raftsman/agent.toml";
 
 /// The data directory of the systemd service.
 pub(crate) fn of_service() -> PathBuf {

@@ -26,6 +26,7 @@ mod server;
 mod status;
 mod stop_containers;
 mod store;
+mod support_bundle;
 mod token;
 mod version;
 
@@ -53,6 +54,8 @@ enum Command {
     Token(token::Arguments),
     /// Report what this machine lacks to run a server or an agent
     Check(Box<check::Arguments>),
+    /// Write an archive with versions, settings, logs and health, for a bug report
+    SupportBundle(support_bundle::Arguments),
     /// Run the store alone, with etcd's flag names
     Store(Box<store::Arguments>),
     /// Create the directory of keys that the servers of one cluster share
@@ -111,6 +114,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Agent(arguments) => agent::run(*arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Check(arguments) => check::run(*arguments),
+        Command::SupportBundle(arguments) => support_bundle::run(&arguments),
         Command::Store(arguments) => store::run(*arguments),
         Command::Pki(arguments) => pki::run(&arguments),
         Command::Certificate(arguments) => certificate::run(&arguments),

@@ -4,7 +4,7 @@
 //! a node without network access can run pods with imported images.
 
 mod mount;
-mod tar;
+pub mod tar;
 
 use crate::runtime::{Error, ErrorKind, Result};
 use serde_json::json;

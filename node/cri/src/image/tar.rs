@@ -8,13 +8,13 @@ const BLOCK_BYTES: usize = 512;
 const NAME_BYTES_MAX: usize = 100;
 
 #[derive(Default)]
-pub(super) struct Writer {
+pub struct Writer {
     bytes: Vec<u8>,
     folders: BTreeSet<String>,
 }
 
 impl Writer {
-    pub(super) fn file(&mut self, path: &str, content: &[u8], mode: u32) -> Result<(), PathTooLong> {
+    pub fn file(&mut self, path: &str, content: &[u8], mode: u32) -> Result<(), PathTooLong> {
         self.parents(path)?;
         self.header(path, mode, content.len(), b'0', "")?;
         self.bytes.extend_from_slice(content);
@@ -22,12 +22,12 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn link(&mut self, path: &str, target: &str) -> Result<(), PathTooLong> {
+    pub fn link(&mut self, path: &str, target: &str) -> Result<(), PathTooLong> {
         self.parents(path)?;
         self.header(path, 0o777, 0, b'2', target)
     }
 
-    pub(super) fn finish(mut self) -> Vec<u8> {
+    pub fn finish(mut self) -> Vec<u8> {
         // Two empty blocks end an archive.
         self.bytes.resize(self.bytes.len() + 2 * BLOCK_BYTES, 0);
         self.bytes

@@ -1,0 +1,107 @@
+//! The parts of a support bundle that need no running server: versions, system information, checks, settings and logs.
+
+use super::SOURCE_BYTES_MAX;
+use crate::config::Settings;
+use crate::{backup, check, files, version};
+use anyhow::{Context, Result, anyhow, ensure};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+const PROGRAMS: [&str; 4] = ["containerd", "runc", "nft", "iptables"];
+/// Not the command lines and mount options of the machine, which can contain passwords.
+const SYSTEM_FILES: [&str; 11] = [
+    "/etc/os-release",
+    "/proc/version",
+    "/proc/uptime",
+    "/proc/loadavg",
+    "/proc/meminfo",
+    "/proc/pressure/cpu",
+    "/proc/pressure/io",
+    "/proc/pressure/memory",
+    "/proc/diskstats",
+    "/proc/net/dev",
+    "/sys/fs/cgroup/cgroup.controllers",
+];
+const JOURNAL_ARGUMENTS: [&str; 5] =
+    ["--unit=raftsman", "--unit=raftsman-agent", "--lines=50000", "--output=short-iso-precise", "--no-pager"];
+const READ_BYTES: u64 = 64 << 10;
+
+pub(super) fn is_agent(data_dir: &Path) -> bool {
+    data_dir.join("agent").is_dir()
+}
+
+pub(super) fn versions() -> String {
+    let own = format!("raftsman {} (Kubernetes {})\n", version::PRODUCT, version::KUBERNETES);
+    own + &PROGRAMS.map(|program| section(program, output(program, &["--version"]))).concat()
+}
+
+pub(super) fn system() -> String {
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let head = format!("time: {}\narchitecture: {}\ncores: {cores}\n", jiff::Timestamp::now(), std::env::consts::ARCH);
+    head + &SYSTEM_FILES.map(|path| section(path, files::read(Path::new(path)))).concat()
+}
+
+/// The results of `raftsman check` for the settings of the last start.
+pub(super) fn checks(data_dir: &Path) -> Result<String> {
+    let mut settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
+    settings.data_dir = Some(data_dir.to_owned());
+    let lines: Vec<String> = check::findings(settings, is_agent(data_dir))?.iter().map(ToString::to_string).collect();
+    Ok(format!("# The ports of a running server or agent are reported as in use.\n{}\n", lines.join("\n")))
+}
+
+/// A configuration file without its token and its comments.
+pub(super) fn settings(path: &Path) -> Result<String> {
+    // The error of the parser quotes the line, which may be that of the token.
+    let mut table: toml::Table =
+        files::read(path)?.parse().map_err(|_| anyhow!("{} is not valid TOML", path.display()))?;
+    table.remove("token");
+    Ok(toml::to_string(&table)?)
+}
+
+pub(super) fn journal() -> Result<String> {
+    output("journalctl", &JOURNAL_ARGUMENTS)
+}
+
+pub(super) fn log(path: &Path) -> Result<String> {
+    let read = || -> io::Result<String> {
+        let mut file = File::open(path)?;
+        // One more byte, so that `tail` notices the cut.
+        let start = file.metadata()?.len().saturating_sub(SOURCE_BYTES_MAX as u64 + 1);
+        file.seek(SeekFrom::Start(start))?;
+        tail(file, SOURCE_BYTES_MAX)
+    };
+    read().with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// The last lines, up to `bytes_max`. A line that is cut is dropped, since the rest of a token would not be recognized.
+pub(super) fn tail(mut reader: impl Read, bytes_max: usize) -> io::Result<String> {
+    let (mut kept, mut is_cut) = (VecDeque::<u8>::new(), false);
+    while io::copy(&mut reader.by_ref().take(READ_BYTES), &mut kept)? > 0 {
+        let excess = kept.len().saturating_sub(bytes_max);
+        is_cut |= excess > 0;
+        kept.drain(..excess);
+    }
+    let text = String::from_utf8_lossy(kept.make_contiguous()).into_owned();
+    if !is_cut {
+        return Ok(text);
+    }
+    Ok(format!("[earlier lines are left out]\n{}", text.split_once('\n').map_or("", |(_, rest)| rest)))
+}
+
+/// The end of the standard output of a program.
+fn output(program: &str, arguments: &[&str]) -> Result<String> {
+    let mut command = Command::new(node::find_program(program).with_context(|| format!("{program} is not installed"))?);
+    let mut child =
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    let text = tail(child.stdout.take().expect("the output is a pipe"), SOURCE_BYTES_MAX);
+    let status = child.wait()?;
+    ensure!(status.success(), "{program} failed: {status}");
+    Ok(text?)
+}
+
+fn section(title: &str, content: Result<String>) -> String {
+    format!("\n== {title}\n{}\n", content.unwrap_or_else(|error| format!("{error:#}")).trim_end())
+}

@@ -1,0 +1,89 @@
+//! Removes credentials from texts. Logs and events can quote them, for example in the error of a webhook or of a probe.
+
+use regex::{Captures, Regex};
+
+const REDACTED: &str = "[redacted]";
+
+/// The first group of each pattern is kept, and the rest of the match is removed.
+const PATTERNS: [&str; 7] = [
+    // A private key, also in a JSON string.
+    r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----)(?:[A-Za-z0-9+/=\s]|\\+[nr])*",
+    // A JSON Web Token, such as that of a service account.
+    r"()eyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_.-]+",
+    // A bootstrap token. Its id is public.
+    r"([a-z0-9]{6}\.)[a-z0-9]{16}(?-u:\b)",
+    // The token of a new server.
+    r"()[0-9a-f]{32}\.[0-9a-f]{64}",
+    // User and password in a URL.
+    r#"(://)[^/\s"]+@"#,
+    // An Authorization header.
+    r"((?:[Bb]earer|Basic) )[A-Za-z0-9._~+/=-]{8,}",
+    // A flag, parameter or JSON field that is named like a credential.
+    r#"(?i)((?:token|password|passwd|secret|api[_-]?key)(?: ?= ?\\?"?|\\?": ?\\?"))[^\s"\\&]+"#,
+];
+/// At least 32 bytes in base64: an encryption key, a key in a kubeconfig, or one line of a PEM file.
+const BASE64: &str = r"[A-Za-z0-9+/]{43,}={0,2}";
+
+pub(super) struct Redactor {
+    patterns: Vec<Regex>,
+    base64: Regex,
+}
+
+impl Redactor {
+    pub(super) fn new() -> Result<Self, regex::Error> {
+        let patterns = PATTERNS.into_iter().map(Regex::new).collect::<Result<_, _>>()?;
+        Ok(Self { patterns, base64: Regex::new(BASE64)? })
+    }
+
+    pub(super) fn apply(&self, text: &str) -> String {
+        let mut text = text.to_owned();
+        for pattern in &self.patterns {
+            text = pattern.replace_all(&text, |found: &Captures| format!("{}{REDACTED}", &found[1])).into_owned();
+        }
+        let unless_readable = |found: &Captures| String::from(if is_encoded(&found[0]) { REDACTED } else { &found[0] });
+        self.base64.replace_all(&text, unless_readable).into_owned()
+    }
+}
+
+/// False for digests, ids of containers, long names and most paths, which consist of the same characters as base64.
+fn is_encoded(word: &str) -> bool {
+    word.bytes().any(|byte| byte.is_ascii_uppercase()) && word.bytes().any(|byte| byte.is_ascii_digit() || byte == b'=')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Redactor;
+
+    #[test]
+    fn credentials_are_removed() {
+        let redactor = Redactor::new().unwrap();
+        let of_server = format!("{}.{}", "a1".repeat(16), "b2".repeat(32));
+        for (text, expected) in [
+            (r#""-----BEGIN EC PRIVATE KEY-----\nMHcC\nAQ==\n""#, r#""-----BEGIN EC PRIVATE KEY-----[redacted]""#),
+            ("got eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln-_ here", "got [redacted] here"),
+            ("abcdef.0123456789abcdef.0f0f", "abcdef.[redacted].0f0f"),
+            (of_server.as_str(), "[redacted]"),
+            ("https://joe:p@ss@mirror.example/v2", "https://[redacted]mirror.example/v2"),
+            ("Authorization: Bearer opaque-value", "Authorization: Bearer [redacted]"),
+            ("GET /?access_token=abc&page=2", "GET /?access_token=[redacted]&page=2"),
+            (r#"{"Password": "abc"}"#, r#"{"Password": "[redacted]"}"#),
+            ("key: c2VjcmV0IGlzIHNlY3VyZSwgb3IgaXMgaXQ/IHllcyE=", "key: [redacted]"),
+        ] {
+            assert_eq!(redactor.apply(text), expected);
+        }
+    }
+
+    #[test]
+    fn ids_paths_and_messages_are_kept() {
+        let redactor = Redactor::new().unwrap();
+        let image = format!("example.com/web@sha256:{}", "0f".repeat(32));
+        for text in [
+            image.as_str(),
+            "/var/lib/raftsman/node/containerd/state/tasks/default/rootfs",
+            "failed to refresh the token: connection refused",
+            r#"apiserver_request_total{resource="secrets"} 3"#,
+        ] {
+            assert_eq!(redactor.apply(text), text);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+use super::*;
+use crate::kubeconfig;
+use crate::pki::Pki;
+use kube::client::Body;
+use serde_json::json;
+use std::convert::Infallible;
+use std::fs;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+
+// proves: DI-24
+#[test]
+fn the_bundle_of_a_stopped_server_has_settings_and_logs_but_no_credentials() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data_dir, file) = (folder.path().join("data"), folder.path().join("bundle.tar.gz"));
+    fs::create_dir_all(data_dir.join("store")).unwrap();
+    let pki = Pki::create(&data_dir.join("pki")).unwrap();
+    let keys = [pki.pair("admin").unwrap().key, pki.signer("ca").unwrap().key, pki.service_account_key().unwrap()];
+    let config = kubeconfig::render(&pki, "https://127.0.0.1:1").unwrap();
+    let key_data = config.split("client-key-data: ").nth(1).unwrap().lines().next().unwrap();
+    let settings = r#"
+        name = "berlin-2"
+        token = "two hidden-words"
+        oidc-issuer-url = "https://joe:hidden-password@issuer.example"
+        # an old one: hidden-comment
+    "#;
+    let log = format!("joining with abcdef.hidden0123456789\n{}\n{config}\nthe last line\n", keys[0]);
+    fs::write(data_dir.join("settings.toml"), settings).unwrap();
+    fs::write(data_dir.join("server.log"), log).unwrap();
+    fs::write(data_dir.join("store/000001.sst"), "hidden-secret").unwrap();
+    // The error about a damaged kubeconfig must not quote it.
+    fs::write(kubeconfig::path(&data_dir), format!("{config}\n: [hidden-invalid")).unwrap();
+
+    let arguments = Arguments { file: Some(file.clone()), data_dir: Some(data_dir), timeout: "5m".to_owned() };
+    run(&arguments).unwrap();
+    let mut bytes = Vec::new();
+    flate2::read::GzDecoder::new(fs::File::open(&file).unwrap()).read_to_end(&mut bytes).unwrap();
+    let text = String::from_utf8_lossy(&bytes);
+    for expected in [
+        "raftsman-support/versions.txt",
+        "MemTotal",
+        "disk speed",
+        "name = \"berlin-2\"",
+        "issuer.example",
+        "the last line",
+        "status.json: no server is running",
+        "cluster/nodes.jsonl: cannot read",
+    ] {
+        assert!(text.contains(expected), "{expected} is missing");
+    }
+    let key_lines = keys.iter().flat_map(|key| key.lines()).filter(|line| line.len() > 8 && !line.starts_with('-'));
+    let others = ["hidden-words", "hidden-password", "hidden-comment", "hidden0123", "hidden-secret", "hidden-invalid"];
+    for credential in key_lines.chain(others).chain([&key_data[40..80]]) {
+        assert!(!text.contains(credential), "{credential} is in the bundle");
+    }
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o077, 0);
+    assert_eq!(write(&file, b"").unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
+}
+
+#[test]
+fn a_source_that_hangs_is_left_out() {
+    let (_release, released) = sync_channel::<String>(1);
+    let source: Source = ("slow", Box::new(move || -> Result<String> { Ok(released.recv()?) }));
+    let parts = collect(vec![source], Duration::from_millis(1));
+    assert_eq!(parts[0].1.as_ref().unwrap_err().to_string(), "no result within 1ms");
+}
+
+#[test]
+fn only_the_last_whole_lines_of_a_long_log_are_kept() {
+    let log = b"first\nsecond\nthird\n".as_slice();
+    assert_eq!(machine::tail(log, 19).unwrap(), "first\nsecond\nthird\n");
+    assert_eq!(machine::tail(log, 9).unwrap(), "[earlier lines are left out]\nthird\n");
+}
+
+#[tokio::test]
+async fn an_endless_list_is_cut_and_has_no_annotations() {
+    let server = tower::service_fn(|request: http::Request<Body>| async move {
+        let name = if request.uri().to_string().contains("continue=more") { "b" } else { "a" };
+        let item = json!({"metadata": {"name": name, "annotations": {"flags": "hidden"}}});
+        let page = json!({"metadata": {"continue": "more"}, "items": [item]});
+        Ok::<_, Infallible>(http::Response::new(Body::from(page.to_string().into_bytes())))
+    });
+    let lines = cluster::list(&kube::Client::new(server, "default"), "/api/v1/nodes", 60).await.unwrap();
+    assert_eq!(
+        lines.lines().collect::<Vec<_>>(),
+        [r#"{"metadata":{"name":"a"}}"#, r#"{"metadata":{"name":"b"}}"#, r#""further objects are left out""#]
+    );
+}
