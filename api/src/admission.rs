@@ -6,6 +6,7 @@
 //! final object run after its validation ([`check`]). Webhooks and policies ([`dynamic`]) follow the plugins in both phases.
 
 pub(crate) mod certificates;
+mod declared_features;
 mod default_class;
 mod default_tolerations;
 pub mod dynamic;
@@ -225,8 +226,13 @@ pub async fn check(
         (("", "persistentvolumeclaims"), Some(old), None) if has(Plugin::PersistentVolumeClaimResize) => {
             storage::check_resize(registry, kind, new, old).await?
         }
-        (("", "pods"), Some(old), Some("resize")) if has(Plugin::PodResizeValidator) => {
-            pod_resize::check(registry, kind, new, old).await?
+        (("", "pods"), Some(old), Some("resize")) => {
+            if has(Plugin::NodeDeclaredFeatureValidator) {
+                declared_features::check(registry, kind, new, old).await?;
+            }
+            if has(Plugin::PodResizeValidator) {
+                pod_resize::check(registry, kind, new, old).await?;
+            }
         }
         _ => {}
     }

@@ -169,12 +169,14 @@ impl Cached for Pod {
     }
 }
 
-/// Containers keep their name, image, ports, resources and restart policy. Volumes are kept only if they restrict the
+/// Containers keep their name, image, ports, resources and restart rules. Volumes are kept only if they restrict the
 /// nodes of the pod.
 fn trim_spec(spec: &mut PodSpec) {
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-        let Container { name, image, ports, resources, restart_policy, .. } = std::mem::take(container);
-        *container = Container { name, image, ports, resources, restart_policy, ..Container::default() };
+        let Container { name, image, ports, resources, restart_policy, restart_policy_rules, .. } =
+            std::mem::take(container);
+        *container =
+            Container { name, image, ports, resources, restart_policy, restart_policy_rules, ..Container::default() };
     }
     spec.containers.shrink_to_fit();
     spec.ephemeral_containers = None;

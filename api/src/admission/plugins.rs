@@ -21,8 +21,8 @@ macro_rules! plugins {
 plugins! {
     on: LimitRanger, ServiceAccount, TaintNodesByCondition, PodSecurity, Priority, DefaultTolerationSeconds,
         DefaultStorageClass, StorageObjectInUseProtection, PersistentVolumeClaimResize, RuntimeClass, DefaultIngressClass,
-        PodTopologyLabels, PodResizeValidator, MutatingAdmissionPolicy, MutatingAdmissionWebhook, ValidatingAdmissionPolicy,
-        ValidatingAdmissionWebhook;
+        PodTopologyLabels, NodeDeclaredFeatureValidator, PodResizeValidator, MutatingAdmissionPolicy,
+        MutatingAdmissionWebhook, ValidatingAdmissionPolicy, ValidatingAdmissionWebhook;
     off: LimitPodHardAntiAffinityTopology, AlwaysPullImages, PodNodeSelector, EventRateLimit, ExtendedResourceToleration,
         OwnerReferencesPermissionEnforcement, DenyServiceExternalIPs
 }

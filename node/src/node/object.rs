@@ -18,6 +18,9 @@ const IMAGES_MAX: usize = 50;
 const IMAGE_NAMES_MAX: usize = 5;
 /// A field of `nodeInfo` that older API servers drop.
 const USER_NAMESPACE: &str = "runningInUserNamespace";
+/// The features of NodeDeclaredFeatures that this agent has, sorted. Both are in `pods::worker::resizing`.
+const DECLARED_FEATURES: [&str; 2] =
+    ["InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers"];
 
 /// Facts about the machine and its runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,6 +131,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
         "addresses": addresses,
         "images": images(&health.images),
         "volumesInUse": health.volumes_in_use.as_ref().map_or_else(|| json!(in_use), |names| json!(names)),
+        "declaredFeatures": DECLARED_FEATURES,
         "daemonEndpoints": { "kubeletEndpoint": { "Port": options.server_port } },
         "nodeInfo": {
             "machineID": machine.machine_id, "bootID": machine.boot_id,
@@ -153,6 +157,10 @@ fn quantity(units: u64, format: Format) -> String {
 /// True if the new status differs from the current one in more than the times of the heartbeat.
 pub fn differs(current: Option<&Node>, new: &Value) -> bool {
     let Some(status) = current.and_then(|node| serde_json::to_value(node.status.as_ref()).ok()) else { return true };
+    // Older API servers drop this field.
+    if status.get("declaredFeatures").is_some_and(|stored| *stored != new["declaredFeatures"]) {
+        return true;
+    }
     ["capacity", "allocatable", "addresses", "daemonEndpoints", "nodeInfo", "images", "volumesInUse"].iter().any(
         |key| {
             let new = &new[key];
@@ -308,6 +316,20 @@ mod tests {
         let failed = status(&options(), &Machine::default(), &bad, Some(&node), now);
         assert!(differs(Some(&node), &failed));
         assert_eq!(failed["conditions"][3]["lastTransitionTime"], "2026-01-01T01:00:00Z");
+    }
+
+    // proves: SC-14
+    #[test]
+    fn declared_features_are_sorted_and_replace_those_of_another_agent() {
+        assert!(DECLARED_FEATURES.is_sorted());
+        let sent = status(&options(), &Machine::default(), &Health::default(), None, Timestamp::UNIX_EPOCH);
+        for (features, expected) in [(json!(DECLARED_FEATURES), false), (Value::Null, false), (json!(["Other"]), true)]
+        {
+            let mut stored = sent.clone();
+            stored["declaredFeatures"] = features;
+            let node: Node = serde_json::from_value(json!({"status": stored})).unwrap();
+            assert_eq!(differs(Some(&node), &sent), expected);
+        }
     }
 
     #[test]

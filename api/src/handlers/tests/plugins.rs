@@ -82,6 +82,25 @@ async fn a_pod_cannot_grow_beyond_its_node() {
     assert!(resize("3").await.rejection().2.ends_with("cpu, requested: 3000, allocatable: 2000"));
 }
 
+// proves: SC-14
+#[tokio::test]
+async fn a_resize_needs_the_features_that_the_node_declares() {
+    let server = Server::start().await;
+    let feature = "InPlacePodVerticalScalingInitContainers";
+    let init = |cpu: &str| json!([{"name": "i", "image": "i", "resources": {"requests": {"cpu": cpu}}}]);
+    for (name, features) in [("new", json!([feature])), ("old", json!([]))] {
+        let status = json!({"allocatable": {"cpu": "4"}, "declaredFeatures": features});
+        server.post("/api/v1/nodes", &json!({"metadata": {"name": name}, "status": status})).await.expect(201);
+        let spec = json!({"nodeName": name, "initContainers": init("1"), "containers": [{"name": "c", "image": "i"}]});
+        server.post(PODS, &json!({"metadata": {"name": name}, "spec": spec})).await.expect(201);
+    }
+    let patch = json!({"spec": {"initContainers": init("2")}});
+    server.patch(&format!("{PODS}/new/resize"), "strategic-merge-patch", &patch).await.expect(200);
+    let (.., message) = server.patch(&format!("{PODS}/old/resize"), "strategic-merge-patch", &patch).await.rejection();
+    let expected = format!("pod update requires features {feature} which are not available on node \"old\"");
+    assert!(message.ends_with(&expected), "{message}");
+}
+
 // proves: EX-25
 #[tokio::test]
 async fn further_plugins_can_be_enabled() {

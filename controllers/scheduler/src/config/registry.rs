@@ -45,6 +45,7 @@ pub(super) const PLUGINS: &[Entry] = &[
     entry("DefaultBinder", 0, &[Bind], |_, shared| {
         Arc::new(default_binder::DefaultBinder { client: shared.client.clone() })
     }),
+    entry("NodeDeclaredFeatures", 0, &[Filter], |_, _| Arc::new(node_declared_features::NodeDeclaredFeatures)),
 ];
 
 type Create = fn(&Args, &Shared) -> Arc<dyn Plugin>;

@@ -1,0 +1,107 @@
+//! NodeDeclaredFeatures: a pod runs only on nodes that list the features it needs in `status.declaredFeatures`.
+
+use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
+use crate::node_view::NodeView;
+use crate::pod_info::PodInfo;
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+
+/// The name of a feature, and the test whether a pod needs it.
+type Feature = (&'static str, fn(&PodSpec) -> bool);
+
+/// Features that no node needs to start a pod, such as those of a resize, are checked by the API server.
+const FEATURES: [Feature; 2] = [
+    ("RestartAllContainersOnContainerExits", restarts_all_containers),
+    ("UserNamespacesHostNetworkSupport", has_own_users_in_host_network),
+];
+
+pub struct NodeDeclaredFeatures;
+
+impl Plugin for NodeDeclaredFeatures {
+    fn name(&self) -> &'static str {
+        "NodeDeclaredFeatures"
+    }
+
+    fn needs_filter(&self, _: &CycleState, pod: &PodInfo) -> bool {
+        FEATURES.iter().any(|(_, is_needed)| is_needed(pod.spec()))
+    }
+
+    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        if node.info.node.as_deref().is_some_and(|node| suffices(node, pod)) {
+            return Ok(());
+        }
+        Err(Rejection::unresolvable("node(s) didn't match Pod's required features"))
+    }
+
+    fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
+        Hint::queue_if(match event {
+            ClusterEvent::Node { old, new } => suffices(new, pod) && old.as_ref().is_none_or(|old| !suffices(old, pod)),
+            ClusterEvent::Updated => true,
+            _ => false,
+        })
+    }
+}
+
+fn suffices(node: &Node, pod: &PodInfo) -> bool {
+    let declared = node.status.as_ref().and_then(|status| status.declared_features.as_deref()).unwrap_or_default();
+    FEATURES.iter().all(|(name, is_needed)| !is_needed(pod.spec()) || declared.iter().any(|own| own == name))
+}
+
+fn restarts_all_containers(spec: &PodSpec) -> bool {
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mut rules = containers.flat_map(|container| container.restart_policy_rules.iter().flatten());
+    rules.any(|rule| rule.action == "RestartAllContainers")
+}
+
+fn has_own_users_in_host_network(spec: &PodSpec) -> bool {
+    spec.host_network == Some(true) && spec.host_users == Some(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Bench, node, pod};
+    use api_client::Cached;
+    use serde_json::json;
+    use std::sync::Arc;
+
+    const OWN_USERS: &str = r#"p spec={"hostNetwork":true,"hostUsers":false}"#;
+
+    fn declaring(name: &str, feature: &str) -> Arc<Node> {
+        let mut node = Arc::unwrap_or_clone(node(name));
+        node.status.as_mut().unwrap().declared_features = Some(vec![feature.to_owned()]);
+        Arc::new(node)
+    }
+
+    // proves: SC-14
+    #[test]
+    fn a_pod_fits_only_on_nodes_that_declare_its_features() {
+        let mut bench = Bench::new(&["a"], &[]);
+        let message = bench.schedule(OWN_USERS);
+        assert!(message.contains("1 node(s) didn't match Pod's required features"), "{message}");
+        bench.cache.set_node(declaring("b", "RestartAllContainersOnContainerExits"));
+        bench.cache.set_node(declaring("c", "UserNamespacesHostNetworkSupport"));
+        let init = json!([{"name": "i", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]);
+        let restarting = format!("p spec={}", json!({ "initContainers": init }));
+        assert_eq!(bench.feasible(&restarting), "b");
+        assert_eq!(bench.feasible(OWN_USERS), "c");
+        assert_eq!(bench.feasible("p").split(' ').count(), 3);
+        // The scheduler sees pods as informers keep them.
+        let mut trimmed = (*pod(&restarting).pod).clone();
+        trimmed.trim();
+        assert!(restarts_all_containers(trimmed.spec.as_ref().unwrap()));
+    }
+
+    #[test]
+    fn a_pod_is_retried_when_a_node_gains_its_features() {
+        let (able, unable) = (declaring("a", "UserNamespacesHostNetworkSupport"), node("a"));
+        for (old, new, expected) in [
+            (None, &able, Hint::Queue),
+            (Some(&unable), &able, Hint::Queue),
+            (Some(&able), &able, Hint::Skip),
+            (None, &unable, Hint::Skip),
+        ] {
+            let event = ClusterEvent::Node { old: old.cloned(), new: Arc::clone(new) };
+            assert_eq!(NodeDeclaredFeatures.hint(&pod(OWN_USERS), &event), expected);
+        }
+    }
+}
