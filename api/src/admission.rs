@@ -25,6 +25,7 @@ mod pod_security_config;
 mod priority;
 mod quota;
 mod runtime_class;
+mod scheduling_group;
 mod service_account;
 mod storage;
 mod taint_nodes;
@@ -70,6 +71,7 @@ fn name_of(object: &Value) -> &str {
 pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<(), Status> {
     let has = |plugin| registry.plugins().has(plugin);
     namespace_lifecycle::create(registry, kind, cx, name_of(object)).await?;
+    scheduling_group::drop_if_disabled(registry, kind, object, None);
     match kind.key() {
         ("", "pods") => {
             if has(Plugin::LimitRanger) {
@@ -162,6 +164,7 @@ pub async fn update(
     new: &mut Value,
     old: &Value,
 ) -> Result<(), Status> {
+    scheduling_group::drop_if_disabled(registry, kind, new, Some(old));
     machine_volumes::update(kind, cx, new, old)?;
     let has = |plugin| registry.plugins().has(plugin);
     node_restriction::update(kind, cx, new, old)?;

@@ -58,3 +58,21 @@ async fn kinds_that_exist_only_as_betas_are_validated() {
         assert!(message.contains(error), "{message}");
     }
 }
+
+#[tokio::test]
+async fn pods_and_templates_keep_their_group_only_while_pod_groups_are_served() {
+    let (pods, templates) = ("/api/v1/namespaces/default/pods", "/api/v1/namespaces/default/podtemplates");
+    let spec =
+        |group: &str| json!({"schedulingGroup": {"podGroupName": group}, "containers": [{"name": "c", "image": "i"}]});
+    for (server, is_served) in [(Server::start().await, false), (with_betas().await, true)] {
+        let pod = server.post(pods, &json!({"metadata": {"name": "a"}, "spec": spec("g")})).await.expect(201);
+        assert_eq!(pod["spec"].get("schedulingGroup").is_some(), is_served);
+        let template = json!({"metadata": {"name": "a"}, "template": {"spec": spec("g")}});
+        let template = server.post(templates, &template).await.expect(201);
+        assert_eq!(template["template"]["spec"].get("schedulingGroup").is_some(), is_served);
+        let misnamed = json!({"metadata": {"name": "b"}, "spec": spec("G!")});
+        server.post(pods, &misnamed).await.expect(if is_served { 422 } else { 201 });
+        let moved = json!({"spec": {"schedulingGroup": {"podGroupName": "h"}}});
+        server.patch(&format!("{pods}/a"), "merge-patch", &moved).await.expect(if is_served { 422 } else { 200 });
+    }
+}

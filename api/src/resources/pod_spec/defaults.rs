@@ -32,7 +32,6 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 
 /// Sets the same defaults as kube-apiserver, and removes fields whose feature gate is off by default.
 pub(crate) fn default_pod_spec(spec: &mut Value) {
-    remove(spec, "schedulingGroup");
     remove(spec, "evictionResponders");
     default_zero(spec, "dnsPolicy", "ClusterFirst");
     default_zero(spec, "restartPolicy", "Always");

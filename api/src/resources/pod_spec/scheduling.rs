@@ -58,6 +58,17 @@ pub(crate) fn validate_tolerations(tolerations: &[Value], path: &Path, errors: &
     }
 }
 
+pub(crate) fn validate_group(spec: &Value, path: &Path, errors: &mut ErrorList) {
+    if !spec["schedulingGroup"].is_object() {
+        return;
+    }
+    let path = path.child("schedulingGroup").child("podGroupName");
+    match spec["schedulingGroup"]["podGroupName"].as_str() {
+        Some(name) => check::subdomain(name, &path, errors),
+        None => errors.push(Error::invalid(&path, Value::Null, "must specify one of: `podGroupName`")),
+    }
+}
+
 /// Validates `schedulingGates` and `readinessGates`.
 pub(crate) fn validate_gates(spec: &Value, path: &Path, errors: &mut ErrorList) {
     for (index, gate) in list(spec, "readinessGates").iter().enumerate() {

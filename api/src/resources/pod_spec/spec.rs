@@ -6,7 +6,9 @@ use crate::resources::pod_spec::containers::{
     Pod, validate_containers, validate_ephemeral_containers, validate_init_containers,
 };
 use crate::resources::pod_spec::quantities::validate_requirements;
-use crate::resources::pod_spec::scheduling::{validate_dns, validate_gates, validate_spread, validate_tolerations};
+use crate::resources::pod_spec::scheduling::{
+    validate_dns, validate_gates, validate_group, validate_spread, validate_tolerations,
+};
 use crate::resources::pod_spec::security::{validate_host_users, validate_pod_security, validate_shared_processes};
 use crate::resources::pod_spec::volumes::validate_volumes;
 use crate::resources::pod_spec::{pod_resources, windows};
@@ -46,6 +48,7 @@ pub(crate) fn validate_pod_spec(spec: &Value, pod: Option<&Value>, path: &Path, 
     validate_affinity(&spec["affinity"], &path.child("affinity"), errors);
     validate_dns(spec, path, errors);
     validate_gates(spec, path, errors);
+    validate_group(spec, path, errors);
     let spread = list(spec, "topologySpreadConstraints");
     validate_spread(spread, &path.child("topologySpreadConstraints"), errors);
     validate_host_users(spec, path, errors);

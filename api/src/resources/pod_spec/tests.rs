@@ -258,14 +258,14 @@ fn host_names_restart_rules_and_toleration_operators_are_validated() {
 #[test]
 fn spec_fields_of_disabled_features_are_dropped() {
     let mut spec = json!({
-        "schedulingGroup": {"podGroupName": "x"},
+        "evictionResponders": [{"name": "example.com/x"}],
         "containers": [
             {"name": "a", "image": "x", "lifecycle": {"stopSignal": "SIGUSR1"}},
             {"name": "b", "image": "x", "lifecycle": {"stopSignal": "SIGUSR1", "preStop": {"sleep": {"seconds": 1}}}},
         ],
     });
     default_pod_spec(&mut spec);
-    assert_eq!(spec.get("schedulingGroup"), None);
+    assert_eq!(spec.get("evictionResponders"), None);
     assert_eq!(spec["containers"][0].get("lifecycle"), None);
     assert_eq!(spec["containers"][1]["lifecycle"], json!({"preStop": {"sleep": {"seconds": 1}}}));
 }
