@@ -22,6 +22,7 @@ use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::resource::v1::{
     DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
 };
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
@@ -104,6 +105,7 @@ impl Cached for PersistentVolume {}
 impl Cached for PersistentVolumeClaim {}
 impl Cached for PodCertificateRequest {}
 impl Cached for PodDisruptionBudget {}
+impl Cached for PodGroup {}
 impl Cached for ReplicaSet {}
 impl Cached for ReplicationController {}
 impl Cached for ResourceQuota {}

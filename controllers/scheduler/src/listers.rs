@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use std::sync::Arc;
 
@@ -54,6 +55,7 @@ listers! {
     resource_slices: ResourceSlice,
     device_classes: DeviceClass,
     taint_rules: DeviceTaintRule,
+    pod_groups: PodGroup,
 }
 
 type Handler = Arc<dyn Fn(&ClusterEvent) + Send + Sync>;

@@ -9,6 +9,7 @@
 //! The time is an argument, and no function waits. Only events check all unschedulable pods; the cost of other calls does
 //! not depend on the number of waiting pods.
 
+mod gang;
 mod rank;
 
 use crate::framework::{ClusterEvent, Hint, Plugin, Profile};

@@ -2,6 +2,7 @@
 //! bind.
 
 mod attempt;
+mod gang;
 mod state;
 
 use crate::algorithm::Algorithm;
@@ -58,10 +59,12 @@ async fn start_scheduler(client: Client, informers: &InformerFactory, config: Co
         state: Mutex::new(State::new(queue)),
         profiles,
         extenders: config.extenders,
+        gangs: gang::Gangs::new(&listers),
         changed: Notify::new(),
         writes: Arc::new(Semaphore::new(WRITES_IN_FLIGHT_MAX)),
         supervisor: supervisor.clone(),
     });
+    scheduler.watch_gangs(&listers);
     let own = Arc::clone(&scheduler);
     listers.nodes.on_change(move |delta| own.change(|state| state.node_changed(delta)));
     let own = Arc::clone(&scheduler);
@@ -83,6 +86,7 @@ struct Scheduler {
     recorder: Recorder,
     profiles: Vec<Profile>,
     extenders: Vec<Arc<Extender>>,
+    gangs: gang::Gangs,
     state: Mutex<State>,
     changed: Notify,
     writes: Arc<Semaphore>,
@@ -140,6 +144,10 @@ impl Scheduler {
                 }
                 continue;
             };
+            let has_group = queued.pod.spec().scheduling_group.is_some();
+            if has_group && self.schedule_member(&queued, &mut snapshot, &mut algorithm).await {
+                continue;
+            }
             let profile =
                 Profile::of(&self.profiles, &queued.pod).expect("only pods with a profile are queued").clone();
             let timer = metrics().algorithm_seconds.start_timer();

@@ -123,8 +123,10 @@ fn taints_reject_pods_that_do_not_tolerate_them() {
 
 #[test]
 fn unsupported_features_are_rejected_by_name() {
-    let message = Bench::new(&["a"], &[]).schedule(r#"p spec={"schedulingGroup":{}}"#);
-    assert!(message.contains("pod asks for gang scheduling (spec.schedulingGroup), which this scheduler does not"));
+    let constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});
+    let spec = json!({"topologySpreadConstraints": vec![constraint; 101]});
+    let message = Bench::new(&["a"], &[]).schedule(&format!("p spec={spec}"));
+    assert!(message.contains("spread constraints, which this scheduler does not"), "{message}");
 }
 
 // proves: SC-03

@@ -46,6 +46,7 @@ pub(super) const PLUGINS: &[Entry] = &[
         Arc::new(default_binder::DefaultBinder { client: shared.client.clone() })
     }),
     entry("NodeDeclaredFeatures", 0, &[Filter], |_, _| Arc::new(node_declared_features::NodeDeclaredFeatures)),
+    entry("GangScheduling", 0, &[Permit], |_, _| Arc::new(gang_scheduling::GangScheduling)),
 ];
 
 type Create = fn(&Args, &Shared) -> Arc<dyn Plugin>;

@@ -24,6 +24,8 @@ pub enum ClusterEvent {
     Storage(Option<Key>),
     /// A ResourceClaim, ResourceSlice, DeviceClass or DeviceTaintRule has changed.
     Devices,
+    /// A PodGroup was created, or has another spec or one more running member.
+    PodGroup(Key),
     /// The waiting pod itself changed.
     Updated,
 }
@@ -54,6 +56,7 @@ impl ClusterEvent {
             Self::Storage(Some(_)) => "PersistentVolumeClaimUpdate",
             Self::Storage(None) => "PersistentVolumeUpdate",
             Self::Devices => "ResourceClaimUpdate",
+            Self::PodGroup(_) => "PodGroupUpdate",
             Self::Updated => "PodUpdate",
         }
     }

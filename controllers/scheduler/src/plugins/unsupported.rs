@@ -30,12 +30,8 @@ impl Plugin for Unsupported {
 }
 
 fn unsupported(pod: &PodInfo) -> Option<&'static str> {
-    let spec = pod.spec();
     if pod.terms.len() + pod.spread_constraints().len() > TERMS_MAX {
         return Some("more than 100 pod affinity terms and spread constraints");
-    }
-    if spec.scheduling_group.is_some() {
-        return Some("gang scheduling (spec.schedulingGroup)");
     }
     None
 }

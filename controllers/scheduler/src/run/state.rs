@@ -111,7 +111,7 @@ impl State {
 }
 
 /// True if all containers of a pod have ended and will not be restarted, so that it needs no resources.
-fn is_finished(pod: &Pod) -> bool {
+pub(super) fn is_finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }

@@ -1,0 +1,134 @@
+//! Tests of a running scheduler. They apply objects to its informers and read its requests.
+
+use crate::testing::{node, object, pod};
+use crate::{Config, start};
+use api_client::{Informer, InformerFactory, Key};
+use daemon::Supervisor;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
+use kube::client::Body;
+use parking_lot::Mutex;
+use serde_json::json;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longer than several backoffs, and shorter than the time after which pods are retried without an event.
+const SETTLE: Duration = Duration::from_secs(30);
+
+struct Cluster {
+    pods: Arc<Informer<Pod>>,
+    groups: Arc<Informer<PodGroup>>,
+    /// Method, path and body of each request.
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Cluster {
+    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings and has no objects.
+    async fn start() -> Self {
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&requests);
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            let log = Arc::clone(&log);
+            async move {
+                let (head, body) = request.into_parts();
+                let (path, body) = (head.uri.path(), body.collect_bytes().await.unwrap());
+                log.lock().push(format!("{} {path} {}", head.method, String::from_utf8_lossy(&body)));
+                let code: u16 = if path.ends_with("/binding") { 201 } else { 404 };
+                let status = json!({"kind": "Status", "status": "Failure", "code": code, "reason": "", "message": ""});
+                let response = http::Response::builder().status(code).body(Body::from(status.to_string().into_bytes()));
+                Ok::<_, Infallible>(response.unwrap())
+            }
+        });
+        let (client, term) = (kube::Client::new(server, "a"), Supervisor::new());
+        let informers = InformerFactory::new(client.clone());
+        start(client, &informers, Config::default(), &term).await;
+        informers.informer::<Node>(&term).apply(Arc::unwrap_or_clone(node("n cpu=4")));
+        Self { pods: informers.informer(&term), groups: informers.informer(&term), requests }
+    }
+
+    fn gang(&self, name: &str, min_count: u32) {
+        let metadata = json!({"namespace": "a", "name": name, "uid": name, "resourceVersion": min_count.to_string()});
+        let spec = json!({"schedulingPolicy": {"gang": {"minCount": min_count}}});
+        self.groups.apply(object(json!({"metadata": metadata, "spec": spec})));
+    }
+
+    fn add(&self, text: &str) {
+        self.pods.apply((*pod(text).pod).clone());
+    }
+
+    /// Adds pods. The group of each is the first letter of its name.
+    fn join(&self, names: &str, words: &str) {
+        for name in names.split(' ') {
+            self.add(&format!("{name} {words} spec={}", json!({"schedulingGroup": {"podGroupName": &name[..1]}})));
+        }
+    }
+
+    /// Advances the paused clock. Returns the names of the pods that were bound since the last call, and all requests.
+    async fn settle(&self) -> (String, String) {
+        tokio::time::sleep(SETTLE).await;
+        let requests = std::mem::take(&mut *self.requests.lock());
+        let mut bound: Vec<&str> =
+            requests.iter().filter_map(|line| line.split_once("/binding ")?.0.rsplit('/').next()).collect();
+        bound.sort_unstable();
+        (bound.join(" "), requests.join("\n"))
+    }
+}
+
+// proves: SC-17
+#[tokio::test(start_paused = true)]
+async fn no_member_is_bound_until_the_group_and_enough_pods_exist() {
+    let cluster = Cluster::start().await;
+    cluster.join("g1 g2", "cpu=1");
+    let (bound, requests) = cluster.settle().await;
+    assert!(bound.is_empty() && requests.contains(r#"pod group \"g\" not found"#), "{requests}");
+    cluster.gang("g", 3);
+    let (bound, requests) = cluster.settle().await;
+    assert!(bound.is_empty() && requests.contains("needs 3 pods together, but fewer exist"), "{requests}");
+    cluster.join("g3", "cpu=1");
+    let (bound, requests) = cluster.settle().await;
+    assert_eq!(bound, "g1 g2 g3");
+    assert!(requests.contains("/podgroups/g/status") && requests.contains(r#""status":"True""#), "{requests}");
+    cluster.join("g4 g5", "cpu=1");
+    assert_eq!(cluster.settle().await.0, "g4");
+}
+
+// proves: SC-17
+#[tokio::test(start_paused = true)]
+async fn of_two_competing_gangs_one_runs_after_the_other() {
+    let cluster = Cluster::start().await;
+    cluster.gang("g", 3);
+    cluster.gang("h", 3);
+    cluster.join("g1 h1 g2 h2 g3 h3", "cpu=1");
+    assert_eq!(cluster.settle().await.0, "g1 g2 g3");
+    cluster.pods.delete(&Key::new("a", "g1"));
+    assert_eq!(cluster.settle().await.0, "");
+    cluster.pods.delete(&Key::new("a", "g2"));
+    assert_eq!(cluster.settle().await.0, "h1 h2 h3");
+}
+
+// proves: SC-17
+#[tokio::test(start_paused = true)]
+async fn a_gang_that_does_not_fit_holds_nothing_and_preempts_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.add("low cpu=1 node=n");
+    cluster.gang("g", 3);
+    cluster.join("g1 g2 g3", "cpu=2 priority=9");
+    cluster.add("plain cpu=3");
+    let (bound, requests) = cluster.settle().await;
+    assert_eq!(bound, "plain");
+    assert!(requests.contains("Insufficient cpu. pod group") && !requests.contains("/pods/low"), "{requests}");
+    let (_, requests) = cluster.settle().await;
+    assert!(!requests.contains("PATCH /api/v1/namespaces/a/pods/"), "retried without an event: {requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_members_count_and_a_lower_min_count_takes_effect() {
+    let cluster = Cluster::start().await;
+    cluster.gang("g", 3);
+    cluster.join("g1", "cpu=2 node=n");
+    cluster.join("g2 g3", "cpu=2");
+    assert_eq!(cluster.settle().await.0, "");
+    cluster.gang("g", 2);
+    assert_eq!(cluster.settle().await.0, "g2");
+}
