@@ -3,6 +3,7 @@
 //! One task takes a sample every few seconds. Requests only format the last one, so they wait neither for the runtime nor for
 //! a disk.
 
+mod claims;
 pub(crate) mod machine;
 mod metrics;
 mod summary;
@@ -83,6 +84,8 @@ struct Disk {
     images: Option<ImageStore>,
     /// By pod UID.
     pods: HashMap<String, usage::Usage>,
+    /// By pod UID.
+    claims: HashMap<String, Vec<claims::Usage>>,
 }
 
 impl Samples {
@@ -107,11 +110,16 @@ impl Samples {
         let Some(setup) = &shared.setup else { return };
         let disk = watch::Sender::new(Arc::new(Disk::default()));
         let files = async {
+            let mut meter = claims::Meter::default();
             loop {
                 let began = Instant::now();
                 let mut next = Disk { images: shared.runtime.image_store().await.ok().flatten(), ..Disk::default() };
                 for pod in shared.roster.active() {
                     next.pods.insert(uid(&pod).to_owned(), setup.measure_pod(&pod, &shared.runtime).await);
+                    for (claim, path) in setup.claim_paths(&pod) {
+                        let measured = meter.measure(claim.volume, claim.claim, path).await;
+                        next.claims.entry(uid(&pod).to_owned()).or_default().extend(measured);
+                    }
                 }
                 disk.send_replace(Arc::new(next));
                 tokio::time::sleep(DISK_PERIOD.max(began.elapsed() * DISK_PAUSE_FACTOR)).await;

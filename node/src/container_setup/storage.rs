@@ -16,7 +16,7 @@ use crate::volumes::claims::Bound;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
 use crate::volumes::{claims, on_node, payload, volume_folder};
-use api_client::volumes::claims_of_pod;
+use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource;
@@ -74,6 +74,17 @@ impl State {
 }
 
 impl ContainerSetup {
+    /// The claims of a pod, each with the path on which its volume is mounted once the pod runs.
+    pub(crate) fn claim_paths<'a>(&self, pod: &'a Pod) -> Vec<(PodClaim<'a>, PathBuf)> {
+        let root = &self.settings().root;
+        let with_path = |claim: PodClaim<'a>| {
+            let name = claim.volume;
+            let published = csi::published_path(root, uid(pod), name);
+            (claim, published.unwrap_or_else(|| volume_folder(root, uid(pod), CLAIM, name)))
+        };
+        claims_of_pod(pod).map(with_path).collect()
+    }
+
     /// Creates the missing volumes and updates files that changed.
     ///
     /// # Errors

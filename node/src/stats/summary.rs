@@ -57,7 +57,9 @@ impl Builder<'_> {
         if let Some(disk) = disk {
             let volumes =
                 disk.volumes.iter().map(|(name, bytes)| json!({ "name": name, "time": self.time, "usedBytes": bytes }));
-            entry["volume"] = volumes.collect();
+            let claims = self.sample.disk.claims.get(uid(pod)).into_iter().flatten();
+            let claims = claims.map(|claim| claim.entry(meta.namespace.as_deref(), &self.time));
+            entry["volume"] = volumes.chain(claims).collect();
             entry["ephemeral-storage"] = self.files(node_fs, Some(disk.disk_bytes(pod)));
         }
         let started_at = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
