@@ -13,9 +13,11 @@
 //! its own tree, can therefore share a machine.
 
 mod hierarchy;
+mod optional;
 mod systemd;
 mod usage;
 
+use crate::memory::MachineMemory;
 use crate::options::{Capacity, Real};
 use crate::pods::observed::uid;
 use crate::pods::resources::{self, Size, qos_class};
@@ -26,9 +28,11 @@ use hierarchy::Hierarchy;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::CgroupDriver;
 use std::path::Path;
+use std::sync::Arc;
 use std::{fs, io};
 use tokio::sync::Mutex;
 
+pub(crate) use optional::Controllers;
 pub(crate) use usage::Usage;
 
 /// File in the agent's folder with the name of the top cgroup.
@@ -43,6 +47,7 @@ pub(crate) struct Cgroups {
     driver: CgroupDriver,
     top: Name,
     pod_pids_max: Option<u64>,
+    memory: Arc<MachineMemory>,
     /// The CPU request that the cgroup of the Burstable class has now.
     burstable_milli_cpu: Mutex<Option<u64>>,
 }
@@ -55,6 +60,7 @@ impl Cgroups {
             driver,
             top: top(real)?,
             pod_pids_max: real.kubelet.pod_pids_limit,
+            memory: Arc::clone(&real.memory),
             burstable_milli_cpu: Mutex::default(),
         };
         let reserved = &real.kubelet.reserved;
@@ -79,7 +85,8 @@ impl Cgroups {
     /// Creates the cgroup of a pod or changes its limits.
     pub(crate) async fn set_pod(&self, pod: &Pod, size: Size, roster: &Roster) -> io::Result<()> {
         self.weigh_burstable(roster).await?;
-        self.set(&self.pod(qos_class(pod), uid(pod)), size, self.pod_pids_max).await
+        self.set(&self.pod(qos_class(pod), uid(pod)), size, self.pod_pids_max).await?;
+        self.limit_huge_pages(pod).await
     }
 
     /// Removes the cgroup of a pod whose containers have ended.

@@ -23,7 +23,7 @@ use crate::pods::observed::uid;
 use crate::pods::{config, ephemeral};
 use crate::static_pods::is_static;
 use crate::tasks::blocking;
-use crate::{cgroups, volumes};
+use crate::{cgroups, memory, volumes};
 use environment::Environment;
 use fields::Addresses;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -192,6 +192,7 @@ impl ContainerSetup {
         }
         config.resources = security::resources(pod, container, self.options.capacity.memory_bytes);
         config.resources.oom_kills_all = self.settings.kubelet.oom_kills_all(cgroups::is_v2());
+        memory::limit(&self.options, pod, container, &mut config.resources);
         let mut mounts =
             storage::mounts(&self.settings.root, pod, container, lookup).await.map_err(ConfigError::Config)?;
         self.add_files(pod, container, &self.addresses(pod, &sandbox.ips), attempt, &mut mounts).await?;

@@ -6,6 +6,7 @@
 mod fields;
 
 use crate::eviction::{self, Signal};
+use crate::memory::swap;
 use crate::options::Capacity;
 use crate::pods::admission::sysctls;
 use crate::{image_gc, shutdown};
@@ -36,6 +37,7 @@ pub struct KubeletConfig {
     /// Parent of the cgroup `kubepods`. Without it, that cgroup gets a name that no other agent of the machine has.
     pub(crate) cgroup_root: Option<String>,
     single_process_oom_kill: bool,
+    pub(crate) swap: swap::Behavior,
     pub(crate) eviction: eviction::Policy,
     pub(crate) image_gc: image_gc::Policy,
     pub(crate) allowed_unsafe_sysctls: Vec<String>,
@@ -123,6 +125,7 @@ impl KubeletConfig {
             },
             cgroup_root: fields.text("cgroupRoot")?,
             single_process_oom_kill: fields.take("singleProcessOOMKill")?.unwrap_or(false),
+            swap: swap::Behavior::from_fields(fields)?,
             eviction: eviction::Policy::from_fields(fields)?,
             image_gc: image_gc::Policy::from_fields(fields)?,
             allowed_unsafe_sysctls,

@@ -2,6 +2,7 @@
 
 use crate::KubeletConfig;
 use crate::logs::folders::LogFolders;
+use crate::memory::MachineMemory;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -36,7 +37,10 @@ impl Options {
 
     /// Resources that pods may request together.
     pub(crate) fn allocatable(&self) -> Capacity {
-        self.real.as_ref().map_or_else(|| self.capacity.clone(), |real| real.kubelet.allocatable(&self.capacity))
+        let Some(real) = &self.real else { return self.capacity.clone() };
+        let mut rest = real.kubelet.allocatable(&self.capacity);
+        rest.memory_bytes = rest.memory_bytes.saturating_sub(real.memory.huge_pages.values().sum());
+        rest
     }
 }
 
@@ -85,6 +89,7 @@ pub struct Real {
     /// The agent's folder. The volumes of a pod are in `pods/UID` below it.
     pub root: PathBuf,
     pub kubelet: Arc<KubeletConfig>,
+    pub memory: Arc<MachineMemory>,
     /// DNS domain of the services, such as `cluster.local`.
     pub cluster_domain: String,
     /// Name servers of the cluster; if empty, pods use those of the host.

@@ -15,6 +15,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         root: root.to_owned(),
         // Tests neither change the cgroups of the machine nor depend on its free memory and disk space.
         kubelet: kubelet_config("cgroupsPerQOS: false\nevictionHard: {}").unwrap().into(),
+        memory: Default::default(),
         cluster_domain: "cluster.local".to_owned(),
         cluster_dns: Vec::new(),
         secrets_in_memory: false,

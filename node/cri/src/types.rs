@@ -216,6 +216,12 @@ pub struct Resources {
     /// Relative weight.
     pub cpu_shares: i64,
     pub memory_limit_bytes: i64,
+    /// Limit of the sum of memory and swap, for cgroup v1.
+    pub memory_and_swap_limit_bytes: i64,
+    /// Limit of swap, which can be 0. Runtimes reject it without cgroup v2.
+    pub swap_limit_bytes: Option<u64>,
+    /// Bytes by page size, such as `2MB`. Here 0 allows no pages.
+    pub huge_page_limits: Vec<(String, u64)>,
     /// From -1000 to 1000.
     pub oom_score_adj: i64,
     /// True if an OOM kill ends all processes of the container. Runtimes reject this without cgroup v2.

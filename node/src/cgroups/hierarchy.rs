@@ -29,18 +29,24 @@ impl Hierarchy {
         self.folder(name.split('.').next().unwrap_or(name), path).join(name)
     }
 
+    /// Creates a cgroup and its parents if they are missing. With cgroup v2 the parents enable `controllers_v2` for it.
+    pub(super) fn create(&self, controller: &str, path: &str, controllers_v2: &str) -> io::Result<()> {
+        let mut folder = self.folder(controller, "");
+        for part in path.split('/').filter(|part| !part.is_empty()) {
+            if self.is_v2 {
+                write(&folder.join("cgroup.subtree_control"), controllers_v2)?;
+            }
+            folder.push(part);
+            ignore(io::ErrorKind::AlreadyExists, fs::create_dir(&folder)).map_err(at(&folder))?;
+        }
+        Ok(())
+    }
+
     /// Creates a cgroup if it is missing, and sets its limits.
     pub(super) fn set(&self, path: &str, size: Size, pids_max: Option<u64>) -> io::Result<()> {
         let controllers: &[&str] = if self.is_v2 { &[""] } else { &["cpu", "cpuacct", "memory", "pids"] };
         for controller in controllers {
-            let mut folder = self.folder(controller, "");
-            for part in path.split('/').filter(|part| !part.is_empty()) {
-                if self.is_v2 {
-                    write(&folder.join("cgroup.subtree_control"), CONTROLLERS)?;
-                }
-                folder.push(part);
-                ignore(io::ErrorKind::AlreadyExists, fs::create_dir(&folder)).map_err(at(&folder))?;
-            }
+            self.create(controller, path, CONTROLLERS)?;
         }
         let set = |name: &str, value: String| write(&self.file(path, name), &value);
         let or = |limit: Option<u64>, none: &str| limit.map_or_else(|| none.to_owned(), |limit| limit.to_string());
@@ -76,12 +82,12 @@ impl Hierarchy {
     }
 }
 
-fn folders(parent: &Path) -> Vec<PathBuf> {
+pub(super) fn folders(parent: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()).collect()
 }
 
-fn write(file: &Path, value: &str) -> io::Result<()> {
+pub(super) fn write(file: &Path, value: &str) -> io::Result<()> {
     fs::write(file, value).map_err(at(file))
 }
 

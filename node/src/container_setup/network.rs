@@ -136,6 +136,7 @@ mod tests {
     fn settings() -> Real {
         Real {
             kubelet: Default::default(),
+            memory: Default::default(),
             root: "/x".into(),
             cluster_domain: "cluster.local".into(),
             cluster_dns: vec!["10.0.0.10".parse().unwrap()],

@@ -9,6 +9,7 @@ mod removal;
 
 use super::{API_MAX, ContainerSetup};
 use crate::csi;
+use crate::memory::huge_pages;
 use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
@@ -140,8 +141,9 @@ impl ContainerSetup {
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let allowed_bytes = free_bytes + state.bytes.get(&volume.name).unwrap_or(&0);
             let mut left_bytes = allowed_bytes;
-            match payload::payload(&inputs, volume, &mut left_bytes).transpose() {
-                Ok(files) => jobs.push((volume.clone(), files, allowed_bytes - left_bytes, bound.remove(&volume.name))),
+            let files = payload::payload(&inputs, volume, &mut left_bytes).transpose();
+            match files.and_then(|files| huge_pages::with_page_size(pod, volume).map(|copy| (copy, files))) {
+                Ok((copy, files)) => jobs.push((copy, files, allowed_bytes - left_bytes, bound.remove(&volume.name))),
                 Err(error) => errors.push(of_volume(&volume.name, error)),
             }
             free_bytes = free_bytes.min(left_bytes);

@@ -30,8 +30,9 @@ pub struct Usage {
 impl Usage {
     /// The sum without the volumes in memory.
     pub fn disk_bytes(&self, pod: &Pod) -> u64 {
-        let in_memory =
-            |volume: &Volume| volume.empty_dir.as_ref().is_some_and(|one| one.medium.as_deref() == Some("Memory"));
+        let in_memory = |volume: &Volume| {
+            volume.empty_dir.as_ref().is_some_and(|one| one.medium.as_ref().is_some_and(|medium| !medium.is_empty()))
+        };
         let on_disk = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|one| !in_memory(one));
         let of_volumes: u64 = on_disk.filter_map(|volume| self.volumes.get(&volume.name)).sum();
         self.files + of_volumes + self.containers.values().sum::<u64>()
@@ -128,6 +129,8 @@ mod tests {
         assert_eq!(eviction_message(&both, &used(2, 3)), None);
         let memory = pod([limit("3Mi"), none()], json!({"medium": "Memory"}));
         assert_eq!(eviction_message(&memory, &used(9, 1)), None, "memory is not storage");
+        let pages = pod([limit("3Mi"), none()], json!({"medium": "HugePages-2Mi"}));
+        assert_eq!(eviction_message(&pages, &used(9, 1)), None, "huge pages are not storage");
         let files = Usage { files: 6 << 20, ..Usage::default() };
         assert!(eviction_message(&both, &files).is_some(), "a termination message takes storage");
     }

@@ -16,11 +16,12 @@ pub const KUBELET_VERSION: &str = "v1.37.0";
 const IMAGES_MAX: usize = 50;
 /// Maximum number of names of one image in a node's status, as in the kubelet.
 const IMAGE_NAMES_MAX: usize = 5;
-/// A field of `nodeInfo` that older API servers drop.
 const USER_NAMESPACE: &str = "runningInUserNamespace";
 /// The features of NodeDeclaredFeatures that this agent has, sorted. Both are in `pods::worker::resizing`.
 const DECLARED_FEATURES: [&str; 2] =
     ["InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers"];
+/// Fields of `nodeInfo` that older API servers drop.
+const NEW_FIELDS: [&str; 2] = [USER_NAMESPACE, "swap"];
 
 /// Facts about the machine and its runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,7 +125,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
     let ips = options.node_ips().into_iter();
     let mut addresses: Vec<Value> = ips.map(|ip| json!({ "type": "InternalIP", "address": ip })).collect();
     addresses.push(json!({ "type": "Hostname", "address": options.node_name }));
-    json!({
+    let mut status = json!({
         "capacity": resources(&options.capacity),
         "allocatable": allocatable,
         "conditions": conditions,
@@ -141,7 +142,11 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
             "kubeProxyVersion": "", "operatingSystem": "linux", "architecture": architecture(),
             USER_NAMESPACE: machine.in_user_namespace,
         },
-    })
+    });
+    if let Some(real) = &options.real {
+        real.memory.report(current, &mut status);
+    }
+    status
 }
 
 fn kibibytes(bytes: u64) -> String {
@@ -150,7 +155,7 @@ fn kibibytes(bytes: u64) -> String {
 
 /// Formats a quantity in the canonical form, in which the API server stores it. In another form, each heartbeat would
 /// change the Node.
-fn quantity(units: u64, format: Format) -> String {
+pub(crate) fn quantity(units: u64, format: Format) -> String {
     Quantity::from_units(i64::try_from(units).unwrap_or(i64::MAX), format).to_string()
 }
 
@@ -166,9 +171,9 @@ pub fn differs(current: Option<&Node>, new: &Value) -> bool {
             let new = &new[key];
             // The API server adds fields: compare only those that the agent sets.
             match (new.as_object(), status[key].as_object()) {
-                (Some(new), Some(old)) => {
-                    new.iter().any(|(name, value)| old.get(name).map_or(name != USER_NAMESPACE, |old| old != value))
-                }
+                (Some(new), Some(old)) => new.iter().any(|(name, value)| {
+                    old.get(name).map_or(!NEW_FIELDS.contains(&name.as_str()), |old| old != value)
+                }),
                 _ => status[key] != *new && !(status[key].is_null() && new.as_array().is_some_and(Vec::is_empty)),
             }
         },

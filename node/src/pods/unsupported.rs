@@ -160,8 +160,8 @@ mod tests {
                 "volume \"v\": only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, nfs, csi, persistentVolumeClaim and ephemeral",
             ),
             (
-                json!({"volumes": [{"name": "v", "emptyDir": {"medium": "HugePages"}}]}),
-                "volume \"v\": emptyDir.medium \"HugePages\"",
+                json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Tape"}}]}),
+                "volume \"v\": emptyDir.medium \"Tape\"",
             ),
             (
                 json!({"volumes": [{"name": "v", "configMap": {"name": "x", "items": [
@@ -229,6 +229,7 @@ mod tests {
                 "supplementalGroupsPolicy": "Merge"}}),
             json!({"imagePullSecrets": [{"name": "s"}], "setHostnameAsFQDN": true, "subdomain": "s"}),
             json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]}),
+            json!({"volumes": [{"name": "v", "emptyDir": {"medium": "HugePages"}}]}),
             container(json!({"restartPolicy": "Never", "resources": {"limits": {"cpu": "1", "memory": "1Gi",
                 "ephemeral-storage": "1Gi"}}})),
             container(json!({"volumeMounts": [{"name": "v", "mountPath": "/x", "recursiveReadOnly": "IfPossible"}]})),

@@ -15,14 +15,22 @@ const MOUNTS: &str = "/proc/self/mountinfo";
 /// # Errors
 /// The mount failed.
 pub fn memory(folder: &Path, mode: u32, group: Option<u32>, bytes_max: Option<u64>) -> io::Result<()> {
+    mount_once("tmpfs", folder, mode, group, &bytes_max.map(|bytes| format!(",size={bytes}")).unwrap_or_default())
+}
+
+/// As [`memory`], with files in huge pages of this size.
+pub(crate) fn huge_pages(folder: &Path, mode: u32, group: Option<u32>, page_bytes: u64) -> io::Result<()> {
+    mount_once("hugetlbfs", folder, mode, group, &format!(",pagesize={page_bytes}"))
+}
+
+fn mount_once(kind: &str, folder: &Path, mode: u32, group: Option<u32>, size: &str) -> io::Result<()> {
     if is_mounted(folder)? {
         return Ok(());
     }
     let group = group.map(|group| format!(",gid={group}")).unwrap_or_default();
-    let size = bytes_max.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
     let options = CString::new(format!("mode={mode:o}{group}{size}")).map_err(io::Error::other)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    Ok(mount("tmpfs", folder, "tmpfs", flags, options.as_c_str())?)
+    Ok(mount(kind, folder, kind, flags, options.as_c_str())?)
 }
 
 /// True if something is mounted on the path.

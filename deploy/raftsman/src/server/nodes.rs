@@ -157,6 +157,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
         real: Some(Real {
             root: config.data_dir.join("node"),
             kubelet: kubelet.into(),
+            memory: node::MachineMemory::read().into(),
             cluster_domain,
             cluster_dns,
             secrets_in_memory: true,

@@ -103,13 +103,17 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
 
 pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources {
     let oom_group = resources.oom_kills_all.then(|| ("memory.oom.group".to_owned(), "1".to_owned()));
+    let swap = resources.swap_limit_bytes.map(|bytes| ("memory.swap.max".to_owned(), bytes.to_string()));
+    let pages = |(size, limit): &(String, u64)| proto::HugepageLimit { page_size: size.clone(), limit: *limit };
     proto::LinuxContainerResources {
         cpu_period: resources.cpu_period,
         cpu_quota: resources.cpu_quota,
         cpu_shares: resources.cpu_shares,
         memory_limit_in_bytes: resources.memory_limit_bytes,
         oom_score_adj: resources.oom_score_adj,
-        unified: oom_group.into_iter().collect(),
+        unified: oom_group.into_iter().chain(swap).collect(),
+        memory_swap_limit_in_bytes: resources.memory_and_swap_limit_bytes,
+        hugepage_limits: resources.huge_page_limits.iter().map(pages).collect(),
     }
 }
 
@@ -331,6 +335,8 @@ mod tests {
         let files = |oom_kills_all| resources(&Resources { oom_kills_all, ..Resources::default() }).unified;
         assert_eq!(Vec::from_iter(files(true)), [("memory.oom.group".to_owned(), "1".to_owned())]);
         assert!(files(false).is_empty());
+        let no_swap = resources(&Resources { swap_limit_bytes: Some(0), ..Resources::default() }).unified;
+        assert_eq!(Vec::from_iter(no_swap), [("memory.swap.max".to_owned(), "0".to_owned())]);
     }
 
     #[test]

@@ -61,6 +61,8 @@ stream_server_address = "127.0.0.1"
 sandbox_image = "{PAUSE_IMAGE}"
 netns_mounts_under_state_dir = true
 restrict_oom_score_adj = {restrict_oom}
+disable_hugetlb_controller = false
+tolerate_missing_hugetlb_controller = true
 
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = {plugins}

@@ -1,6 +1,7 @@
 //! Creates the volumes of a pod that are folders of the node: emptyDirs and volumes with generated files.
 
 use super::kind;
+use crate::memory::huge_pages;
 use crate::volumes::payload::Payload;
 use crate::volumes::{atomic, host_path, mounts, on_node, volume_folder};
 use api_machinery::quantity::Quantity;
@@ -58,8 +59,13 @@ fn empty_dir(folder: &Path, source: Option<&EmptyDirVolumeSource>, group: Option
             fs::create_dir_all(folder)?;
             mounts::memory(folder, mode.unwrap_or(MEMORY_FOLDER_MODE) | for_group, group, limit)
         }
-        // [`crate::pods::unsupported`] has already rejected other media.
-        other => Err(io::Error::other(format!("unknown medium {other:?}"))),
+        other => {
+            // [`crate::pods::unsupported`] has already rejected unknown media.
+            let unknown = || io::Error::other(format!("unknown medium {other:?}"));
+            let page_bytes = huge_pages::medium_page_bytes(other).ok_or_else(unknown)?;
+            fs::create_dir_all(folder)?;
+            mounts::huge_pages(folder, mode.unwrap_or(FOLDER_MODE) | for_group, group, page_bytes)
+        }
     }
 }
 
@@ -106,7 +112,7 @@ mod tests {
         make(root.path(), "u", &volume, None, false, None).unwrap();
         let folder = volume_folder(root.path(), "u", "empty-dir", "e");
         assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o777);
-        let unknown = serde_json::from_value(json!({"name": "u", "emptyDir": {"medium": "HugePages"}})).unwrap();
-        assert_eq!(make(root.path(), "u", &unknown, None, false, None).unwrap_err(), "unknown medium \"HugePages\"");
+        let unknown = serde_json::from_value(json!({"name": "u", "emptyDir": {"medium": "Tape"}})).unwrap();
+        assert_eq!(make(root.path(), "u", &unknown, None, false, None).unwrap_err(), "unknown medium \"Tape\"");
     }
 }

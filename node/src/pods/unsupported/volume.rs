@@ -1,6 +1,7 @@
 //! Checks the fields of one volume.
 
 use super::Rejection;
+use crate::memory::huge_pages;
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeFile, DownwardAPIVolumeSource,
     EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, ImageVolumeSource, KeyToPath,
@@ -73,7 +74,7 @@ pub(super) fn check(volume: &Volume) -> Result<(), Rejection> {
 
 fn of_empty_dir(source: &EmptyDirVolumeSource) -> Option<String> {
     let EmptyDirVolumeSource { medium, mode: _, size_limit: _ } = source;
-    let medium = medium.as_deref().filter(|medium| !matches!(*medium, "" | "Memory"));
+    let medium = medium.as_deref().filter(|medium| !matches!(*medium, "" | "Memory") && !huge_pages::is_medium(medium));
     medium.map(|medium| format!("emptyDir.medium {medium:?}"))
 }
 

@@ -3,6 +3,7 @@
 use super::Worker;
 use crate::container_setup::fields::find;
 use crate::container_setup::security;
+use crate::memory;
 use crate::pods::observed::{Observed, reported};
 use crate::pods::resize;
 use crate::pods::resources::Size;
@@ -53,7 +54,8 @@ impl Worker {
             if from.for_kernel() != to.size.for_kernel() {
                 self.check_memory(pod, Some(&one.id), from, to.size)
                     .map_err(|error| format!("container {:?}: {error}", one.name))?;
-                let resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
+                let mut resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
+                memory::limit(&self.shared.options, pod, container, &mut resources);
                 let updated = self.shared.runtime.update_container_resources(&one.id, &resources).await;
                 updated.map_err(|error| error.to_string())?;
                 has_changed = true;
