@@ -9,7 +9,7 @@ use crate::eviction::{self, Signal};
 use crate::memory::swap;
 use crate::options::Capacity;
 use crate::pods::admission::sysctls;
-use crate::{image_gc, shutdown};
+use crate::{image_gc, shutdown, user_namespaces};
 use api_machinery::codec::{self, Format};
 use api_machinery::quantity::Quantity;
 use node_cri::CgroupDriver;
@@ -42,6 +42,8 @@ pub struct KubeletConfig {
     pub(crate) image_gc: image_gc::Policy,
     pub(crate) allowed_unsafe_sysctls: Vec<String>,
     pub(crate) seccomp_default: bool,
+    /// Length of the ID range of a pod's user namespace.
+    pub(crate) ids_per_pod: u32,
     /// A manifest, or a folder of them.
     pub(crate) static_pod_path: Option<PathBuf>,
     /// Parent of the log folders of new pods. Without it, they are in the agent's folder.
@@ -129,6 +131,7 @@ impl KubeletConfig {
             eviction: eviction::Policy::from_fields(fields)?,
             image_gc: image_gc::Policy::from_fields(fields)?,
             allowed_unsafe_sysctls,
+            ids_per_pod: user_namespaces::ids_per_pod(fields)?,
             static_pod_path: fields.text("staticPodPath")?.map(PathBuf::from),
             shutdown: shutdown::stages(fields)?,
             seccomp_default: fields.take("seccompDefault")?.unwrap_or(false),

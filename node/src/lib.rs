@@ -32,6 +32,7 @@ pub mod stats;
 mod tasks;
 #[cfg(test)]
 mod testing;
+mod user_namespaces;
 pub mod volumes;
 
 pub use agent::{Agent, StartError, start};

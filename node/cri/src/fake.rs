@@ -146,7 +146,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn status(&self) -> Result<RuntimeStatus> {
-        Ok(RuntimeStatus { runtime_ready: true, network_ready: true, message: String::new() })
+        Ok(RuntimeStatus { runtime_ready: true, network_ready: true, ..RuntimeStatus::default() })
     }
 
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {

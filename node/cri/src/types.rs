@@ -32,6 +32,16 @@ pub struct RuntimeStatus {
     pub network_ready: bool,
     /// Reasons if something is not ready.
     pub message: String,
+    /// Sorted by name. Empty if the runtime is too old to report them.
+    pub handlers: Vec<Handler>,
+}
+
+/// A way to run pods that a RuntimeClass can select.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Handler {
+    /// Empty for the runtime's default.
+    pub name: String,
+    pub has_user_namespaces: bool,
 }
 
 /// The way in which a runtime creates cgroups.
@@ -63,6 +73,15 @@ pub struct HostNamespaces {
     pub ipc: bool,
     /// One process namespace for all containers of the pod.
     pub shared_pid: bool,
+    /// IDs of the pod's own user namespace. Old runtimes ignore them: check [`Handler::has_user_namespaces`] first.
+    pub own_users: Option<IdRange>,
+}
+
+/// User and group IDs of the host to which the IDs from 0 in a user namespace are mapped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdRange {
+    pub first: u32,
+    pub length: u32,
 }
 
 /// Configuration of a sandbox.

@@ -3,6 +3,7 @@
 mod images;
 mod readiness;
 mod status;
+mod user_namespaces;
 
 use super::*;
 use crate::pods::config::IMAGE_ANNOTATION;

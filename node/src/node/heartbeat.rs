@@ -209,6 +209,7 @@ impl Heartbeat {
             pressure: own.pressure,
             volumes_in_use: own.volumes_in_use.clone(),
             images: state.images.clone(),
+            handlers: state.handlers.clone(),
         }
     }
 }

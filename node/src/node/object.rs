@@ -2,10 +2,11 @@
 
 use super::state::{Pressure, condition};
 use crate::options::{Capacity, Options};
+use crate::user_namespaces::handlers;
 use api_machinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
-use node_cri::Image;
+use node_cri::{Handler, Image};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -22,6 +23,8 @@ const DECLARED_FEATURES: [&str; 2] =
     ["InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers"];
 /// Fields of `nodeInfo` that older API servers drop.
 const NEW_FIELDS: [&str; 2] = [USER_NAMESPACE, "swap"];
+/// A field that a new status has only if it has changed.
+const HANDLERS: &str = "runtimeHandlers";
 
 /// Facts about the machine and its runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,6 +91,7 @@ pub struct Health {
     pub runtime_error: Option<String>,
     pub pressure: Pressure,
     pub images: Vec<Image>,
+    pub handlers: Vec<Handler>,
     pub volumes_in_use: Option<BTreeSet<String>>,
 }
 
@@ -146,6 +150,9 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
     if let Some(real) = &options.real {
         real.memory.report(current, &mut status);
     }
+    if let Some(changed) = handlers::changed(&health.handlers, current) {
+        status[HANDLERS] = changed;
+    }
     status
 }
 
@@ -161,6 +168,9 @@ pub(crate) fn quantity(units: u64, format: Format) -> String {
 
 /// True if the new status differs from the current one in more than the times of the heartbeat.
 pub fn differs(current: Option<&Node>, new: &Value) -> bool {
+    if new.get(HANDLERS).is_some() {
+        return true;
+    }
     let Some(status) = current.and_then(|node| serde_json::to_value(node.status.as_ref()).ok()) else { return true };
     // Older API servers drop this field.
     if status.get("declaredFeatures").is_some_and(|stored| *stored != new["declaredFeatures"]) {

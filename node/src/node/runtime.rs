@@ -4,7 +4,7 @@
 //! Messages and times are those of the kubelet.
 
 use crate::pods::status::duration;
-use node_cri::{Error, Image, Runtime, RuntimeStatus};
+use node_cri::{Error, Handler, Image, Runtime, RuntimeStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,6 +29,7 @@ pub struct RuntimeState {
     /// Message of the runtime's last status, if it was not ready.
     error: Option<String>,
     pub images: Vec<Image>,
+    pub handlers: Vec<Handler>,
 }
 
 impl RuntimeState {
@@ -43,6 +44,7 @@ impl RuntimeState {
         if status.runtime_ready {
             self.ready_at = Some(now);
         }
+        self.handlers = status.handlers;
     }
 
     /// True after the first response of the runtime.
@@ -110,7 +112,7 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let ready = |runtime_ready, network_ready| {
-            Ok(RuntimeStatus { runtime_ready, network_ready, message: "X=false".to_owned() })
+            Ok(RuntimeStatus { runtime_ready, network_ready, message: "X=false".to_owned(), handlers: Vec::new() })
         };
         let mut state = RuntimeState::default();
         let unknown = "container runtime status check may not have completed yet";

@@ -39,6 +39,8 @@ pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig 
             pid: spec.host_pid == Some(true),
             ipc: spec.host_ipc == Some(true),
             shared_pid: spec.share_process_namespace == Some(true),
+            // The worker allocates them.
+            own_users: None,
         },
         port_mappings: port_mappings(&spec),
         log_directory,

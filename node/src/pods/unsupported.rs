@@ -56,6 +56,7 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         readiness_gates: _,
         restart_policy: _,
         // `worker`.
+        host_users: _,
         image_pull_secrets: _,
         runtime_class_name: _,
         termination_grace_period_seconds: _,
@@ -80,14 +81,12 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         ephemeral_containers: _,
         // Checked below.
         containers,
-        host_users,
         init_containers,
         os,
         resource_claims,
         security_context,
         volumes,
     } = spec;
-    reject_if(*host_users == Some(false), "spec.hostUsers: false (user namespaces)")?;
     reject_if(!is_empty(resource_claims), "spec.resourceClaims")?;
     if os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
@@ -154,7 +153,6 @@ mod tests {
     #[test]
     fn unsupported_fields_are_rejected_by_name() {
         for (spec, what) in [
-            (json!({"hostUsers": false}), "spec.hostUsers: false (user namespaces)"),
             (
                 json!({"volumes": [{"name": "v", "fc": {}}]}),
                 "volume \"v\": only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, nfs, csi, persistentVolumeClaim and ephemeral",
@@ -219,6 +217,7 @@ mod tests {
     fn supported_fields_are_accepted() {
         for spec in [
             json!({"hostNetwork": true, "hostPID": true, "hostIPC": true, "shareProcessNamespace": true}),
+            json!({"hostUsers": false}),
             json!({"overhead": {"cpu": "1"}, "ephemeralContainers": [{"name": "e"}]}),
             json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}}),
             container(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})),

@@ -8,6 +8,7 @@ mod readiness;
 mod resizing;
 mod starting;
 mod stopping;
+mod user_namespace;
 mod volumes;
 mod written;
 
@@ -27,6 +28,7 @@ use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
 use crate::static_pods::is_static;
 use crate::tasks::blocking;
+use crate::user_namespaces;
 use crate::volumes::{SUB_PATHS, mounts, pod_folder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -75,6 +77,7 @@ impl Shared {
         {
             tracing::warn!(uid, %error, "failed to remove the cgroup of a pod");
         }
+        user_namespaces::release(&real.root, uid)?;
         // These mounts would keep the devices of the volumes busy.
         let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
         blocking(move || mounts::remove(&parts)).await?;
@@ -367,6 +370,8 @@ impl Worker {
             sandbox.runtime_handler =
                 tokio::time::timeout(API_MAX, classes.get_opt(name)).await??.ok_or_else(missing)?.handler;
         }
+        let ids = self.user_namespace(pod, Some(sandbox.runtime_handler.as_str())).await;
+        sandbox.host.own_users = ids.map_err(Failure::Sandbox)?;
         self.set_cgroup(pod, Size::of_pod(pod)).await.map_err(Failure::Sandbox)?;
         self.shared.runtime.run_pod_sandbox(&sandbox).await?;
         Ok(())

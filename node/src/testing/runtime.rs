@@ -28,11 +28,20 @@ pub(crate) struct FaultyRuntime {
     pub(crate) inner: FakeRuntime,
     faults: Arc<Mutex<HashMap<&'static str, Fault>>>,
     called: Arc<Mutex<HashSet<&'static str>>>,
+    pub(crate) handlers: Arc<Mutex<Vec<Handler>>>,
+    /// The user namespace of each request for a sandbox or container.
+    pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
 }
 
 impl FaultyRuntime {
     pub(crate) fn new() -> Self {
-        Self { inner: FakeRuntime::new(Options::default()), faults: Arc::default(), called: Arc::default() }
+        Self {
+            inner: FakeRuntime::new(Options::default()),
+            faults: Arc::default(),
+            called: Arc::default(),
+            handlers: Arc::default(),
+            id_ranges: Arc::default(),
+        }
     }
 
     /// Injects a fault into the call of this name, or into all calls for `*`.
@@ -76,11 +85,14 @@ impl Runtime for FaultyRuntime {
 
     async fn status(&self) -> Result<RuntimeStatus> {
         self.before("status").await?;
-        self.inner.status().await
+        let status = self.inner.status().await?;
+        let handlers = self.handlers.lock().clone();
+        Ok(RuntimeStatus { handlers, ..status })
     }
 
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {
         self.before("run_pod_sandbox").await?;
+        self.id_ranges.lock().push(config.host.own_users);
         self.inner.run_pod_sandbox(config).await
     }
 
@@ -106,6 +118,7 @@ impl Runtime for FaultyRuntime {
 
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
         self.before("create_container").await?;
+        self.id_ranges.lock().push(pod.host.own_users);
         self.inner.create_container(sandbox, config, pod).await
     }
 

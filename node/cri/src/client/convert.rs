@@ -27,7 +27,10 @@ pub(super) fn selector(pod_uid: Option<&str>) -> Map {
     pod_uid.map(|uid| (LABEL_POD_UID.to_owned(), uid.to_owned())).into_iter().collect()
 }
 
-pub(super) fn runtime_status(conditions: &[proto::RuntimeCondition]) -> RuntimeStatus {
+pub(super) fn runtime_status(
+    conditions: &[proto::RuntimeCondition],
+    handlers: Vec<proto::RuntimeHandler>,
+) -> RuntimeStatus {
     let is_true = |name: &str| conditions.iter().any(|condition| condition.r#type == name && condition.status);
     let failing = conditions.iter().filter(|condition| !condition.status);
     // Like kubelet, join them: `container runtime network not ready: NetworkReady=false reason:... message:...`.
@@ -35,7 +38,14 @@ pub(super) fn runtime_status(conditions: &[proto::RuntimeCondition]) -> RuntimeS
         .map(|one| format!("{}=false reason:{} message:{}", one.r#type, one.reason, one.message))
         .collect::<Vec<_>>()
         .join(", ");
-    RuntimeStatus { runtime_ready: is_true("RuntimeReady"), network_ready: is_true("NetworkReady"), message }
+    let mut handlers: Vec<Handler> = handlers.into_iter().map(handler).collect();
+    // Runtimes can return them in any order.
+    handlers.sort_by(|one, other| one.name.cmp(&other.name));
+    RuntimeStatus { runtime_ready: is_true("RuntimeReady"), network_ready: is_true("NetworkReady"), message, handlers }
+}
+
+fn handler(handler: proto::RuntimeHandler) -> Handler {
+    Handler { name: handler.name, has_user_namespaces: handler.features.is_some_and(|has| has.user_namespaces) }
 }
 
 pub(super) fn sandbox_config(config: &SandboxConfig) -> proto::PodSandboxConfig {
@@ -86,7 +96,7 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
         args: config.args.clone(),
         working_dir: config.working_dir.clone(),
         envs: config.envs.iter().map(env).collect(),
-        mounts: config.mounts.iter().map(mount).collect(),
+        mounts: config.mounts.iter().map(|one| mount(one, pod.host.own_users)).collect(),
         devices: config.devices.iter().map(device).collect(),
         labels,
         annotations: config.annotations.clone(),
@@ -185,7 +195,16 @@ fn namespaces(host: HostNamespaces) -> proto::NamespaceOption {
         pid: pid.into(),
         ipc: if host.ipc { Node } else { Pod }.into(),
         target_id: String::new(),
+        userns_options: host.own_users.map(|_| proto::UserNamespace {
+            mode: Pod.into(),
+            uids: id_mappings(host.own_users),
+            gids: id_mappings(host.own_users),
+        }),
     }
+}
+
+fn id_mappings(range: Option<IdRange>) -> Vec<proto::IdMapping> {
+    range.iter().map(|range| proto::IdMapping { host_id: range.first, container_id: 0, length: range.length }).collect()
 }
 
 fn port_mapping(mapping: &PortMapping) -> proto::PortMapping {
@@ -203,7 +222,7 @@ fn device(device: &Device) -> proto::Device {
     proto::Device { container_path, host_path, permissions: if readonly { "r" } else { "mrw" }.to_owned() }
 }
 
-fn mount(mount: &Mount) -> proto::Mount {
+fn mount(mount: &Mount, own_users: Option<IdRange>) -> proto::Mount {
     let propagation = match mount.propagation {
         Propagation::Private => proto::MountPropagation::PropagationPrivate,
         Propagation::HostToContainer => proto::MountPropagation::PropagationHostToContainer,
@@ -215,6 +234,8 @@ fn mount(mount: &Mount) -> proto::Mount {
         host_path: mount.host_path.clone(),
         readonly: mount.readonly,
         propagation: propagation.into(),
+        uid_mappings: id_mappings(own_users),
+        gid_mappings: id_mappings(own_users),
         image: image.map(|image| proto::ImageSpec { image }),
         image_sub_path: sub_path.unwrap_or_default(),
     }
@@ -306,7 +327,10 @@ mod tests {
         let host = HostNamespaces::default();
         assert_eq!(modes(host), [Pod, Container, Pod]);
         assert_eq!(modes(HostNamespaces { shared_pid: true, ..host }), [Pod, Pod, Pod]);
-        assert_eq!(modes(HostNamespaces { network: true, pid: true, ipc: true, shared_pid: true }), [Node, Node, Node]);
+        assert_eq!(
+            modes(HostNamespaces { network: true, pid: true, ipc: true, shared_pid: true, ..host }),
+            [Node, Node, Node]
+        );
     }
 
     #[test]
@@ -317,6 +341,36 @@ mod tests {
         let sandbox = sandbox_config(&pod).linux.unwrap().security_context.unwrap();
         assert_eq!(container.namespace_options, Some(namespaces(host)));
         assert_eq!(container.namespace_options, sandbox.namespace_options);
+    }
+
+    #[test]
+    fn the_ids_of_a_user_namespace_are_sent_for_sandbox_container_and_mounts() {
+        let config = ContainerConfig { mounts: vec![Mount::default()], ..ContainerConfig::default() };
+        let mapping = proto::IdMapping { host_id: 131_072, container_id: 0, length: 65_536 };
+        for (own_users, ids) in [(Some(IdRange { first: 131_072, length: 65_536 }), vec![mapping]), (None, Vec::new())]
+        {
+            let host = HostNamespaces { own_users, ..HostNamespaces::default() };
+            let pod = SandboxConfig { host, ..SandboxConfig::default() };
+            let container = container_config(&config, &pod);
+            assert_eq!((&container.mounts[0].uid_mappings, &container.mounts[0].gid_mappings), (&ids, &ids));
+            let wanted =
+                own_users.map(|_| proto::UserNamespace { mode: Pod.into(), uids: ids.clone(), gids: ids.clone() });
+            let of_sandbox = sandbox_config(&pod).linux.unwrap().security_context.unwrap().namespace_options;
+            let of_container = container.linux.unwrap().security_context.unwrap().namespace_options;
+            for options in [of_sandbox, of_container] {
+                assert_eq!(options.unwrap().userns_options, wanted);
+            }
+        }
+    }
+
+    #[test]
+    fn handlers_are_sorted_and_support_only_the_features_that_they_report() {
+        let features = Some(proto::RuntimeHandlerFeatures { user_namespaces: true });
+        let reported = [("b", features), ("a", None)]
+            .map(|(name, features)| proto::RuntimeHandler { name: name.to_owned(), features });
+        let found = runtime_status(&[], reported.to_vec()).handlers;
+        let found: Vec<_> = found.iter().map(|one| (one.name.as_str(), one.has_user_namespaces)).collect();
+        assert_eq!(found, [("a", false), ("b", true)]);
     }
 
     #[test]
@@ -354,7 +408,8 @@ mod tests {
             reason: "Why".into(),
             message: message.into(),
         };
-        let status = runtime_status(&[condition("RuntimeReady", true, ""), condition("NetworkReady", false, "no cni")]);
+        let conditions = [condition("RuntimeReady", true, ""), condition("NetworkReady", false, "no cni")];
+        let status = runtime_status(&conditions, Vec::new());
         assert_eq!((status.runtime_ready, status.network_ready), (true, false));
         assert_eq!(status.message, "NetworkReady=false reason:Why message:no cni");
     }

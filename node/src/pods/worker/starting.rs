@@ -44,7 +44,12 @@ impl Worker {
             return Ok(false);
         }
         let runtime = Arc::clone(&self.shared.runtime);
-        let sandbox_config = self.sandbox_config(pod, sandbox.attempt).await?;
+        let mut sandbox_config = self.sandbox_config(pod, sandbox.attempt).await?;
+        let ids = self.user_namespace(pod, None).await;
+        match ids {
+            Ok(ids) => sandbox_config.host.own_users = ids,
+            Err(message) => return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &message)),
+        }
         let mut container_config = match self.shared.setup.clone() {
             None => config::container(pod, container, attempt),
             Some(setup) => {
