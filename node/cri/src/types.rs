@@ -356,7 +356,7 @@ pub struct Credentials {
     pub password: String,
     /// Replaces user name and password.
     pub identity_token: String,
-    /// Address of the registry.
+    /// The registry or pattern for which they are. Not sent to the runtime.
     pub server: String,
 }
 

@@ -178,7 +178,8 @@ pub(super) fn credentials(credentials: &Credentials) -> proto::AuthConfig {
         username: credentials.username.clone(),
         password: credentials.password.clone(),
         auth: String::new(),
-        server_address: credentials.server.clone(),
+        // Empty as with the kubelet: containerd drops the credentials unless this is a URL with the exact host of the registry.
+        server_address: String::new(),
         identity_token: credentials.identity_token.clone(),
     }
 }
@@ -391,6 +392,13 @@ mod tests {
         assert!(files(false).is_empty());
         let no_swap = resources(&Resources { swap_limit_bytes: Some(0), ..Resources::default() }).unified;
         assert_eq!(Vec::from_iter(no_swap), [("memory.swap.max".to_owned(), "0".to_owned())]);
+    }
+
+    #[test]
+    fn credentials_are_sent_without_the_pattern_that_has_selected_them() {
+        let selected = Credentials { username: "u".into(), server: "*.registry.test".into(), ..Credentials::default() };
+        let sent = credentials(&selected);
+        assert_eq!((sent.username.as_str(), sent.server_address.as_str()), ("u", ""));
     }
 
     #[test]
