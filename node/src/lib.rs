@@ -7,6 +7,7 @@
 pub mod agent;
 mod cgroups;
 pub mod container_setup;
+mod credential_providers;
 mod csi;
 pub mod events;
 mod eviction;
@@ -36,6 +37,7 @@ mod user_namespaces;
 pub mod volumes;
 
 pub use agent::{Agent, StartError, start};
+pub use credential_providers::CredentialProviders;
 pub use hollow::start_hollow;
 pub use kubelet_config::KubeletConfig;
 pub use memory::MachineMemory;

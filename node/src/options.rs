@@ -1,6 +1,7 @@
 //! Settings of node agents.
 
 use crate::KubeletConfig;
+use crate::credential_providers::CredentialProviders;
 use crate::logs::folders::LogFolders;
 use crate::memory::MachineMemory;
 use std::collections::BTreeMap;
@@ -90,6 +91,7 @@ pub struct Real {
     pub root: PathBuf,
     pub kubelet: Arc<KubeletConfig>,
     pub memory: Arc<MachineMemory>,
+    pub credential_providers: Arc<CredentialProviders>,
     /// DNS domain of the services, such as `cluster.local`.
     pub cluster_domain: String,
     /// Name servers of the cluster; if empty, pods use those of the host.

@@ -1,6 +1,7 @@
 //! Fakes and settings that the tests of this crate share.
 
 pub(crate) mod api;
+pub(crate) mod plugin;
 pub(crate) mod runtime;
 
 use crate::KubeletConfig;
@@ -16,6 +17,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         // Tests neither change the cgroups of the machine nor depend on its free memory and disk space.
         kubelet: kubelet_config("cgroupsPerQOS: false\nevictionHard: {}").unwrap().into(),
         memory: Default::default(),
+        credential_providers: Default::default(),
         cluster_domain: "cluster.local".to_owned(),
         cluster_dns: Vec::new(),
         secrets_in_memory: false,

@@ -121,6 +121,8 @@ pub(crate) struct NodeConfig {
     /// The node's address in the other family than that of the advertised address.
     pub(crate) second_ip: Option<IpAddr>,
     pub(crate) kubelet_config: Option<PathBuf>,
+    /// The configuration of the image credential providers, and the directory of their programs.
+    pub(crate) credential_providers: Option<(PathBuf, PathBuf)>,
     /// True to run containers here if the machine can.
     pub(crate) is_wanted: bool,
     /// Socket of a container runtime that this server does not manage.
@@ -221,6 +223,16 @@ impl Settings {
                 },
                 second_ip: dual_stack::second_ip(&self.node_ip, own)?,
                 kubelet_config: self.kubelet_config,
+                credential_providers: match (
+                    self.image_credential_provider_config,
+                    self.image_credential_provider_bin_dir,
+                ) {
+                    (Some(config), Some(programs)) => Some((config, programs)),
+                    (None, None) => None,
+                    _ => bail!(
+                        "--image-credential-provider-config and --image-credential-provider-bin-dir need each other"
+                    ),
+                },
                 is_wanted: !self.no_node,
                 runtime_socket: self.container_runtime_endpoint.as_deref().map(parse_socket).transpose()?,
                 pod_cidr: self.pod_cidr,

@@ -137,6 +137,7 @@ mod tests {
         Real {
             kubelet: Default::default(),
             memory: Default::default(),
+            credential_providers: Default::default(),
             root: "/x".into(),
             cluster_domain: "cluster.local".into(),
             cluster_dns: vec!["10.0.0.10".parse().unwrap()],

@@ -111,7 +111,7 @@ impl PulledImages {
         self.close(&pull.0, image_id, namespace)
     }
 
-    /// Records a successful pull without credentials.
+    /// Records a successful pull without credentials, or with those that every pod of the node gets.
     pub(crate) fn record_public(&self, image_id: &str) -> io::Result<()> {
         self.record(image_id, Some(ALL))
     }

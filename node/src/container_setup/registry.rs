@@ -38,6 +38,13 @@ impl ContainerSetup {
     }
 }
 
+/// Selects the credentials for an image among entries like those of a secret, the most specific ones first.
+pub(crate) fn select(image: &str, entries: impl IntoIterator<Item = (String, Value)>) -> Vec<Credentials> {
+    let mut matching = Matching::new(image);
+    matching.add_entries(entries);
+    matching.in_order()
+}
+
 /// The credentials that match an image.
 struct Matching {
     repository: String,
@@ -53,7 +60,11 @@ impl Matching {
 
     /// Adds the matching credentials of a secret, up to [`CREDENTIALS_BYTES_MAX`] in total.
     fn add(&mut self, secret: &Secret) {
-        for (key, entry) in entries(secret) {
+        self.add_entries(entries(secret));
+    }
+
+    fn add_entries(&mut self, entries: impl IntoIterator<Item = (String, Value)>) {
+        for (key, entry) in entries {
             let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
             let key = key.strip_suffix("/v1").or_else(|| key.strip_suffix("/v2")).unwrap_or(key);
             if matches_repository(key, &self.repository)
@@ -79,7 +90,7 @@ impl Matching {
 }
 
 /// Returns `REGISTRY/REPOSITORY` of an image, without tag and digest.
-fn repository(image: &str) -> String {
+pub(crate) fn repository(image: &str) -> String {
     let name = image.split('@').next().unwrap_or(image);
     let (registry, repository) = match name.split_once('/') {
         Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => (first, rest.to_owned()),
@@ -91,15 +102,16 @@ fn repository(image: &str) -> String {
 }
 
 /// True if the key of a credential matches a repository. Host names are compared label by label, where `*` matches any
-/// part of a label; the path in the key has to be a prefix.
-fn matches_repository(key: &str, repository: &str) -> bool {
+/// part of a label; the ports have to be equal, and the path in the key has to be a prefix.
+pub(crate) fn matches_repository(key: &str, repository: &str) -> bool {
     let (key_host, key_path) = key.split_once('/').unwrap_or((key, ""));
     let (host, path) = repository.split_once('/').unwrap_or((repository, ""));
     let is_default = host == DEFAULT_REGISTRY && DEFAULT_REGISTRY_KEYS.contains(&key_host);
     let parts = |text: &str| text.split('.').map(str::to_owned).collect::<Vec<_>>();
     let (patterns, names) = (parts(key_host), parts(host));
     let is_host = patterns.len() == names.len() && patterns.iter().zip(&names).all(|(one, other)| glob(one, other));
-    (is_default || is_host) && path.starts_with(key_path)
+    let [key_port, port] = [key_host, host].map(|host| host.rsplit_once(':').map(|(_, port)| port));
+    (is_default || is_host) && key_port == port && path.starts_with(key_path)
 }
 
 /// True if the pattern, in which `*` stands for any text, matches the whole text.
@@ -183,6 +195,7 @@ mod tests {
         assert_eq!(names("b.a.cloud.test/web", &auths), [] as [String; 0]);
         assert_eq!(names("local.test:5000/web:2", &auths), ["port:4"]);
         assert_eq!(names("local.test/web", &auths), [] as [String; 0]);
+        assert!(matches_repository("local.*", "local.test/web") && !matches_repository("local.*", "local.test:1/web"));
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) handlers: Arc<Mutex<Vec<Handler>>>,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
+    /// The user name of each pull with credentials.
+    pub(crate) pull_users: Arc<Mutex<Vec<String>>>,
 }
 
 impl FaultyRuntime {
@@ -41,6 +43,7 @@ impl FaultyRuntime {
             called: Arc::default(),
             handlers: Arc::default(),
             id_ranges: Arc::default(),
+            pull_users: Arc::default(),
         }
     }
 
@@ -173,6 +176,7 @@ impl Runtime for FaultyRuntime {
 
     async fn pull_image(&self, image: &str, credentials: Option<&Credentials>) -> Result<String> {
         self.before("pull_image").await?;
+        self.pull_users.lock().extend(credentials.map(|one| one.username.clone()));
         self.inner.pull_image(image, credentials).await
     }
 

@@ -23,6 +23,8 @@ const FLAGS: &[&str] = &[
     "data-dir",
     "disable",
     "discovery-token-ca-cert-hash",
+    "image-credential-provider-bin-dir",
+    "image-credential-provider-config",
     "kubeconfig",
     "kubelet-config",
     "kubelet-port",

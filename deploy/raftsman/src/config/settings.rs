@@ -176,6 +176,12 @@ pub(crate) struct Settings {
     /// File with a KubeletConfiguration: reserved resources, eviction, static pods and other settings of this node
     #[arg(long)]
     pub(crate) kubelet_config: Option<PathBuf>,
+    /// File or directory with a CredentialProviderConfig: plugins that return credentials for image registries
+    #[arg(long)]
+    pub(crate) image_credential_provider_config: Option<PathBuf>,
+    /// Directory with the programs of those plugins
+    #[arg(long)]
+    pub(crate) image_credential_provider_bin_dir: Option<PathBuf>,
     /// Socket of the container runtime (CRI v1) [default: a containerd that this server starts]
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<String>,
@@ -309,6 +315,12 @@ impl Settings {
             node_name: self.node_name.or(other.node_name),
             node_ip: if self.node_ip.is_empty() { other.node_ip } else { self.node_ip },
             kubelet_config: self.kubelet_config.or(other.kubelet_config),
+            image_credential_provider_config: self
+                .image_credential_provider_config
+                .or(other.image_credential_provider_config),
+            image_credential_provider_bin_dir: self
+                .image_credential_provider_bin_dir
+                .or(other.image_credential_provider_bin_dir),
             no_node: self.no_node || other.no_node,
             container_runtime_endpoint: self.container_runtime_endpoint.or(other.container_runtime_endpoint),
             pod_cidr: self.pod_cidr.or(other.pod_cidr),
@@ -341,7 +353,13 @@ impl Settings {
     /// The settings as a configuration file, without those that count once.
     pub(crate) fn to_toml(&self) -> Result<String> {
         let mut kept = Self { join: None, token: None, ..self.clone() };
-        for path in [&mut kept.encryption_provider_config, &mut kept.kubelet_config].into_iter().flatten() {
+        let paths = [
+            &mut kept.encryption_provider_config,
+            &mut kept.kubelet_config,
+            &mut kept.image_credential_provider_config,
+            &mut kept.image_credential_provider_bin_dir,
+        ];
+        for path in paths.into_iter().flatten() {
             // Backups read it from another directory.
             *path = std::path::absolute(&path)?;
         }

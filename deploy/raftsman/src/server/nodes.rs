@@ -142,6 +142,10 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
     let kubelet = config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose()?;
     let mut kubelet = kubelet.unwrap_or_default();
     kubelet.pod_logs_dir = kubelet.pod_logs_dir.or_else(|| default_pod_logs_dir(&config.data_dir));
+    let providers = match &config.node.credential_providers {
+        Some((file, programs)) => node::CredentialProviders::read(file, programs)?,
+        None => node::CredentialProviders::default(),
+    };
     let (cluster_dns, cluster_domain) = dns_of_pods(cluster_dns, !config.cluster_dns.is_empty(), &kubelet);
     if cluster_dns.is_empty() {
         tracing::warn!("pods cannot resolve the names of Services: set --cluster-dns");
@@ -158,6 +162,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
             root: config.data_dir.join("node"),
             kubelet: kubelet.into(),
             memory: node::MachineMemory::read().into(),
+            credential_providers: providers.into(),
             cluster_domain,
             cluster_dns,
             secrets_in_memory: true,

@@ -1,6 +1,7 @@
 //! Access to private images.
 
 use super::*;
+use crate::testing::plugin::{Plugin, respond};
 
 /// A server with the pod `p` of the namespace `a`, which pulls its image with credentials.
 fn api_with_private_image() -> FakeApi {
@@ -55,6 +56,28 @@ async fn a_private_image_stays_private_if_the_agent_ends_during_its_pull() {
     let (api, second) = (FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b"))]), Supervisor::new());
     start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &second).await.unwrap();
     assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
+}
+
+// The clock is not paused, because the time limit of the plugin would end at once.
+// proves: KL-18
+#[tokio::test]
+async fn an_image_that_is_pulled_with_credentials_of_the_node_is_available_to_all_namespaces() {
+    let with_image = |mut pod: Value, policy: &str| {
+        pod["spec"]["containers"][0] = json!({"name": "c", "image": "a.registry.test/web", "imagePullPolicy": policy});
+        pod
+    };
+    let auth = json!({"a.registry.test": {"username": "robot", "password": "p"}});
+    let plugin = Plugin::new(&respond(json!({"cacheKeyType": "Image", "auth": auth})));
+    let (folder, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    let (options, mut real) = options(folder.path());
+    real.credential_providers = Arc::new(plugin.providers(json!({})).unwrap());
+    let api = FakeApi::new([("nodes", node()), ("pods", with_image(pod_without_pull("a"), "IfNotPresent"))]);
+    let options = Options { real: Some(real), ..options };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| has_container(&runtime, 0)).await;
+    assert_eq!(runtime.pull_users.lock().clone(), ["robot"]);
+    api.change("pods", with_image(pod_without_pull("b"), "Never"));
+    assert_eq!(outcome_without_pull(&api, "b").await, "running");
 }
 
 /// Starts a node whose pull of the private image `web` never ends.

@@ -121,9 +121,10 @@ impl Worker {
         self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(image_id, namespace))
     }
 
-    /// Pulls the image with each matching credential of the pod until one succeeds, or anonymously if there is none.
+    /// Pulls the image with each matching credential of the pod and of the node's providers until one succeeds, or anonymously if
+    /// there is none.
     async fn pull(&self, pod: &Pod, image: &str) -> Result<Result<(), String>, Failure> {
-        let (credentials, missing) = match &self.shared.setup {
+        let (mut credentials, missing) = match &self.shared.setup {
             Some(setup) => setup.credentials(pod, image).await?,
             None => Default::default(),
         };
@@ -134,6 +135,12 @@ impl Worker {
             );
             self.shared.recorder.pod(pod, None, true, "FailedToRetrieveImagePullSecret", message);
         }
+        let provided = match &self.shared.options.real {
+            // Boxed, so that the syncs of simulated pods do not grow.
+            Some(real) => Box::pin(real.credential_providers.provide(&self.shared.client, pod, image)).await,
+            None => Vec::new(),
+        };
+        credentials.extend(provided.iter().map(|one| one.credentials.clone()));
         let tries = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
         let runtime = &self.shared.runtime;
         let mut pull = None;
@@ -141,12 +148,13 @@ impl Worker {
             let present = runtime.list_images().await?.into_iter().map(|image| image.id).collect();
             pull = Some(setup.pulled.begin(image, present).await?);
         }
-        let (mut errors, mut is_pulled) = (Vec::new(), false);
+        let (mut errors, mut is_pulled, mut is_for_all) = (Vec::new(), false, false);
         for one in tries {
             match runtime.pull_image(image, one).await {
                 Err(error) => errors.push(pull_error_message(&error.message).to_owned()),
                 Ok(_) => {
                     is_pulled = true;
+                    is_for_all = provided.iter().any(|it| it.is_for_all && Some(&it.credentials) == one);
                     break;
                 }
             }
@@ -155,9 +163,12 @@ impl Worker {
         if let Some(setup) = self.shared.setup.as_ref().filter(|_| is_pulled || pull.is_some()) {
             let id = runtime.image_status(image).await?.map(|found| found.id);
             let namespace = pod.metadata.namespace.as_deref().filter(|_| is_pulled);
-            match pull {
-                Some(pull) => setup.pulled.finish(pull, id.as_deref(), namespace)?,
-                None => id.iter().try_for_each(|id| setup.pulled.record_public(id))?,
+            let is_public = is_for_all || pull.is_none();
+            if let Some(pull) = pull {
+                setup.pulled.finish(pull, id.as_deref(), namespace)?;
+            }
+            if is_public {
+                id.iter().try_for_each(|id| setup.pulled.record_public(id))?;
             }
         }
         if is_pulled {
