@@ -163,6 +163,8 @@ impl Registry {
         objects.iter().for_each(|objects| objects.is_terminating.store(stored.is_deleting(), Ordering::SeqCst));
         let previous = previous.filter(|entry| entry.definition.generation == metadata.generation);
         let spec = previous.map_or_else(|| Arc::new(spec), |entry| Arc::clone(&entry.definition.spec));
+        // Otherwise the spec would keep the bytes of an earlier state in memory.
+        *spec.json.lock() = stored.stored_json();
         let names = &status["acceptedNames"];
         let has_names =
             names.get("listKind").is_some() && (is_true(&status, "NamesAccepted") || is_true(&status, "Established"));

@@ -161,7 +161,8 @@ impl Version {
 
     /// The schema, compiled by the first call.
     pub(super) fn schema(&self) -> &Arc<Schema> {
-        self.schema.get_or_init(|| Arc::new(structural::schema(self.gvk.clone(), &self.spec().openapi())))
+        self.schema
+            .get_or_init(|| Arc::new(structural::schema(self.gvk.clone(), &self.definition.openapi(self.position))))
     }
 
     pub(super) fn structure(&self) -> &Node {
@@ -183,7 +184,8 @@ impl Version {
         self.fingerprint.get_or_init(|| {
             let mut digest = Sha256::new();
             let labels = self.spec().selectable_fields.iter().map(|field| field.label());
-            for part in [&*self.api_version, &*self.gvk.kind, &*self.spec().schema].into_iter().chain(labels) {
+            let schema = self.definition.schema(self.position).to_string();
+            for part in [&*self.api_version, &*self.gvk.kind, &*schema].into_iter().chain(labels) {
                 digest.update(part);
                 digest.update([0]);
             }

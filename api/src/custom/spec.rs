@@ -1,5 +1,9 @@
-//! The parts of a stored CustomResourceDefinition that the server uses. Schemas remain text until a request needs them.
+//! The parts of a stored CustomResourceDefinition that the server uses. Schemas are read from the stored bytes when a
+//! request needs them.
 
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -11,6 +15,9 @@ pub(crate) struct Spec {
     pub(super) scope: String,
     pub(super) conversion: Value,
     pub(crate) versions: Vec<VersionSpec>,
+    /// The newest stored definition with this spec. The watch cache has the same bytes, so they take no further memory.
+    #[serde(skip)]
+    pub(super) json: Mutex<Bytes>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -21,8 +28,6 @@ pub(crate) struct VersionSpec {
     pub(super) storage: bool,
     pub(super) deprecated: bool,
     pub(super) deprecation_warning: Option<String>,
-    #[serde(deserialize_with = "json_text")]
-    pub(super) schema: Box<str>,
     pub(super) subresources: Subresources,
     pub(super) additional_printer_columns: Vec<ColumnSpec>,
     pub(crate) selectable_fields: Vec<SelectableField>,
@@ -68,13 +73,18 @@ impl Spec {
     pub(super) fn is_namespaced(&self) -> bool {
         self.scope == "Namespaced"
     }
-}
 
-impl VersionSpec {
-    /// Parses the `openAPIV3Schema`.
-    pub(crate) fn openapi(&self) -> Value {
-        let mut schema: Value = serde_json::from_str(&self.schema).unwrap_or_default();
-        schema["openAPIV3Schema"].take()
+    /// Parses the `openAPIV3Schema` of the version at a position.
+    pub(crate) fn openapi(&self, position: usize) -> Value {
+        self.schema(position).get_mut("openAPIV3Schema").map(Value::take).unwrap_or_default()
+    }
+
+    /// Parses the `schema` of the version at a position; null if it has none.
+    pub(super) fn schema(&self, position: usize) -> Value {
+        let (json, position) = (self.json.lock().clone(), position.to_string());
+        let path = ["spec", "versions", position.as_str(), "schema"];
+        let mut deserializer = serde_json::Deserializer::from_slice(&json);
+        Part(&path).deserialize(&mut deserializer).unwrap_or_default()
     }
 }
 
@@ -85,6 +95,60 @@ impl SelectableField {
     }
 }
 
-fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<str>, D::Error> {
-    Value::deserialize(deserializer).map(|value| value.to_string().into())
+/// Parses only the value at a path of field names and list positions, and skips all others.
+struct Part<'a>(&'a [&'a str]);
+
+impl<'de> DeserializeSeed<'de> for Part<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        if self.0.is_empty() { Value::deserialize(deserializer) } else { deserializer.deserialize_any(self) }
+    }
+}
+
+impl<'de> Visitor<'de> for Part<'_> {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("a map or a list")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
+        let mut found = Value::Null;
+        while let Some(name) = fields.next_key::<String>()? {
+            if name == self.0[0] {
+                found = fields.next_value_seed(Part(&self.0[1..]))?;
+            } else {
+                fields.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(found)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+        let position: usize = self.0[0].parse().map_err(serde::de::Error::custom)?;
+        for _ in 0..position {
+            items.next_element::<IgnoredAny>()?;
+        }
+        let found = items.next_element_seed(Part(&self.0[1..]))?;
+        while items.next_element::<IgnoredAny>()?.is_some() {}
+        Ok(found.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn each_version_gets_its_own_schema_from_the_stored_definition() {
+        let version =
+            |title: &str| json!({"name": title, "schema": {"openAPIV3Schema": {"title": title}}, "served": true});
+        let definition = json!({"metadata": {"annotations": {"spec": "versions"}}, "status": {},
+            "spec": {"group": "g", "versions": [version("a"), {"name": "b"}, version("c")]}});
+        let spec = Spec { json: Mutex::new(definition.to_string().into()), ..Spec::default() };
+        let found = [0, 1, 2, 3].map(|position| spec.openapi(position));
+        assert_eq!(found, [json!({"title": "a"}), Value::Null, json!({"title": "c"}), Value::Null]);
+    }
 }

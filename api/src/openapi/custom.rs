@@ -19,9 +19,9 @@ pub(super) enum Dialect {
 
 /// Name and schema of the kind, then of its list.
 pub(super) fn schemas(info: &Info, spec: &Spec, dialect: Dialect) -> Option<[(String, Value); 2]> {
-    let version = spec.versions.iter().find(|version| version.name == info.version)?;
+    let (position, version) = spec.versions.iter().enumerate().find(|(_, version)| version.name == info.version)?;
     let name = |kind: &str| info.group.rsplit('.').chain([&*info.version, kind]).collect::<Vec<_>>().join(".");
-    let mut object = version.openapi();
+    let mut object = spec.openapi(position);
     if dialect == Dialect::V2 && flag(&object, PRESERVE_UNKNOWN_FIELDS) {
         object = json!({"type": "object"});
     } else {
