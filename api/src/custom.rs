@@ -11,6 +11,7 @@ pub(crate) mod controller;
 mod convert;
 mod definitions;
 mod resource;
+mod schemas;
 pub(crate) mod spec;
 mod status;
 mod strategy;

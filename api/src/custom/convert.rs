@@ -173,7 +173,7 @@ impl Registry {
         let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
         // A newer schema may see an embedded resource in other data. The object must remain readable, so that it can be repaired.
         let _ = version.conform(&mut object);
-        version.structure().set_defaults(&mut object);
+        version.with_structure(|structure| structure.set_defaults(&mut object));
         batch.bytes += stored.json_bytes_max();
         batch.decoded_bytes += decoded_bytes;
         batch.items.push(stored);
@@ -200,7 +200,7 @@ impl Registry {
             let storage = &custom.resource.storage;
             custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
             // Reads of this version set no defaults, such as that of a status which the create has dropped.
-            if !storage.structure().set_defaults(object.to_mut()) {
+            if !storage.with_structure(|structure| structure.set_defaults(object.to_mut())) {
                 return Err(Status::request_entity_too_large("the object is too large with its defaults"));
             }
             if value::depth(&object) > DEPTH_MAX {

@@ -3,6 +3,7 @@
 
 use super::DEFINITIONS;
 use super::resource::{self, Objects};
+use super::schemas::Schemas;
 use super::spec::Spec;
 use crate::metrics;
 use crate::registry::alloc::PORTS_GROUP;
@@ -20,6 +21,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// The definitions that the present snapshot was made of.
 pub(crate) struct Definitions {
     storage: Storage,
+    schemas: Arc<Schemas>,
     known: tokio::sync::Mutex<Known>,
 }
 
@@ -74,7 +76,7 @@ struct Metadata {
 
 impl Definitions {
     pub(crate) fn new(storage: &Storage) -> Self {
-        Self { storage: storage.clone(), known: tokio::sync::Mutex::default() }
+        Self { storage: storage.clone(), schemas: Arc::default(), known: tokio::sync::Mutex::default() }
     }
 
     /// The storage of each definition, served or not.
@@ -173,7 +175,7 @@ impl Registry {
             kept.and_then(|entry| entry.served.clone()).unwrap_or_else(|| {
                 let retired = CancellationToken::new();
                 Arc::new(Served {
-                    kinds: resource::kinds(&spec, names, objects, retired.clone()),
+                    kinds: resource::kinds(&spec, names, objects, &self.definitions().schemas, retired.clone()),
                     _retire: retired.drop_guard(),
                 })
             })

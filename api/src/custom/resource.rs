@@ -2,6 +2,7 @@
 
 use super::Custom;
 use super::columns::Columns;
+use super::schemas::{Schemas, Slot};
 use super::spec::{Spec, VersionSpec};
 use super::strategy::TEMPLATE;
 use super::webhook::Webhook;
@@ -64,7 +65,8 @@ pub(super) struct Version {
     pub(super) user_turns: WatchTurns,
     /// Lets one watch at a time convert the objects of a revision.
     pub(super) revision_turns: WatchTurns,
-    schema: OnceLock<Arc<Schema>>,
+    schemas: Arc<Schemas>,
+    schema: Arc<Slot>,
     fingerprint: OnceLock<String>,
     columns: OnceLock<Columns>,
 }
@@ -83,11 +85,12 @@ pub(super) fn kinds(
     spec: &Arc<Spec>,
     names: &Value,
     objects: &Arc<Objects>,
+    schemas: &Arc<Schemas>,
     retired: CancellationToken,
 ) -> Vec<Arc<Kind>> {
     let kind = text(names, "kind").to_owned();
     let versions: Vec<_> =
-        (0..spec.versions.len()).map(|position| Arc::new(Version::new(spec, position, &kind))).collect();
+        (0..spec.versions.len()).map(|position| Arc::new(Version::new(spec, position, &kind, schemas))).collect();
     let Some(storage) = versions.iter().find(|version| version.spec().storage).cloned() else { return Vec::new() };
     let common = Info {
         group: spec.group.clone(),
@@ -139,7 +142,7 @@ impl Resource {
 }
 
 impl Version {
-    fn new(spec: &Arc<Spec>, position: usize, kind: &str) -> Self {
+    fn new(spec: &Arc<Spec>, position: usize, kind: &str, schemas: &Arc<Schemas>) -> Self {
         let gvk = GroupVersionKind::new(&spec.group, &spec.versions[position].name, kind);
         Self {
             definition: Arc::clone(spec),
@@ -149,7 +152,8 @@ impl Version {
             view_key: rand::random(),
             user_turns: WatchTurns::default(),
             revision_turns: WatchTurns::default(),
-            schema: OnceLock::new(),
+            schemas: Arc::clone(schemas),
+            schema: Arc::default(),
             fingerprint: OnceLock::new(),
             columns: OnceLock::new(),
         }
@@ -159,14 +163,14 @@ impl Version {
         &self.definition.versions[self.position]
     }
 
-    /// The schema, compiled by the first call.
-    pub(super) fn schema(&self) -> &Arc<Schema> {
-        self.schema
-            .get_or_init(|| Arc::new(structural::schema(self.gvk.clone(), &self.definition.openapi(self.position))))
+    /// The schema. It is compiled unless it was used recently.
+    pub(super) fn schema(&self) -> Arc<Schema> {
+        self.schemas.get(&self.schema, || structural::schema(self.gvk.clone(), &self.definition.openapi(self.position)))
     }
 
-    pub(super) fn structure(&self) -> &Node {
-        self.schema().structure().expect("the schema of a custom kind has a structure")
+    pub(super) fn with_structure<T>(&self, work: impl FnOnce(&Node) -> T) -> T {
+        let schema = self.schema();
+        work(schema.structure().expect("the schema of a custom kind has a structure"))
     }
 
     pub(super) fn columns(&self) -> &Columns {
@@ -176,7 +180,7 @@ impl Version {
     /// Prunes an object and sets its kind and version.
     pub(super) fn conform(&self, object: &mut Value) -> Result<(), String> {
         meta::set_gvk(object, &self.api_version, &self.gvk.kind);
-        self.structure().prune(object).map(drop)
+        self.with_structure(|structure| structure.prune(object).map(drop))
     }
 
     /// A digest of all that determines the stored form of an object. An object with the same one is served without parsing it.

@@ -32,7 +32,7 @@ pub struct Custom {
 
 impl Custom {
     pub(crate) fn schema(&self) -> Arc<Schema> {
-        Arc::clone(self.version.schema())
+        self.version.schema()
     }
 
     pub(crate) fn is_served(&self) -> bool {
@@ -61,11 +61,11 @@ impl Custom {
 
     /// The errors of any validation of this strategy; `None` if it would take long.
     pub(crate) fn validate_briefly(&self, new: &Value, old: Option<&Value>) -> Option<ErrorList> {
-        Some(self.check_replicas(new, self.version.structure().validate_briefly(new, old)?))
+        Some(self.check_replicas(new, self.version.with_structure(|structure| structure.validate_briefly(new, old))?))
     }
 
     fn check(&self, new: &Value, old: Option<&Value>) -> ErrorList {
-        self.check_replicas(new, self.version.structure().validate(new, old))
+        self.check_replicas(new, self.version.with_structure(|structure| structure.validate(new, old)))
     }
 
     fn check_replicas(&self, new: &Value, mut errors: ErrorList) -> ErrorList {
@@ -88,7 +88,7 @@ impl Strategy for Custom {
     }
 
     fn default(&self, object: &mut Value) {
-        self.version.structure().set_defaults(object);
+        self.version.with_structure(|structure| structure.set_defaults(object));
     }
 
     fn prepare_for_create(&self, _cx: &Cx<'_>, object: &mut Value) {

@@ -10,6 +10,7 @@ use api_machinery::schema::{self, FieldValidation, Schema};
 use api_machinery::status::Status;
 use bytes::Bytes;
 use serde_json::Value;
+use std::sync::Arc;
 
 /// kube-apiserver's warning about duplicate owner references, in a body or in the result of a patch.
 fn repeated_owners(is_patched: bool, uids: &[String]) -> String {
@@ -67,8 +68,8 @@ impl Call<'_> {
     }
 
     /// The schema that has [`Self::body_kind`].
-    pub(super) fn body_schema(&self) -> &Schema {
-        if self.cx.info.subresource() == "scale" { Schema::built_in() } else { &self.kind.schema }
+    pub(super) fn body_schema(&self) -> Arc<Schema> {
+        if self.cx.info.subresource() == "scale" { Arc::clone(Schema::built_in()) } else { self.kind.schema() }
     }
 
     /// Decodes an object of kind `expected`, which is also assumed if the object names none.
@@ -79,12 +80,13 @@ impl Call<'_> {
         expected: &GroupVersionKind,
         validation: FieldValidation,
     ) -> Result<Value, Status> {
+        let body_schema = self.body_schema();
         let decoded = match input {
-            Input::Text(format) => schema::decode_body(self.body_schema(), format, bytes, expected, validation)?,
-            Input::Protobuf if self.body_schema().structure().is_some() => {
+            Input::Text(format) => schema::decode_body(&body_schema, format, bytes, expected, validation)?,
+            Input::Protobuf if body_schema.structure().is_some() => {
                 return Err(Status::unsupported_media_type(negotiate::TEXT));
             }
-            Input::Protobuf => schema::decode_protobuf(self.body_schema(), bytes, expected, validation)?,
+            Input::Protobuf => schema::decode_protobuf(&body_schema, bytes, expected, validation)?,
         };
         self.reserve_memory(decoded.memory_bytes)?;
         decoded.warnings.into_iter().for_each(|text| self.cx.warn(text));

@@ -40,7 +40,7 @@ impl Call<'_> {
             if let Some(form) = self.form {
                 form.show(shown.to_mut(), self.shown);
             }
-            let mut patched = patch.apply(self.body_schema(), &shown, &expected, validation)?;
+            let mut patched = patch.apply(&self.body_schema(), &shown, &expected, validation)?;
             self.dedup_owners(&mut patched.object, true);
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
             self.check_patched(&patched.object, current)?;

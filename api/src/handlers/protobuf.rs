@@ -70,7 +70,8 @@ fn message(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
 }
 
 fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
-    let definition = shown.definition()?;
+    let schema = shown.schema();
+    let definition = shown.definition(&schema)?;
     let mut json = stored.to_json();
     if let Some(form) = form {
         let mut out = BytesMut::with_capacity(json.len());
@@ -78,7 +79,7 @@ fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
         json = out.freeze();
     }
     // Copied, because the result stays in the cache and the buffer has grown by doubling.
-    protobuf::message(&shown.schema, definition, &json).ok().map(|message| Bytes::copy_from_slice(&message))
+    protobuf::message(&schema, definition, &json).ok().map(|message| Bytes::copy_from_slice(&message))
 }
 
 /// A list. Its length comes first in protobuf, so all items are encoded before the first byte is sent; they are copied

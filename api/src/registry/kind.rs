@@ -10,7 +10,7 @@ use api_machinery::schema::{Definition, Schema};
 use api_machinery::status::Status;
 use api_storage::{Resource, ResourceStore, Storage, StorageError};
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A served kind, with its strategy and storage.
@@ -19,15 +19,11 @@ pub struct Kind {
     pub info: Arc<Info>,
     /// `v1` or `group/version`.
     pub api_version: String,
-    /// The schema of the objects. That of a custom kind is compiled at its first use.
-    pub schema: LazyLock<Arc<Schema>, LoadSchema>,
     /// Served versions with other field names ([`super::form::Form`]).
     pub(super) other_versions: Vec<Version>,
     /// `None` for kinds that are never stored.
     store: Option<ResourceStore>,
 }
-
-type LoadSchema = Box<dyn FnOnce() -> Arc<Schema> + Send>;
 
 /// The strategy of a kind.
 #[derive(Clone)]
@@ -55,7 +51,6 @@ impl Kind {
             let resource = Resource::new(info.group, info.version, info.resource, info.kind, info.namespaced);
             storage.resource(resource.indexed(strategy.indexed_fields()))
         });
-        let schema = LazyLock::<_, LoadSchema>::new(Box::new(|| Arc::clone(Schema::built_in())));
         let other_versions = table
             .iter()
             .filter_map(|other| {
@@ -69,7 +64,6 @@ impl Kind {
             strategy: SharedStrategy::BuiltIn(strategy),
             info: Arc::new(Info { stored_as: (stored.group.into(), stored.version.into()), ..info.into() }),
             api_version: info.api_version(),
-            schema,
             other_versions,
             store,
         }
@@ -82,12 +76,10 @@ impl Kind {
         other_versions: Vec<Version>,
         store: ResourceStore,
     ) -> Self {
-        let custom = Arc::new(custom);
         Self {
-            strategy: SharedStrategy::Custom(Arc::clone(&custom)),
+            strategy: SharedStrategy::Custom(Arc::new(custom)),
             api_version: format!("{}/{}", info.group, info.version),
             info: Arc::new(info),
-            schema: LazyLock::new(Box::new(move || custom.schema())),
             other_versions,
             store: Some(store),
         }
@@ -106,9 +98,14 @@ impl Kind {
         (&self.info.group, &self.info.resource)
     }
 
-    /// The type of the objects.
-    pub fn definition(&self) -> Option<&Definition> {
-        self.schema.kind(&self.info.group, &self.info.version, &self.info.kind)
+    /// The schema of the objects. That of a custom kind is compiled unless it was used recently.
+    pub fn schema(&self) -> Arc<Schema> {
+        self.custom().map_or_else(|| Arc::clone(Schema::built_in()), Custom::schema)
+    }
+
+    /// The type of the objects in the result of [`Self::schema`].
+    pub fn definition<'s>(&self, schema: &'s Schema) -> Option<&'s Definition> {
+        schema.kind(&self.info.group, &self.info.version, &self.info.kind)
     }
 
     /// Storage of the objects.

@@ -6,7 +6,7 @@ use super::update::Part;
 use api_machinery::apply::{self, Author, Rejection};
 use api_machinery::field::{ErrorList, Path};
 use api_machinery::meta;
-use api_machinery::schema::{Definition, Reader};
+use api_machinery::schema::{Definition, Reader, Schema};
 use api_machinery::status::Status;
 use api_machinery::time::format_seconds;
 use serde_json::Value;
@@ -20,8 +20,9 @@ impl Kind {
     pub(crate) fn record(&self, cx: &Cx<'_>, part: Part, old: Option<&Value>, new: &mut Value) {
         // kube-apiserver records no owners for bindings and evictions.
         let is_recorded = part != Part::Exact || cx.subresource == Some("finalize");
-        if let Some(definition) = self.definition().filter(|_| is_recorded && !cx.manager.has_applied) {
-            self.with_author(cx, definition, |kind, author| apply::record(kind, old, new, author));
+        let schema = self.schema();
+        if let Some(definition) = self.definition(&schema).filter(|_| is_recorded && !cx.manager.has_applied) {
+            self.with_author(cx, &schema, definition, |kind, author| apply::record(kind, old, new, author));
         }
     }
 
@@ -36,12 +37,14 @@ impl Kind {
         config: &Value,
         force: bool,
     ) -> Result<Value, Status> {
-        let Some(definition) = self.definition() else {
+        let schema = self.schema();
+        let Some(definition) = self.definition(&schema) else {
             return Err(Status::method_not_supported(self.resource(), "apply"));
         };
-        let applied = self.with_author(cx, definition, |kind, author| apply::apply(kind, live, config, author, force));
+        let applied =
+            self.with_author(cx, &schema, definition, |kind, author| apply::apply(kind, live, config, author, force));
         let mut object = applied.map_err(|rejection| self.rejected(config, rejection))?;
-        definition.conform_as(&self.schema, &mut object, Reader::Converter).map_err(|why| {
+        definition.conform_as(&schema, &mut object, Reader::Converter).map_err(|why| {
             let place = self.place(config);
             Status::failure(500, "", format!("failed to convert new object {place} to proper version: {why}"))
         })?;
@@ -53,8 +56,9 @@ impl Kind {
     /// # Errors
     /// 500 with kube-apiserver's message.
     pub(crate) fn check_config(&self, cx: &Cx<'_>, config: &Value) -> Result<(), Status> {
-        let Some(definition) = self.definition() else { return Ok(()) };
-        let checked = self.with_author(cx, definition, |kind, _| apply::check(kind, config));
+        let schema = self.schema();
+        let Some(definition) = self.definition(&schema) else { return Ok(()) };
+        let checked = self.with_author(cx, &schema, definition, |kind, _| apply::check(kind, config));
         checked.map_err(|rejection| self.rejected(config, rejection))
     }
 
@@ -77,13 +81,14 @@ impl Kind {
     fn with_author<T>(
         &self,
         cx: &Cx<'_>,
+        schema: &Schema,
         definition: &Definition,
         act: impl FnOnce(&apply::Kind<'_>, &Author<'_>) -> T,
     ) -> T {
         let subresource = cx.subresource.unwrap_or_default();
         let is_scale = subresource == SCALE;
         let kind = apply::Kind {
-            schema: &self.schema,
+            schema,
             definition,
             api_version: &self.api_version,
             other_versions: &self.other_versions,

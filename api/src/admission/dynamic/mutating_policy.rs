@@ -68,8 +68,9 @@ fn patched(view: &View<'_>, purpose: Purpose, patch: Value) -> Result<Option<Val
             result => result.map(Some).map_err(|error| format!("JSON Patch: {error}")),
         };
     }
-    let (schema, definition) = view.definition().ok_or("the object has no schema")?;
-    apply::mutate(schema, definition, &view.object, &patch)
+    let schema = view.schema();
+    let definition = view.definition(&schema).ok_or("the object has no schema")?;
+    apply::mutate(&schema, definition, &view.object, &patch)
         .map(Some)
         .map_err(|error| format!("error applying patch: {error}"))
 }

@@ -46,8 +46,10 @@ pub(super) async fn report(registry: &Registry) -> Result<(), Status> {
 }
 
 fn warnings(policy: &Value, kinds: &Kinds) -> Vec<Value> {
-    let type_of =
-        |kind: &Kind| kind.definition().map_or(Type::Dyn, |definition| Type::of_definition(&kind.schema, definition));
+    let type_of = |kind: &Kind| {
+        let schema = kind.schema();
+        kind.definition(&schema).map_or(Type::Dyn, |definition| Type::of_definition(&schema, definition))
+    };
     let rules = items_at(policy, &["spec", "matchConstraints", "resourceRules"]).iter();
     let rules: Vec<_> =
         rules.map(|rule| ["apiGroups", "apiVersions", "resources"].map(|field| strings(rule, field))).collect();

@@ -10,6 +10,7 @@ use api_machinery::status::Status;
 use api_machinery::{apply, value};
 use serde_json::{Value, json};
 use std::borrow::Cow;
+use std::sync::Arc;
 
 /// Size of an object after a change by a webhook or policy; that of a request body. Larger ones are errors.
 const OBJECT_BYTES_MAX: usize = 3 << 20;
@@ -66,11 +67,15 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The type of the object; `None` for the options of a connection.
-    pub(super) fn definition(&self) -> Option<(&'a Schema, &'a Definition)> {
-        let schema: &Schema = if foreign_body(self.request).is_some() { Schema::built_in() } else { &self.kind.schema };
+    /// The schema that has the type of the object.
+    pub(super) fn schema(&self) -> Arc<Schema> {
+        if foreign_body(self.request).is_some() { Arc::clone(Schema::built_in()) } else { self.kind.schema() }
+    }
+
+    /// The type of the object in the result of [`Self::schema`]; `None` for the options of a connection.
+    pub(super) fn definition<'s>(&self, schema: &'s Schema) -> Option<&'s Definition> {
         let (group, version, kind) = self.body_kind(self.kind);
-        Some((schema, schema.kind(group, version, kind)?))
+        schema.kind(group, version, kind)
     }
 
     /// Replaces the object with a changed one. It is checked, pruned and defaulted like the body of a request.
@@ -84,8 +89,9 @@ impl<'a> View<'a> {
         for field in ["apiVersion", "kind"] {
             changed[field] = self.object[field].clone();
         }
-        if let Some((schema, definition)) = self.definition() {
-            definition.conform(schema, &mut changed).map_err(Status::internal_error)?;
+        let schema = self.schema();
+        if let Some(definition) = self.definition(&schema) {
+            definition.conform(&schema, &mut changed).map_err(Status::internal_error)?;
             if foreign_body(self.request).is_none() && self.kind.strategy.form().is_none() {
                 self.kind.strategy.default(&mut changed);
             }
