@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The definitions that the present snapshot was made of.
@@ -32,7 +32,6 @@ struct Known {
     all: BTreeMap<String, Entry>,
 }
 
-#[derive(Clone)]
 struct Entry {
     definition: Arc<Definition>,
     /// `None` until the names are accepted.
@@ -54,6 +53,8 @@ pub(super) struct Definition {
     /// The annotation that groups of Kubernetes need.
     pub(super) approval: String,
     pub(super) has_finalizer: bool,
+    /// True if the names are accepted and the status needs no change, until another definition of the group changes.
+    pub(super) is_settled: AtomicBool,
     /// `None` if the keys of the objects would be those of a built-in resource. Such a definition is never served.
     pub(super) objects: Option<Arc<Objects>>,
 }
@@ -113,48 +114,52 @@ impl Registry {
         let kind = self.kind_of_definitions()?;
         let page = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?;
         let mut known = self.definitions().known.lock().await;
-        let revisions = known.all.values().map(|entry| entry.definition.stored.resource_version()).collect::<Vec<_>>();
-        if page.resource_version <= known.revision
-            || page.items.iter().map(|item| item.resource_version()).eq(revisions)
-        {
-            known.revision = known.revision.max(page.resource_version);
+        if page.resource_version <= known.revision {
             return Ok(());
         }
-        let mut all = BTreeMap::new();
-        for stored in page.items {
-            let name = stored.name().to_owned();
-            match self.entry(stored, known.all.get(&name)) {
-                Ok(entry) => drop(all.insert(name, entry)),
+        // `known` changes only after the last await, because the caller may be cancelled.
+        let mut changes = Vec::new();
+        for (name, stored) in differences(&known.all, page.items) {
+            let previous = known.all.get(&name);
+            let entry = match stored.map(|stored| self.entry(stored, previous)).transpose() {
+                Ok(entry) => entry,
                 Err(error) => {
-                    tracing::error!(name, %error, "failed to read a CustomResourceDefinition; it is not served")
+                    tracing::error!(name, %error, "failed to read a CustomResourceDefinition; it is not served");
+                    None
                 }
-            }
-            tokio::task::coop::consume_budget().await;
-        }
-        for (name, entry) in &known.all {
-            if let (None, Some(objects)) = (all.get(name), &entry.definition.objects) {
+            };
+            if let (None, Some(Entry { definition, .. })) = (&entry, previous)
+                && let Some(objects) = &definition.objects
+            {
                 objects.is_terminating.store(true, Ordering::SeqCst);
                 // Watches get the deletions of the objects before they end.
                 objects.store.cached_up_to(page.resource_version).await;
-                metrics::forget(&entry.definition.spec.group, entry.definition.spec.plural());
+                metrics::forget(&definition.spec.group, definition.spec.plural());
             }
+            changes.push((name, entry));
+            tokio::task::coop::consume_budget().await;
         }
-        let (old, new) = (kinds(&known.all), kinds(&all));
-        if old.iter().map(Arc::as_ptr).ne(new.iter().map(Arc::as_ptr)) {
-            self.replace_snapshot(|snapshot| snapshot.with_custom(new));
+        let served = |entry: Option<&Entry>| entry.and_then(|entry| entry.served.as_ref().map(Arc::as_ptr));
+        let has_other_kinds = changes.iter().any(|(name, entry)| served(known.all.get(name)) != served(entry.as_ref()));
+        // Dropping them ends their watches, whose clients must find the new snapshot.
+        let mut replaced = Vec::new();
+        for (name, entry) in changes {
+            replaced.extend(match entry {
+                Some(entry) => known.all.insert(name, entry),
+                None => known.all.remove(&name),
+            });
         }
-        *known = Known { revision: page.resource_version, all };
+        if has_other_kinds {
+            self.replace_snapshot(|snapshot| snapshot.with_custom(kinds(&known.all)));
+        }
+        drop(replaced);
+        known.revision = page.resource_version;
         Ok(())
     }
 
     /// Reads a definition. It shares all that has not changed with its previous state.
     fn entry(&self, stored: Arc<Stored>, previous: Option<&Entry>) -> serde_json::Result<Entry> {
         let previous = previous.filter(|entry| entry.definition.stored.uid() == stored.uid());
-        if let Some(entry) =
-            previous.filter(|entry| entry.definition.stored.resource_version() == stored.resource_version())
-        {
-            return Ok(entry.clone());
-        }
         let Parsed { mut metadata, spec, status } = serde_json::from_slice(&stored.stored_json())?;
         let is_built_in =
             spec.group == PORTS_GROUP || self.kinds().iter().any(|kind| kind.key() == (&spec.group, spec.plural()));
@@ -184,6 +189,7 @@ impl Registry {
             generation: metadata.generation,
             approval: metadata.annotations.remove(APPROVAL).unwrap_or_default(),
             has_finalizer: metadata.finalizers.iter().any(|name| name == FINALIZER),
+            is_settled: AtomicBool::new(false),
             stored,
             spec,
             status,
@@ -191,6 +197,22 @@ impl Registry {
         };
         Ok(Entry { definition: Arc::new(definition), served })
     }
+}
+
+/// The names whose listed state is not the known one, with that state; `None` for deleted definitions. The list is sorted by name.
+fn differences(known: &BTreeMap<String, Entry>, listed: Vec<Arc<Stored>>) -> Vec<(String, Option<Arc<Stored>>)> {
+    let (mut known, mut found) = (known.iter().peekable(), Vec::new());
+    for stored in listed {
+        while let Some((name, _)) = known.next_if(|(name, _)| name.as_str() < stored.name()) {
+            found.push((name.clone(), None));
+        }
+        let previous = known.next_if(|(name, _)| name.as_str() == stored.name());
+        if previous.is_none_or(|(_, entry)| entry.definition.stored.resource_version() != stored.resource_version()) {
+            found.push((stored.name().to_owned(), Some(stored)));
+        }
+    }
+    found.extend(known.map(|(name, _)| (name.clone(), None)));
+    found
 }
 
 fn kinds(entries: &BTreeMap<String, Entry>) -> Vec<Arc<Kind>> {

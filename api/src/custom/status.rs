@@ -6,8 +6,9 @@ use crate::resources::value::keep;
 use api_machinery::gotext::quote;
 use jiff::Timestamp;
 use serde_json::Value;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Names of resources and names of kinds do not conflict with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -29,9 +30,12 @@ const UNIQUE: [(&str, Space, &str); 5] = [
 type Owners<'a> = HashMap<(&'a str, Space, &'a str), &'a str>;
 
 /// The definitions whose status must change, with the new one. A free name goes to the definition that was written first, so
-/// that all servers decide alike.
+/// that all servers decide alike. Groups whose definitions are all settled are skipped.
 pub(super) fn changes(all: &[Arc<Definition>], now: Timestamp) -> Vec<(&Definition, Value)> {
+    let unsettled = all.iter().filter(|definition| !definition.is_settled.load(Relaxed));
+    let groups: HashSet<&str> = unsettled.map(|definition| definition.spec.group.as_str()).collect();
     let mut all: Vec<&Definition> = all.iter().map(Arc::as_ref).collect();
+    all.retain(|definition| groups.contains(definition.spec.group.as_str()));
     all.sort_by_key(|definition| definition.stored.resource_version());
     let mut owners = Owners::new();
     for &definition in &all {
@@ -39,8 +43,16 @@ pub(super) fn changes(all: &[Arc<Definition>], now: Timestamp) -> Vec<(&Definiti
             claim(&mut owners, definition, space, &definition.status["acceptedNames"][field]);
         }
     }
-    let planned = all.into_iter().map(|definition| (definition, status(definition, &mut owners, now)));
-    planned.filter(|(definition, status)| definition.status != *status).collect()
+    let mut changes = Vec::new();
+    for definition in all {
+        let status = status(definition, &mut owners, now);
+        let is_current = definition.status == status;
+        definition.is_settled.store(is_current && is_true(&status, "NamesAccepted"), Relaxed);
+        if !is_current {
+            changes.push((definition, status));
+        }
+    }
+    changes
 }
 
 fn status<'a>(definition: &'a Definition, owners: &mut Owners<'a>, now: Timestamp) -> Value {

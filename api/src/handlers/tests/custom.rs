@@ -375,3 +375,23 @@ async fn watches_of_all_users_share_one_conversion_even_if_the_first_is_not_read
     }
     assert_eq!(webhook.take().len(), 1);
 }
+
+#[tokio::test]
+async fn a_change_of_one_definition_leaves_the_kinds_of_the_others_in_place() {
+    let server = Server::start().await;
+    let groups = ["a.example.com", "b.example.com", "c.example.com", "d.example.com"];
+    for group in groups {
+        server.define(&definition(group, "hats")).await;
+    }
+    let kind = |group: &str| server.handlers.registry().snapshot().kinds().shared(group, "v1", "hats").cloned();
+    let before = groups.map(kind);
+    for group in [groups[1], groups[3]] {
+        server.delete(&format!("{DEFINITIONS}/hats.{group}")).await.expect(200);
+    }
+    server.sync_definitions().await;
+    let after = groups.map(kind);
+    assert_eq!(after.each_ref().map(Option::is_some), [true, false, true, false]);
+    for at in [0, 2] {
+        assert!(Arc::ptr_eq(before[at].as_ref().unwrap(), after[at].as_ref().unwrap()));
+    }
+}
