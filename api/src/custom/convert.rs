@@ -198,9 +198,12 @@ impl Registry {
     pub(crate) async fn storable<'v>(&self, kind: &Kind, mut object: Cow<'v, Value>) -> Result<Cow<'v, Value>, Status> {
         if let Some(custom) = kind.custom() {
             let storage = &custom.resource.storage;
-            custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
+            // Most objects need neither step, and are not copied.
+            if meta::api_version(&object) != storage.api_version {
+                custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
+            }
             // Reads of this version set no defaults, such as that of a status which the create has dropped.
-            if !storage.with_structure(|structure| structure.set_defaults(object.to_mut())) {
+            if !storage.with_structure(|root| root.has_defaults(&object) || root.set_defaults(object.to_mut())) {
                 return Err(Status::request_entity_too_large("the object is too large with its defaults"));
             }
             if value::depth(&object) > DEPTH_MAX {

@@ -84,6 +84,27 @@ impl Node {
         used.is_allowed()
     }
 
+    /// True if [`Self::set_defaults`] would change nothing and succeed. A caller that only borrows the value then needs no copy.
+    pub fn has_defaults(&self, value: &Value) -> bool {
+        let mut used = Used::default();
+        self.has_defaults_within(value, &mut used) && used.is_allowed()
+    }
+
+    fn has_defaults_within(&self, value: &Value, used: &mut Used) -> bool {
+        match (value, &self.items) {
+            (Value::Null, _) => self.is_nullable || self.default.is_none(),
+            (Value::Object(fields), _) => {
+                used.maps += usize::from(!fields.is_empty());
+                self.defaulted.iter().all(|at| fields.contains_key(&*self.properties[*at].0))
+                    && fields
+                        .iter()
+                        .all(|(name, value)| self.member(name).is_none_or(|node| node.has_defaults_within(value, used)))
+            }
+            (Value::Array(items), Some(node)) => items.iter().all(|item| node.has_defaults_within(item, used)),
+            _ => true,
+        }
+    }
+
     fn default_within(&self, value: &mut Value, used: &mut Used) {
         if !used.is_allowed() {
             return;
@@ -135,4 +156,27 @@ fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) 
     let found = found.iter().take(PROBLEMS_MAX.saturating_sub(unknown.len()));
     unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_object_has_its_defaults_if_setting_them_changes_nothing() {
+        let item =
+            json!({"type": "object", "properties": {"a": {"default": 1}, "b": {"default": 2, "nullable": true}}});
+        let root = Node::root(&json!({"properties": {"list": {"items": item}, "map": {"additionalProperties": item}}}));
+        for (object, expected) in [
+            (json!({}), true),
+            (json!({"list": [{"a": 0, "b": null}, null], "other": {}}), true),
+            (json!({"list": [{"a": 0, "b": 0}, {"a": 0}]}), false),
+            (json!({"map": {"x": {"a": null, "b": 0}}}), false),
+        ] {
+            let mut defaulted = object.clone();
+            assert!(root.set_defaults(&mut defaulted));
+            assert_eq!((root.has_defaults(&object), defaulted == object), (expected, expected), "{object}");
+        }
+    }
 }
