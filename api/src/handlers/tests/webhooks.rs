@@ -255,3 +255,30 @@ async fn many_connections_of_one_user_do_not_fill_the_queue_of_a_webhook() {
         created = server.post(MAPS, &object) => assert_eq!(created.code, 201),
     }
 }
+
+#[tokio::test]
+async fn a_webhook_that_hangs_delays_only_the_writes_that_it_matches() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.hooks("validating", &[hook(&backend, "hang", "configmaps"), hook(&backend, "allow", "secrets")]).await;
+    let object = map("m");
+    // More than the webhook may be called at a time, so that its queue is in use, too.
+    let stuck =
+        (0..=crate::outbound::CALLS_MAX).map(|_| Box::pin(tokio::task::unconstrained(server.post(MAPS, &object))));
+    let others = async {
+        while backend.take().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        server.get(MAPS).await.expect(200);
+        let named = json!({"metadata": {"name": "m"}});
+        server.post("/api/v1/namespaces/default/serviceaccounts", &named).await.expect(201);
+        server.post("/api/v1/namespaces/default/secrets", &named).await.expect(201);
+        assert!(backend.take().iter().any(|seen| seen.path == "/allow"));
+        server.delete(&format!("{ADMISSION}/validatingwebhookconfigurations/test")).await.expect(200);
+        server.post(MAPS, &object).await.expect(201);
+    };
+    tokio::select! {
+        biased;
+        _ = futures::future::select_all(stuck) => panic!("a request has waited for the end of a call"),
+        () = others => {}
+    }
+}
