@@ -16,6 +16,8 @@ use crate::probe::{Bug, planted};
 const HISTORY_BYTES_MAX: usize = 32 << 20;
 /// Revisions of this history, since small changes take memory beyond their bytes.
 const HISTORY_REVISIONS_MAX: usize = 65_536;
+/// Longest directory whose watchers are found by a lookup. Those of longer ones are compared with every changed key.
+const DIRECTORY_BYTES_MAX: usize = 512;
 
 /// Announces changes to watchers.
 #[derive(Default)]
@@ -31,9 +33,9 @@ struct Inner {
     history: VecDeque<Arc<RevisionChanges>>,
     history_bytes: usize,
     next_subscription: u64,
-    /// Watchers of one key.
+    /// Watchers of one key or of one directory, by the start of their range. An API server watches a directory for each resource.
     keys: HashMap<Bytes, Vec<Arc<Subscription>>>,
-    /// Watchers of several keys.
+    /// Watchers of other ranges.
     ranges: BTreeMap<u64, Arc<Subscription>>,
     /// Groups that are woken when a revision is announced; at most one element per group.
     waiting: Vec<(i64, Arc<WatcherGroup>)>,
@@ -155,19 +157,18 @@ impl Hub {
         let number = inner.next_subscription;
         let subscription =
             Arc::new(Subscription { number, range, tag, group: Arc::clone(group), pending: AtomicI64::new(0) });
-        match &subscription.range {
-            KeyRange::One(key) => inner.keys.entry(key.clone()).or_default().push(Arc::clone(&subscription)),
-            KeyRange::HalfOpen { .. } | KeyRange::From(_) => {
-                inner.ranges.insert(number, Arc::clone(&subscription));
-            }
+        if let Some(key) = lookup_key(&subscription.range) {
+            inner.keys.entry(key.clone()).or_default().push(Arc::clone(&subscription));
+        } else {
+            inner.ranges.insert(number, Arc::clone(&subscription));
         }
         (subscription, inner.announced)
     }
 
     pub(super) fn unregister(&self, subscription: &Subscription) {
         let mut inner = self.inner.lock();
-        match &subscription.range {
-            KeyRange::One(key) => {
+        match lookup_key(&subscription.range) {
+            Some(key) => {
                 if let Some(subscriptions) = inner.keys.get_mut(key) {
                     subscriptions.retain(|other| other.number != subscription.number);
                     if subscriptions.is_empty() {
@@ -175,7 +176,7 @@ impl Hub {
                     }
                 }
             }
-            KeyRange::HalfOpen { .. } | KeyRange::From(_) => {
+            None => {
                 inner.ranges.remove(&subscription.number);
             }
         }
@@ -240,9 +241,9 @@ impl Hub {
 impl Inner {
     fn mark(&self, change: &Change, woken: &mut Vec<Arc<WatcherGroup>>) {
         let key = &change.kv().key;
-        let of_key = self.keys.get(key).into_iter().flatten();
-        let of_range = self.ranges.values().filter(|subscription| subscription.range.contains(key));
-        for subscription in of_key.chain(of_range) {
+        let directories = (1..key.len().min(DIRECTORY_BYTES_MAX + 1)).filter(|end| key[end - 1] == b'/');
+        let found = directories.chain([key.len()]).filter_map(|end| self.keys.get(&key[..end])).flatten();
+        for subscription in found.chain(self.ranges.values()).filter(|subscription| subscription.range.contains(key)) {
             if subscription.mark(change.revision.main) {
                 woken.push(Arc::clone(&subscription.group));
             }
@@ -285,6 +286,14 @@ impl Subscription {
     }
 }
 
+/// The key of a range in `Inner::keys`: its only key, or the prefix of all its keys if that ends with a slash.
+fn lookup_key(range: &KeyRange) -> Option<&Bytes> {
+    let start = range.start();
+    let is_directory =
+        || start.ends_with(b"/") && start.len() <= DIRECTORY_BYTES_MAX && *range == KeyRange::prefix(start.clone());
+    (matches!(range, KeyRange::One(_)) || is_directory()).then_some(start)
+}
+
 fn split_by_revision(changes: Vec<Change>) -> impl Iterator<Item = RevisionChanges> {
     let mut changes = changes.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -303,6 +312,31 @@ mod tests {
     use super::*;
     use store_mvcc::Revision;
     use store_types::{Event, KeyValue};
+
+    #[test]
+    fn a_change_marks_exactly_the_watchers_whose_range_has_its_key() {
+        let long = |bytes: usize| "/".repeat(bytes);
+        let names = ["/", "/a", "/a/", "/a/b", "/a/b/", "/a/b/c", "/a0", "/ab/c"].map(String::from);
+        let names = names.into_iter().chain([0, 1, 2].map(|more| long(DIRECTORY_BYTES_MAX + more)));
+        let keys: Vec<Bytes> = names.map(Bytes::from).collect();
+        let ranges = keys.iter().flat_map(|key| {
+            let beyond = KeyRange::HalfOpen { start: key.clone(), end: "/b".into() };
+            [KeyRange::One(key.clone()), KeyRange::prefix(key.clone()), KeyRange::From(key.clone()), beyond]
+        });
+        let (hub, group) = (Hub::new(1), Arc::new(WatcherGroup::default()));
+        let subscriptions: Vec<_> = ranges.map(|range| hub.register(range, 0, &group).0).collect();
+        for (revision, key) in (2..).zip(&keys) {
+            let event = Event { kv: Some(KeyValue { key: key.clone(), ..Default::default() }), ..Default::default() };
+            hub.announce(vec![Change { revision: Revision::new(revision, 0), event, previous: None }]);
+            for one in &subscriptions {
+                assert_eq!(hub.take_pending(one) != 0, one.range.contains(key), "{key:?} in {:?}", one.range);
+            }
+        }
+        for one in &subscriptions {
+            hub.unregister(one);
+        }
+        assert_eq!(hub.watchers(), (0, 0));
+    }
 
     #[test]
     fn a_step_ends_when_it_has_enough_bytes() {
