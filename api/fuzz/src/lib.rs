@@ -4,6 +4,7 @@
 //! that found a bug to the tests of the decoder.
 
 mod bodies;
+mod conversions;
 mod expressions;
 mod parameters;
 mod patches;
@@ -31,6 +32,7 @@ pub const TARGETS: &[Target] = &[
     parameters::SELECTORS,
     parameters::CONTINUE_TOKENS,
     schemas::SCHEMAS,
+    conversions::CONVERSION,
 ];
 
 fn texts(texts: &[&str]) -> Vec<Vec<u8>> {

@@ -10,6 +10,7 @@ pub mod apply;
 pub mod cel;
 pub mod certificates;
 pub mod codec;
+pub mod conversion;
 pub mod cron;
 pub mod duration;
 pub mod field;

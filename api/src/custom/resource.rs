@@ -14,7 +14,7 @@ use crate::resources::value::{text, texts};
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::schema::Schema;
 use api_machinery::structural::{self, Node};
-use api_machinery::{apply, meta};
+use api_machinery::{apply, conversion};
 use api_storage::{ResourceStore, Storage};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -179,8 +179,7 @@ impl Version {
 
     /// Prunes an object and sets its kind and version.
     pub(super) fn conform(&self, object: &mut Value) -> Result<(), String> {
-        meta::set_gvk(object, &self.api_version, &self.gvk.kind);
-        self.with_structure(|structure| structure.prune(object).map(drop))
+        self.with_structure(|structure| conversion::conform(object, &self.api_version, &self.gvk.kind, structure))
     }
 
     /// A digest of all that determines the stored form of an object. An object with the same one is served without parsing it.
