@@ -1,6 +1,6 @@
 //! Schemas of custom resources, each with an object.
 
-use crate::Target;
+use crate::{Target, texts};
 use api_machinery::apply::{self, Author};
 use api_machinery::codec::{self, Format};
 use api_machinery::field::Path;
@@ -13,8 +13,11 @@ const EXAMPLE: &str = r#"[{"type":"object","x-kubernetes-preserve-unknown-fields
 "m":{"type":"object","additionalProperties":{"type":"number","nullable":true,"oneOf":[{"multipleOf":0.5}]}},
 "s":{"type":"string","format":"uuid","x-kubernetes-validations":[{"rule":"self==oldSelf"}]}}},
 {"a":{"b":1},"l":[{},{"k":"ab"}],"m":{"a":1.0,"b":null},"s":"1"}]"#;
+/// The root of this schema keeps no unknown fields.
+const PRUNED: &str =
+    r#"[{"type":"object","properties":{"a":{"type":"string"},"b":{"type":"string"}}},{"a":"x","b":"y"}]"#;
 
-pub(crate) const SCHEMAS: Target = Target { name: "schemas", check, examples: || vec![EXAMPLE.into()] };
+pub(crate) const SCHEMAS: Target = Target { name: "schemas", check, examples: || texts(&[EXAMPLE, PRUNED]) };
 
 /// With a valid schema, pruning leaves no unknown field, and a second round of defaults changes nothing.
 fn check(input: &[u8]) -> bool {
@@ -25,9 +28,14 @@ fn check(input: &[u8]) -> bool {
     }
     let schema = structural::schema(GroupVersionKind::new("g", "v1", "K"), schema);
     let (root, mut object) = (schema.structure().expect("a structure"), sent.clone());
-    if root.prune(&mut object).is_err() || !root.set_defaults(&mut object) {
+    if root.prune(&mut object).is_err() {
         return false;
     }
+    let pruned = object.clone();
+    if !root.set_defaults(&mut object) {
+        return false;
+    }
+    assert!(!root.has_defaults(&pruned) || pruned == object);
     let mut again = object.clone();
     root.set_defaults(&mut again);
     assert_eq!(again, object);
