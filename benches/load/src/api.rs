@@ -197,9 +197,7 @@ impl Subject {
         for definition in
             [objects::definition("Plain", &[]), objects::definition("Check", &["self.value.size() < 1000000"])]
         {
-            connection
-                .count(Method::POST, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", JSON, definition)
-                .await?;
+            connection.count(Method::POST, objects::DEFINITIONS, JSON, definition).await?;
         }
         // The lists also start the watch caches of Raftsman; those of kube-apiserver always run.
         let deadline = Instant::now() + SERVED_WITHIN;

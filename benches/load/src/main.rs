@@ -1,13 +1,14 @@
 //! Load generators that start the server they measure: requests (`load api`), watches (`load fanout`), informers that
 //! start at once (`load sync`), pods to schedule (`load schedule`), one busy user among others (`load fairness`), puts and ranges
 //! (`load kv`), the loss of leaders (`load failover`) and starts with many keys (`load restart`) compared with etcd, the loss
-//! of a member with its disk (`load replace`), and a large cluster (`load scale`).
+//! of a member with its disk (`load replace`), many custom resources (`load definitions`), and a large cluster (`load scale`).
 //!
 //! Each prints the conditions of the measurement: members, fsync, sizes, clients, connections. In an open loop,
 //! latencies count from when a write was due, not from when it was sent.
 
 mod api;
 mod connection;
+mod definitions;
 mod failover;
 mod fairness;
 mod fanout;
@@ -41,6 +42,8 @@ struct Arguments {
 enum Command {
     /// GET, create, apply and LIST in a closed loop: rate, latencies, CPU time; optionally compared with kube-apiserver
     Api(api::Arguments),
+    /// Many custom resource definitions, each with an object: memory, time of a restart
+    Definitions(definitions::Arguments),
     /// Members of which the leader is killed again and again: time without writes, changes of the leader without a reason
     Failover(failover::Arguments),
     /// One user with many long lists: latency of other users' GETs, and renewal of all Leases
@@ -80,6 +83,7 @@ fn run(command: Command) -> Result<bool> {
     runtime.block_on(async {
         match command {
             Command::Api(arguments) => api::run(&arguments).await,
+            Command::Definitions(arguments) => definitions::run(&arguments).await,
             Command::Failover(arguments) => failover::run(&arguments).await,
             Command::Fairness(arguments) => fairness::run(&arguments).await,
             Command::Fanout(arguments) => fanout::run(&arguments).await,

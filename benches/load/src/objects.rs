@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 /// API group of the custom resources.
 pub(crate) const GROUP: &str = "load.example.com";
+/// The path of CustomResourceDefinitions.
+pub(crate) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// The name of the object with this number.
 pub(crate) fn name(at: u64) -> String {

@@ -72,6 +72,7 @@ pub(crate) struct Server {
     /// Address and TLS settings.
     pub(crate) target: Target,
     child: Child,
+    command: Command,
     data: TempDir,
     /// The store of kube-apiserver. Its CPU time and resident memory count as the server's.
     etcd: Option<(Member, TempDir)>,
@@ -136,7 +137,7 @@ impl Server {
                 bail!("the server ended with {status}:\n{log}");
             }
             match async { prepare(target()?).await }.await {
-                Ok(target) => return Ok(Self { target, child, data, etcd: None }),
+                Ok(target) => return Ok(Self { target, child, command, data, etcd: None }),
                 Err(error) if Instant::now() > deadline => return Err(error.context("the server is not ready")),
                 Err(_) => tokio::time::sleep(Duration::from_millis(POLL_MILLISECONDS)).await,
             }
@@ -182,14 +183,30 @@ impl Server {
         std::fs::read_to_string(format!("/proc/{pid}/{file}")).context("the server has exited")
     }
 
+    /// Ends the server with a signal, and starts it again on the same data. Returns the time of the start, without waiting until
+    /// the server is ready.
+    pub(crate) async fn restart(&mut self, signal: Signal) -> Result<Instant> {
+        self.signal(signal)?;
+        timeout(Duration::from_secs(STOP_SECONDS_MAX), self.child.wait())
+            .await
+            .context("the server did not exit")??;
+        let started = Instant::now();
+        self.child = self.command.spawn().context("failed to start the server again")?;
+        Ok(started)
+    }
+
+    fn signal(&self, signal: Signal) -> Result<()> {
+        let pid =
+            self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).context("the server has exited")?;
+        Ok(kill_process(pid, signal)?)
+    }
+
     /// Stops the server with SIGTERM and removes its data. Fails if the server does not exit successfully in time.
     pub(crate) async fn stop(mut self) -> Result<()> {
         if let Some(status) = self.child.try_wait()? {
             bail!("the server had already exited with {status}");
         }
-        let pid =
-            self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).context("the server has exited")?;
-        kill_process(pid, Signal::TERM)?;
+        self.signal(Signal::TERM)?;
         let status = match timeout(Duration::from_secs(STOP_SECONDS_MAX), self.child.wait()).await {
             Ok(status) => status?,
             Err(_elapsed) => {
