@@ -2,6 +2,8 @@
 //! response to the last one. CPU times are those of the whole server process, including work of its controllers that a
 //! request causes. With `--kube-apiserver`, each phase runs against both servers, one after the other.
 
+mod compare;
+
 use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON, PROTOBUF};
 use crate::objects::{self, GROUP, name};
 use crate::phase::{NAME, Outcome, Phase, Request};
@@ -120,6 +122,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         let goal = ratio_goal.map(|goal| format!(" (goal 1/{goal:.0}, {})", verdict(goal)));
         println!("  CPU time compared with kube-apiserver and etcd: 1/{ratio:.1}{}", goal.unwrap_or_default());
     }
+    whole &= compare::run(&own, arguments).await?;
     for Subject { server, connections, drivers, .. } in other.into_iter().chain([own]) {
         drop((connections, drivers));
         server.stop().await?;

@@ -34,6 +34,8 @@ pub(crate) struct Request {
 pub(crate) struct Phase {
     name: &'static str,
     count: u64,
+    /// Number of the first request.
+    first: u64,
     clients: usize,
     /// Number of objects in each response. The goal is per object.
     objects: u64,
@@ -64,12 +66,17 @@ struct Shared {
 impl Phase {
     /// Creates a phase of `count` requests by `clients`, which each wait for their responses.
     pub(crate) fn new(name: &'static str, count: u64, clients: usize, request: Request) -> Self {
-        Self { name, count, clients, objects: 1, goal: None, request }
+        Self { name, count, first: 0, clients, objects: 1, goal: None, request }
     }
 
     /// Sets the number of objects in each response. CPU time is then reported per object.
     pub(crate) fn of_objects(self, objects: u64) -> Self {
         Self { objects, ..self }
+    }
+
+    /// Sets the number of the first request, so that it creates other objects than an earlier phase.
+    pub(crate) fn starting_at(self, first: u64) -> Self {
+        Self { first, ..self }
     }
 
     /// Sets the goal for the CPU time per operation or object, in microseconds.
@@ -83,8 +90,8 @@ impl Phase {
 
     /// Sends all requests.
     pub(crate) async fn run(&self, server: &Server, connections: &[Connection], value_bytes: usize) -> Result<Outcome> {
-        let shared = Arc::new(Shared::default());
-        let (count, request) = (self.count, Arc::new(self.request.clone()));
+        let shared = Arc::new(Shared { next: AtomicU64::new(self.first), ..Shared::default() });
+        let (end, request) = (self.first + self.count, Arc::new(self.request.clone()));
         let cpu_before = server.cpu_seconds()?;
         let started = Instant::now();
         let mut clients = JoinSet::new();
@@ -94,7 +101,7 @@ impl Phase {
                 let (mut latencies, mut failures) = (Latencies::new(), 0);
                 while failures < FAILURES_MAX {
                     let at = shared.next.fetch_add(1, Ordering::Relaxed);
-                    if at >= count {
+                    if at >= end {
                         break;
                     }
                     let body = (request.body)(at, value_bytes);
