@@ -50,8 +50,9 @@ impl Registry {
         loop {
             attempts_left -= 1;
             // Hooks write claims into the object that depend on its name, so each attempt starts from a copy without
-            // them.
-            let unclaimed = (attempts_left > 0 && kind.strategy.hooks().is_some()).then(|| object.clone());
+            // them. The hooks of custom kinds write none.
+            let writes_claims = kind.strategy.hooks().is_some() && kind.custom().is_none();
+            let unclaimed = (attempts_left > 0 && writes_claims).then(|| object.clone());
             if generated {
                 let name = (self.name_generator)(meta::generate_name(&object));
                 meta::set_name(&mut object, &name);
