@@ -12,6 +12,7 @@ mod dump;
 mod estimate;
 mod feed;
 mod flow;
+mod lending;
 mod level;
 mod metrics;
 mod seat;
@@ -31,6 +32,7 @@ use timer::Timer;
 use watches::Watches;
 
 pub(crate) use flow::Flow;
+pub(crate) use lending::{Lendable, wait_for_webhook};
 pub(crate) use seat::Seat;
 pub(crate) use watches::Watching;
 

@@ -1,6 +1,7 @@
 //! A priority level: the shared seats of its requests, behind a lock that is never held for longer than one operation.
 
 use super::flow::Flow;
+use super::lending::WAITING_BYTES_MAX;
 use super::timer::Timer;
 use crate::http::RequestContext;
 use api_machinery::flowcontrol::shares::{self, Limits, Share};
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 pub(crate) struct Level {
     name: String,
@@ -18,6 +19,7 @@ pub(crate) struct Level {
     request_seats_max: AtomicU32,
     state: Mutex<State>,
     retry_after: Mutex<RetryAfter>,
+    waiting_bytes: Arc<Semaphore>,
 }
 
 struct State {
@@ -61,6 +63,7 @@ impl Level {
             request_seats_max: AtomicU32::new(SEATS_MAX),
             state: Mutex::new(state),
             retry_after: Mutex::default(),
+            waiting_bytes: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
         }
     }
 
@@ -70,6 +73,11 @@ impl Level {
 
     pub(super) fn now(&self) -> Duration {
         self.timer.now()
+    }
+
+    /// Memory for writes that wait for a webhook without seats.
+    pub(super) fn waiting_bytes(&self) -> &Arc<Semaphore> {
+        &self.waiting_bytes
     }
 
     /// Maximum number of seats of one request.

@@ -1,6 +1,7 @@
 //! The seats of one request.
 
 use super::flow::Flow;
+use super::lending::Lendable;
 use crate::filters::request_info::Verb;
 use crate::http::RequestContext;
 use crate::metrics;
@@ -51,6 +52,9 @@ impl Seat {
                 (seat.since, seat.is_running) = (now, true);
             }
             None => flow.metrics.skip_queue(),
+        }
+        if !verb.is_read() {
+            cx.seats.get_or_init(|| Lendable::new(Arc::clone(flow.level()), key));
         }
         flow.metrics.run(width);
         metrics::in_flight(!verb.is_read()).inc();

@@ -2,6 +2,7 @@
 
 use crate::audit::Record;
 use crate::auth::UserInfo;
+use crate::fairness::Lendable;
 use crate::filters::request_info::RequestInfo;
 use crate::registry::{Kind, Registry};
 use crate::snapshot::Snapshot;
@@ -22,6 +23,8 @@ pub struct RequestContext {
     pub(crate) address: Option<std::net::IpAddr>,
     /// `None` if the request is not audited.
     pub(crate) audit: Option<Arc<Record>>,
+    /// The seats of a write, if priority and fairness are on.
+    pub(crate) seats: OnceLock<Lendable>,
     warnings: Mutex<Vec<String>>,
     snapshot: OnceLock<Arc<Snapshot>>,
     renewed: OnceLock<Arc<Snapshot>>,
@@ -34,6 +37,7 @@ impl RequestContext {
             user,
             address: None,
             audit: None,
+            seats: OnceLock::new(),
             warnings: Mutex::new(Vec::new()),
             snapshot: OnceLock::new(),
             renewed: OnceLock::new(),

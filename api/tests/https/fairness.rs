@@ -118,6 +118,37 @@ async fn a_full_priority_level_rejects_requests_and_others_are_not_affected() {
     until(&mut next, "/api", |reply| reply.code == 200).await;
 }
 
+#[tokio::test]
+async fn writes_that_wait_for_a_webhook_do_not_fill_their_priority_level() {
+    let server = server().await;
+    server.grant("pod", &["create"], "configmaps", &[]).await;
+    let pod = server.ca.client("pod", "pods");
+    let queuing = json!({"queues": 1, "handSize": 1, "queueLengthLimit": 50});
+    limit(&server, &pod, "pod", json!({"type": "Queue", "queuing": queuing})).await;
+    let webhook = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let configuration = json!({"metadata": {"name": "hangs"}, "webhooks": [{
+        "name": "hangs.example.com", "clientConfig": {"url": format!("https://{}", webhook.local_addr().unwrap())},
+        "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+        "timeoutSeconds": 30, "sideEffects": "None", "admissionReviewVersions": ["v1"]}]});
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    assert_eq!(server.admin().await.post(path, configuration).await.code, 201);
+    let sender = slow::connect(&server, Some(&pod), 65_535).await;
+    // Three times as many writes as the level has seats.
+    let writes = (0..9).map(|_| Box::pin(post(sender.clone())));
+    let other = async {
+        let mut calls = Vec::new();
+        while calls.len() < 9 {
+            calls.push(webhook.accept().await.unwrap());
+        }
+        (server.dial(Some(&pod)).connect(server.address).await.get("/api").await.code, calls)
+    };
+    tokio::select! {
+        biased;
+        (code, ..) = futures::future::select_all(writes) => panic!("a write has ended first, with {code}"),
+        (code, _calls) = other => assert_eq!(code, 200),
+    }
+}
+
 // proves: OP-01
 #[tokio::test]
 async fn requests_wait_in_queues_that_administrators_can_read() {

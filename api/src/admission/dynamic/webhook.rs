@@ -6,7 +6,7 @@ use super::matching::{Matcher, strings};
 use super::request::Request;
 use super::response::Response;
 use super::view::View;
-use crate::{metrics, outbound};
+use crate::{fairness, metrics, outbound};
 use api_machinery::status::Status;
 use api_machinery::value::{i64_at, items_at, str_or_empty};
 use api_machinery::{meta, patch};
@@ -137,9 +137,11 @@ impl Webhook {
         let body =
             serde_json::to_vec(&Review { kind: "AdmissionReview", api_version: &self.review_version, request: asked });
         let body = body.map_err(Status::internal_error)?;
-        let _memory = request.registry.memory().reserve(body.len())?;
+        let review_bytes = body.len();
+        let _memory = request.registry.memory().reserve(review_bytes)?;
         let started = Instant::now();
-        let response = match self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX).await {
+        let call = self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX);
+        let response = match fairness::wait_for_webhook(request.http, review_bytes, call).await {
             Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating)
                 .map_err(|error| format!("received invalid webhook response: {error}")),
             Err(error) => Err(format!("failed to call webhook: {error}")),
