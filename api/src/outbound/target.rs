@@ -46,7 +46,7 @@ impl Target {
         }
     }
 
-    /// The address for the next request. That of a Service is a random ready endpoint.
+    /// The address for the next request. That of a Service is a random one of its [`endpoints`].
     pub(super) async fn resolve(&self, registry: Option<&Registry>) -> Result<Address, Error> {
         let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else {
             return Ok((self.host.clone(), self.port, None));
@@ -74,7 +74,8 @@ async fn read(registry: &Registry, namespace: &str, name: &str) -> Result<(Value
     Ok((service, own.filter_map(|slice| slice.decode().ok()).take(SLICES_MAX).collect()))
 }
 
-/// The ready endpoints of a port of a Service.
+/// The endpoints of a port of a Service that a connection to its cluster IP would reach: the ready ones, or else the terminating ones
+/// that still serve. Those of the primary IP family are preferred, because many servers listen only on that.
 pub(super) fn endpoints(service: &Value, slices: &[Value], port: u16) -> Vec<Address> {
     if service["spec"]["type"] == "ExternalName" {
         return vec![(str_or_empty(service, &["spec", "externalName"]).to_owned(), port, None)];
@@ -85,13 +86,19 @@ pub(super) fn endpoints(service: &Value, slices: &[Value], port: u16) -> Vec<Add
     for slice in slices.iter().filter(|slice| slice["addressType"] != "FQDN") {
         let has_name = |one: &&Value| str_or_empty(one, &["name"]) == str_or_empty(wanted, &["name"]);
         let Some(port) = items_at(slice, &["ports"]).iter().find(has_name).and_then(port_of) else { continue };
-        let ready = items_at(slice, &["endpoints"]).iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        let node = |endpoint: &Value| endpoint["nodeName"].as_str().map(str::to_owned);
-        found.extend(
-            ready.filter_map(|endpoint| Some((endpoint["addresses"][0].as_str()?.to_owned(), port, node(endpoint)))),
-        );
+        let is_secondary = slice["addressType"] != service["spec"]["ipFamilies"][0];
+        for endpoint in items_at(slice, &["endpoints"]) {
+            let conditions = &endpoint["conditions"];
+            let is_unready = conditions["ready"] == false;
+            let is_draining = conditions["serving"] == true && conditions["terminating"] == true;
+            if let Some(address) = endpoint["addresses"][0].as_str().filter(|_| !is_unready || is_draining) {
+                let node = endpoint["nodeName"].as_str().map(str::to_owned);
+                found.push(((is_unready, is_secondary), (address.to_owned(), port, node)));
+            }
+        }
     }
-    found
+    let best = found.iter().map(|(rank, _)| *rank).min();
+    found.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, address)| address).collect()
 }
 
 fn port_of(object: &Value) -> Option<u16> {

@@ -54,3 +54,22 @@ fn a_service_resolves_to_the_ready_endpoints_of_its_port() {
     assert_eq!(target::endpoints(&service, &slices, 443), [("10.0.0.2".to_owned(), 8443, Some("n".to_owned()))]);
     assert_eq!(target::endpoints(&service, &slices, 444), []);
 }
+
+#[test]
+fn terminating_endpoints_and_those_of_the_secondary_family_are_used_last() {
+    let service = json!({"spec": {"ipFamilies": ["IPv4", "IPv6"], "ports": [{"port": 443, "protocol": "TCP"}]}});
+    let slice = |family: &str, address: &str, conditions: Value| {
+        let endpoint = json!({"addresses": [address], "conditions": conditions});
+        json!({"addressType": family, "ports": [{"port": 8443}], "endpoints": [endpoint]})
+    };
+    let slices = [
+        slice("IPv4", "10.0.0.3", json!({"ready": false, "serving": false, "terminating": true})),
+        slice("IPv4", "10.0.0.2", json!({"ready": false, "serving": true, "terminating": true})),
+        slice("IPv6", "fd00::1", json!({"ready": true})),
+        slice("IPv4", "10.0.0.1", json!({"ready": true})),
+    ];
+    for (count, wanted) in [(1, ""), (2, "10.0.0.2"), (3, "fd00::1"), (4, "10.0.0.1")] {
+        let found = target::endpoints(&service, &slices[..count], 443);
+        assert_eq!(found.into_iter().map(|(address, ..)| address).collect::<Vec<_>>().join(" "), wanted);
+    }
+}
