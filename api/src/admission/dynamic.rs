@@ -19,7 +19,8 @@ mod view;
 mod webhook;
 
 use crate::registry::options::DeleteOptions;
-use crate::registry::{Cx, Kind, Registry};
+use crate::registry::{Cx, Kind, Part, Registry};
+use crate::resources::value::child;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use futures::FutureExt;
@@ -83,6 +84,9 @@ impl Request<'_> {
     /// Runs the mutating policies and webhooks. The object of a deletion is null.
     pub(crate) fn mutate<'f>(&'f self, object: &'f mut Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
+            if self.has_implicit_status() {
+                child(object, "status");
+            }
             let mut rounds = Rounds::default();
             self.round(object, &mut rounds).await?;
             if rounds.changes > 0 {
@@ -130,6 +134,14 @@ impl Request<'_> {
             }
         }
         Ok(())
+    }
+
+    /// True if kube-apiserver would send a `status` even if the client has sent none. Expressions and patches rely on it.
+    fn has_implicit_status(&self) -> bool {
+        matches!(self.operation, Operation::Create | Operation::Update(_, Part::Main))
+            && self.cx.subresource.is_none()
+            && self.kind.custom().is_none()
+            && self.kind.info.subresource("status").is_some()
     }
 
     /// Lets the built-in plugins see the changes, for example to mount the token into an added container.

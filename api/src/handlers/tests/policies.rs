@@ -85,6 +85,16 @@ async fn mutations_build_on_each_other() {
     assert!(atomic.rejection().2.ends_with("may not mutate atomic arrays, maps or structs: .spec.selector"));
 }
 
+#[tokio::test]
+async fn a_built_in_object_has_a_status_even_if_the_client_sends_none() {
+    let server = Server::start().await;
+    let expression = "Object{spec: Object.spec{replicas: has(object.status.replicas) ? 1 : 5}}";
+    let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
+    server.policy("mutating", json!({"reinvocationPolicy": "Never", "mutations": [mutation]}), json!({})).await;
+    assert_eq!(server.post(DEPLOYMENTS, &deployment("d")).await.expect(201)["spec"]["replicas"], 5);
+    assert_eq!(server.put(&format!("{DEPLOYMENTS}/d"), &deployment("d")).await.expect(200)["spec"]["replicas"], 5);
+}
+
 // proves: AD-09
 #[tokio::test]
 async fn the_example_injects_settings_into_labelled_pods() {
