@@ -30,6 +30,7 @@ mod service_account;
 mod storage;
 mod taint_nodes;
 pub(crate) mod topology_labels;
+mod webhook_users;
 
 use crate::registry::{Cx, Kind, Part, Registry};
 use api_machinery::meta;

@@ -3,6 +3,7 @@
 //! A [`Client`] belongs to one configured server and has its own connections and limits, so a server that hangs delays only
 //! its own callers. Services are resolved to their endpoints here; no service proxy is needed. Redirects are never followed.
 
+pub(crate) mod credentials;
 mod pool;
 mod target;
 #[cfg(test)]
@@ -12,10 +13,11 @@ pub(crate) mod turns;
 
 use crate::http::BoxError;
 use crate::registry::Registry;
-use ::http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use ::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use ::http::{Request, Response, StatusCode};
 use api_streams::Io;
 use bytes::Bytes;
+use credentials::Credentials;
 use daemon::Resolver;
 use http_body_util::BodyExt;
 use pool::{Connection, Pool};
@@ -86,6 +88,7 @@ fn dial_failure(error: &std::io::Error) -> String {
 pub struct Client {
     target: Target,
     settings: tls::Settings,
+    authorization: Option<HeaderValue>,
     connector: OnceLock<Result<TlsConnector, String>>,
     resolver: Resolver,
     pool: Arc<Pool>,
@@ -99,6 +102,7 @@ impl Client {
         Self {
             target: Target::of(config),
             settings: tls::Settings::of(config),
+            authorization: None,
             connector: OnceLock::new(),
             resolver: Resolver::new(LOOKUPS_MAX),
             pool: Arc::default(),
@@ -110,6 +114,13 @@ impl Client {
     /// Sets a client certificate.
     pub fn with_identity(mut self, cert_pem: &[u8], key_pem: &[u8]) -> Self {
         self.settings.identity = Some((cert_pem.to_vec(), key_pem.to_vec()));
+        self
+    }
+
+    /// Sets the client certificate, and the `Authorization` header of [`Self::call`].
+    pub(crate) fn with_credentials(mut self, credentials: &Credentials) -> Self {
+        self.settings.identity.clone_from(&credentials.identity);
+        self.authorization.clone_from(&credentials.authorization);
         self
     }
 
@@ -151,6 +162,7 @@ impl Client {
         {
             request.headers_mut().insert(name, HeaderValue::from_static(value));
         }
+        request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         let call = async {
             let _permit = self.calls.acquire().await;
             let response = self.exchange(registry, request, true).await?;

@@ -1,5 +1,6 @@
 //! The selection of admission plugins, and their settings from an AdmissionConfiguration.
 
+use super::webhook_users::Users;
 use super::{event_rate_limit, node_selector, pod_security_config};
 use crate::config::typed;
 use api_machinery::codec::{self, Format};
@@ -52,6 +53,8 @@ pub struct Plugins {
     pub(super) pod_security: pod_security_config::Config,
     pub(super) node_selectors: node_selector::Config,
     pub(super) event_limits: Vec<event_rate_limit::Limit>,
+    pub(super) mutating_users: Users,
+    pub(super) validating_users: Users,
 }
 
 #[derive(Deserialize)]
@@ -107,6 +110,8 @@ impl Plugins {
                 self.node_selectors = serde_json::from_value(settings).map_err(|error| error.to_string())?
             }
             "EventRateLimit" => self.event_limits = event_rate_limit::read(settings)?,
+            "MutatingAdmissionWebhook" => self.mutating_users = Users::read(settings)?,
+            "ValidatingAdmissionWebhook" => self.validating_users = Users::read(settings)?,
             _ => return Err("settings of this plugin are not supported".to_owned()),
         }
         Ok(())
@@ -122,7 +127,7 @@ fn bits(names: &[String]) -> Result<u32, String> {
     })
 }
 
-fn read(file: &Path) -> Result<Value, String> {
+pub(super) fn read(file: &Path) -> Result<Value, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
     codec::decode(Format::Yaml, &bytes).map(|decoded| decoded.value).map_err(|error| error.to_string())
 }

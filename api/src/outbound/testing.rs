@@ -1,5 +1,6 @@
 //! An HTTPS server on the loopback interface that tests use as a webhook.
 
+use ::http::header::{AUTHORIZATION, HeaderValue};
 use ::http::{Request, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,6 +19,7 @@ use tokio::task::JoinSet;
 pub(crate) struct Seen {
     pub path: String,
     pub body: Value,
+    pub authorization: Option<HeaderValue>,
     /// The port of the client, which identifies its connection.
     pub port: u16,
 }
@@ -59,11 +61,12 @@ impl Server {
                     let shared = Arc::clone(&shared);
                     async move {
                         let path = request.uri().path().to_owned();
+                        let authorization = request.headers().get(AUTHORIZATION).cloned();
                         let body =
                             serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
                         let content = shared.0(&path, &body);
                         let response = Full::new(Bytes::from(content.to_string()));
-                        shared.1.lock().push(Seen { path: path.clone(), body, port: client.port() });
+                        shared.1.lock().push(Seen { path: path.clone(), body, authorization, port: client.port() });
                         if path == "/hang" || content == "hang" {
                             std::future::pending::<()>().await;
                         }

@@ -2,7 +2,8 @@
 
 use super::policy::{Binding, Policy};
 use super::webhook::Webhook;
-use crate::admission::Plugin;
+use crate::admission::webhook_users::Users;
+use crate::admission::{Plugin, Plugins};
 use api_storage::{StorageError, Stored};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -53,13 +54,17 @@ type Cache<T> = HashMap<(String, i64), Arc<T>>;
 
 impl Compiler {
     /// `None` if no webhook or policy is in effect.
-    pub(super) fn compile(&mut self, objects: &[Vec<Arc<Stored>>; 6]) -> Result<Option<Config>, StorageError> {
+    pub(super) fn compile(
+        &mut self,
+        objects: &[Vec<Arc<Stored>>; 6],
+        plugins: &Plugins,
+    ) -> Result<Option<Config>, StorageError> {
         let [mutating_hooks, validating_hooks, mutating, mutating_bindings, validating, validating_bindings] = objects;
         let config = Config {
             mutating_policies: self.mutating.policies(mutating, mutating_bindings)?,
-            mutating_webhooks: self.mutating.webhooks(mutating_hooks)?,
+            mutating_webhooks: self.mutating.webhooks(mutating_hooks, &plugins.mutating_users)?,
             validating_policies: self.validating.policies(validating, validating_bindings)?,
-            validating_webhooks: self.validating.webhooks(validating_hooks)?,
+            validating_webhooks: self.validating.webhooks(validating_hooks, &plugins.validating_users)?,
         };
         let policies = config.mutating_policies.len() + config.validating_policies.len();
         Ok((policies + config.mutating_webhooks.len() + config.validating_webhooks.len() > 0).then_some(config))
@@ -67,8 +72,9 @@ impl Compiler {
 }
 
 impl Phase {
-    fn webhooks(&mut self, objects: &[Arc<Stored>]) -> Result<Vec<Arc<Webhook>>, StorageError> {
-        Ok(refresh(&mut self.webhooks, objects, Webhook::all)?.iter().flat_map(|hooks| hooks.iter().cloned()).collect())
+    fn webhooks(&mut self, objects: &[Arc<Stored>], users: &Users) -> Result<Vec<Arc<Webhook>>, StorageError> {
+        let all = refresh(&mut self.webhooks, objects, |configuration| Webhook::all(configuration, users))?;
+        Ok(all.iter().flat_map(|hooks| hooks.iter().cloned()).collect())
     }
 
     fn policies(&mut self, policies: &[Arc<Stored>], bindings: &[Arc<Stored>]) -> Result<Vec<Bound>, StorageError> {
@@ -84,7 +90,7 @@ impl Phase {
 fn refresh<T>(
     cache: &mut Cache<T>,
     objects: &[Arc<Stored>],
-    compile: fn(&Value) -> T,
+    compile: impl Fn(&Value) -> T,
 ) -> Result<Vec<Arc<T>>, StorageError> {
     let (mut old, mut all) = (std::mem::take(cache), Vec::new());
     for stored in objects {

@@ -43,7 +43,7 @@ impl Dynamic {
             };
             *objects = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?.items;
         }
-        let config = compiler.compile(&objects).map_err(Status::internal_error)?;
+        let config = compiler.compile(&objects, registry.plugins()).map_err(Status::internal_error)?;
         *this.config.write() = config.map(Arc::new);
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::matching::{Matcher, strings};
 use super::request::Request;
 use super::response::Response;
 use super::view::View;
+use crate::admission::webhook_users::Users;
 use crate::{fairness, metrics, outbound};
 use api_machinery::status::Status;
 use api_machinery::value::{i64_at, items_at, str_or_empty};
@@ -59,11 +60,16 @@ struct ReviewRequest<'a> {
 
 impl Webhook {
     /// The webhooks of a MutatingWebhookConfiguration or a ValidatingWebhookConfiguration.
-    pub(super) fn all(configuration: &Value) -> Vec<Arc<Self>> {
-        items_at(configuration, &["webhooks"]).iter().map(|hook| Arc::new(Self::new(configuration, hook))).collect()
+    pub(super) fn all(configuration: &Value, users: &Users) -> Vec<Arc<Self>> {
+        let hooks = items_at(configuration, &["webhooks"]);
+        hooks.iter().map(|hook| Arc::new(Self::new(configuration, hook, users))).collect()
     }
 
-    fn new(configuration: &Value, hook: &Value) -> Self {
+    fn new(configuration: &Value, hook: &Value, users: &Users) -> Self {
+        let mut client = outbound::Client::of(&hook["clientConfig"]);
+        if let Some(credentials) = users.find(client.authority()) {
+            client = client.with_credentials(credentials);
+        }
         let mut environment = Environment::new(false);
         let conditions = environment.conditions(hook);
         let name = str_or_empty(hook, &["name"]);
@@ -76,7 +82,7 @@ impl Webhook {
             is_mutating: configuration["kind"] == "MutatingWebhookConfiguration",
             matcher: Matcher::of_webhook(hook),
             scope: Scope { conditions, variables: [].into(), needs: environment.needs },
-            client: outbound::Client::of(&hook["clientConfig"]),
+            client,
             timeout: Duration::from_secs(
                 i64_at(hook, &["timeoutSeconds"]).map_or(TIMEOUT_SECONDS_DEFAULT, i64::unsigned_abs),
             ),

@@ -2,8 +2,8 @@
 
 use super::Files;
 use crate::outbound::Client;
+use crate::outbound::credentials::{Credentials, file_or_data};
 use ::http::Request;
-use ::http::header::{AUTHORIZATION, HeaderValue};
 use api_machinery::value::{items_at, str_or_empty};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,6 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct Remote {
     client: Client,
-    authorization: Option<HeaderValue>,
 }
 
 impl Remote {
@@ -36,36 +35,19 @@ impl Remote {
         if !str_or_empty(cluster, &["server"]).starts_with("https://") {
             return Err("the current context has no server with an https URL".to_owned());
         }
-        if let Some(field) = ["exec", "auth-provider", "username"].iter().find(|field| !user[**field].is_null()) {
-            return Err(format!("credentials by `{field}` are not supported"));
-        }
-        let mut data = |entry: &Value, field: &str| match str_or_empty(entry, &[field]) {
-            "" => STANDARD
-                .decode(str_or_empty(entry, &[&format!("{field}-data")]))
-                .map_err(|error| format!("{field}-data: {error}")),
-            file => files.read(&path.with_file_name(file)),
-        };
-        let mut client = Client::of(&json!({
+        let mut read = |file: &str| files.read(&path.with_file_name(file));
+        let client = Client::of(&json!({
             "url": cluster["server"],
-            "caBundle": STANDARD.encode(data(cluster, "certificate-authority")?),
+            "caBundle": STANDARD.encode(file_or_data(cluster, "certificate-authority", &mut read)?),
             "insecureSkipTLSVerify": cluster["insecure-skip-tls-verify"],
         }));
-        let certificate = data(user, "client-certificate")?;
-        if !certificate.is_empty() {
-            client = client.with_identity(&certificate, &data(user, "client-key")?);
-        }
-        let token = user["token"].as_str().map_or_else(|| data(user, "tokenFile"), |token| Ok(token.into()))?;
-        let mut header =
-            HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat()).map_err(|_| "invalid token")?;
-        header.set_sensitive(true);
-        Ok(Self { client, authorization: (!token.is_empty()).then_some(header) })
+        Ok(Self { client: client.with_credentials(&Credentials::of_user(user, &mut read)?) })
     }
 
     /// Posts a review and returns its status.
     pub(super) async fn review(&self, review: &str, timeout: Duration) -> Result<Value, String> {
-        let mut request =
+        let request =
             Request::post(self.client.path()).body(review.to_owned().into()).map_err(|error| error.to_string())?;
-        request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         let bytes =
             self.client.call(None, request, timeout, RESPONSE_BYTES_MAX).await.map_err(|error| error.to_string())?;
         let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;

@@ -14,7 +14,7 @@ fn plugins(enable: &str, disable: &str, settings: Value) -> Result<Plugins, Stri
     Plugins::new(&names(enable), &names(disable), Some(file.path()))
 }
 
-async fn server_with(enable: &str, disable: &str, settings: Value) -> Server {
+pub(super) async fn server_with(enable: &str, disable: &str, settings: Value) -> Server {
     Server::with(|registry| registry.with_plugins(plugins(enable, disable, settings).unwrap().into())).await
 }
 

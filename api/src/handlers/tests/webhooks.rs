@@ -184,6 +184,30 @@ async fn selectors_conditions_and_the_failure_policy_decide_the_outcome() {
     }
 }
 
+// proves: EX-26
+#[tokio::test]
+async fn a_webhook_gets_the_credentials_for_its_host_and_phase() {
+    let (first, second) = (backend().await, backend().await);
+    let user = |name: &str, token: &str| json!({"name": name, "user": {"token": token}});
+    let users = [user(&format!("127.0.0.1:{}", first.port), "own"), user("127.0.0.1", "443"), user("u", "current")];
+    let kubeconfig =
+        json!({"users": users, "current-context": "c", "contexts": [{"name": "c", "context": {"user": "u"}}]});
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), kubeconfig.to_string()).unwrap();
+    let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "WebhookAdmissionConfiguration",
+        "kubeConfigFile": file.path()});
+    let settings = json!([{"name": "ValidatingAdmissionWebhook", "configuration": configuration}]);
+    let server = super::plugins::server_with("", "", settings).await;
+    for phase in ["mutating", "validating"] {
+        server.hooks(phase, &[hook(&first, "a", "configmaps"), hook(&second, "b", "configmaps")]).await;
+    }
+    server.post(MAPS, &map("m")).await.expect(201);
+    for (webhook, wanted) in [(first, "Bearer own"), (second, "Bearer current")] {
+        let headers: Vec<_> = webhook.take().into_iter().map(|seen| seen.authorization).collect();
+        assert_eq!(headers, [None, Some(::http::HeaderValue::from_static(wanted))]);
+    }
+}
+
 #[tokio::test]
 async fn a_missing_service_is_reported_as_by_kube_apiserver() {
     let (server, backend) = (Server::start().await, backend().await);
