@@ -86,6 +86,13 @@ fn values_are_checked_against_their_schema() {
     }
 }
 
+#[test]
+fn a_list_that_already_has_duplicates_can_be_changed() {
+    let schema = "{type: array, x-list-type: set, items: {type: integer}}";
+    assert_eq!(errors(schema, "[1, 1, 2]", Some("[1, 1]")), "");
+    assert!(errors(schema, "[1, 1, 2]", Some("[1, 2]")).contains("f[1]: Duplicate value: 1"));
+}
+
 // proves: EX-03
 #[test]
 fn rules_see_old_values_and_spare_unchanged_ones() {

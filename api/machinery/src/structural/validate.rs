@@ -9,7 +9,7 @@ use crate::gotext::quote;
 use crate::gvk::GroupVersion;
 use crate::{meta, names};
 use serde_json::{Value, json};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// Work for the constraints of one object, about one step per value and constraint. An object that needs more is rejected.
 const STEPS_MAX: usize = 20_000_000;
@@ -86,7 +86,11 @@ impl Walk<'_> {
         }
         node.children(at, value, old, &mut |node, at, value, old| self.value(node, at, value, old));
         node.constraints.iter().for_each(|constraint| self.constraint(constraint, at, value));
-        if let (Some(_), Value::Array(items)) = (node.list, value) {
+        // Duplicates from before the schema had a list type must not block changes of the list.
+        if let (Some(_), Value::Array(items)) = (node.list, value)
+            && has_duplicates(node, items)
+            && !old.and_then(Value::as_array).is_some_and(|olds| has_duplicates(node, olds))
+        {
             self.unique(node, at, items);
         }
         if node.is_resource && value.is_object() && !matches!(at, At::Root) {
@@ -177,6 +181,11 @@ impl Walk<'_> {
             &path.child("metadata"),
         ));
     }
+}
+
+fn has_duplicates(list: &Node, items: &[Value]) -> bool {
+    let mut seen = HashSet::new();
+    !items.iter().all(|item| seen.insert(list.identity(item)))
 }
 
 /// Orders failed alternatives. Errors that name a field are more helpful than others.
