@@ -64,7 +64,9 @@ pub(super) fn definition(object: &Value, old: &Value) -> ErrorList {
     stored_versions(object, &mut errors);
     let (approval, at) =
         (annotation(object, APPROVAL).unwrap_or_default(), Path::of(&["metadata", "annotations"]).key(APPROVAL));
-    match Approval::of(group, approval) {
+    // Definitions from before this rule, in an imported cluster, can still be updated.
+    let stored = Approval::of(group, annotation(old, APPROVAL).unwrap_or_default()).filter(|_| !old.is_null());
+    match Approval::of(group, approval).filter(|found| Some(*found) != stored) {
         Some(found @ Approval::Missing) => errors.push(Error::required(&at, found.message(approval))),
         Some(found @ Approval::Invalid) => errors.push(Error::invalid(&at, approval, found.message(approval))),
         _ => {}
@@ -322,5 +324,24 @@ fn stored_versions(object: &Value, errors: &mut ErrorList) {
              storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"
         );
         errors.push(Error::invalid(&Path::of(&["status", "storedVersions"]).index(index), name, text));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::testing::{merged, messages};
+    use serde_json::json;
+
+    #[test]
+    fn an_update_needs_an_approval_only_if_it_changes_the_annotation() {
+        let missing = json!({"metadata": {"name": "hats.app.k8s.io"}, "spec": {"group": "app.k8s.io"}});
+        let annotated = |text: &str| merged(&missing, &json!({"metadata": {"annotations": {APPROVAL: text}}}));
+        let is_rejected =
+            |new: &Value, old: &Value| messages(definition(new, old)).iter().any(|error| error.contains(APPROVAL));
+        assert!(is_rejected(&missing, &Value::Null));
+        assert!(!is_rejected(&missing, &missing));
+        assert!(is_rejected(&missing, &annotated("unapproved")));
+        assert!(is_rejected(&annotated("invalid"), &missing));
     }
 }
