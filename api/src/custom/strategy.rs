@@ -13,9 +13,13 @@ use api_machinery::status::Status;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 use tokio_util::sync::CancellationToken;
+
+/// Warnings about the finalizers of one write. Further ones are dropped.
+const FINALIZER_WARNINGS_MAX: usize = 32;
 
 /// The facts that all custom kinds share. Their definitions add names, scope and subresources.
 pub(super) static TEMPLATE: KindInfo = KindInfo {
@@ -128,6 +132,12 @@ impl Strategy for Custom {
         self.check(new, Some(old))
     }
 
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let stored: BTreeSet<&str> = old.into_iter().flat_map(meta::finalizers).collect();
+        let added: BTreeSet<&str> = meta::finalizers(object).filter(|name| !stored.contains(name)).collect();
+        added.into_iter().filter_map(finalizer_warning).take(FINALIZER_WARNINGS_MAX).collect()
+    }
+
     fn deprecation(&self) -> Option<&str> {
         self.deprecation.as_deref()
     }
@@ -163,6 +173,18 @@ impl Strategy for Custom {
             .as_str()
             .map(String::from)
     }
+}
+
+/// The warning for a name that built-in kinds would reject.
+fn finalizer_warning(name: &str) -> Option<String> {
+    if meta::validate_finalizer_names(std::iter::once(name), &Path::root("finalizers")).is_empty() {
+        return None;
+    }
+    let path = if name.contains('.') { " including a path (/)" } else { "" };
+    Some(format!(
+        "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other \
+         finalizer writers"
+    ))
 }
 
 /// The fields whose change increments the generation.

@@ -277,6 +277,19 @@ async fn a_dry_run_returns_the_defaults_of_a_read() {
 }
 
 #[tokio::test]
+async fn new_finalizers_without_a_path_get_a_warning() {
+    let server = Server::with_hats().await;
+    let held = |names: &[&str]| json!({"metadata": {"name": "a", "finalizers": names}});
+    let warning = |start: &str| {
+        format!("metadata.finalizers: {start} to avoid accidental conflicts with other finalizer writers")
+    };
+    let created = server.post(HATS, &held(&["a.io", "a.io/b", "orphan"])).await;
+    assert_eq!(created.warnings, [warning(r#""a.io": prefer a domain-qualified finalizer name including a path (/)"#)]);
+    let updated = server.patch(HAT, "merge-patch", &held(&["a.io", "c"])).await;
+    assert_eq!(updated.warnings, [warning(r#""c": prefer a domain-qualified finalizer name"#)]);
+}
+
+#[tokio::test]
 async fn an_object_of_another_kind_is_invalid() {
     let response = Server::with_hats().await.post(HATS, &json!({"kind": "Cap", "metadata": {"name": "a"}})).await;
     assert_eq!(response.rejection().2, r#"Cap.example.com "a" is invalid: kind: Invalid value: "Cap": must be Hat"#);
