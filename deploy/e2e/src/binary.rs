@@ -1,4 +1,4 @@
-//! Finds the programs under test: `raftsman` and kubectl.
+//! Finds the programs under test: `raftsman`, kubectl and Helm.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
@@ -48,4 +48,15 @@ pub fn kubectl(version: &str) -> Result<PathBuf> {
         .chain([Path::new(&home).join(".cache/raftsman/kubectl").join(number).join("kubectl")])
         .find(|path| path.is_file())
         .with_context(|| format!("no kubectl {number}: run `deploy/test` to install it, or set {variable}"))
+}
+
+/// Helm 4: `RAFTSMAN_HELM`, or the copy that `deploy/test` keeps.
+///
+/// # Errors
+/// It is not installed.
+pub fn helm() -> Result<PathBuf> {
+    let home = std::env::var_os("HOME").unwrap_or_default();
+    let kept = || Path::new(&home).join(".cache/raftsman/helm/bin/helm");
+    let path = std::env::var_os("RAFTSMAN_HELM").map_or_else(kept, PathBuf::from);
+    Some(path).filter(|path| path.is_file()).context("no Helm 4: run `deploy/test` to install it, or set RAFTSMAN_HELM")
 }

@@ -1,4 +1,4 @@
-//! Runs common commands with the oldest and the newest kubectl, and compares the output with that for kube-apiserver.
+//! Runs common commands with the oldest and the newest kubectl and with Helm, and compares the output with that for kube-apiserver.
 
 use anyhow::{Context, Result, ensure};
 use e2e::Server;
@@ -19,27 +19,30 @@ fn transcripts() -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-async fn run_all(version: &str) -> Result<()> {
-    let kubectl = binary::kubectl(version)?;
-    let server = Server::start(2).await?;
-    let folder = tempfile::tempdir()?;
-    let programs = folder.path().join("bin");
+/// A shell that runs in `folder` of the tests, with this kubectl. Its programs are in `home/bin`, and its kubeconfig is `home/kubeconfig`.
+fn shell(version: &str, home: &Path, folder: &str) -> Result<Shell> {
+    let programs = home.join("bin");
     std::fs::create_dir(&programs)?;
-    std::os::unix::fs::symlink(&kubectl, programs.join("kubectl"))?;
-    let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kubectl/manifests");
+    std::os::unix::fs::symlink(binary::kubectl(version)?, programs.join("kubectl"))?;
     let mut path = vec![programs];
     path.extend(std::env::split_paths(&std::env::var_os("PATH").context("no PATH")?));
-    let config = folder.path().join("kubeconfig");
-    let shell = Shell {
+    Ok(Shell {
         version: version.to_owned(),
         variables: vec![
             ("PATH".to_owned(), std::env::join_paths(path)?.into()),
-            ("KUBECONFIG".to_owned(), config.clone()),
+            ("KUBECONFIG".to_owned(), home.join("kubeconfig")),
             // Keeps kubectl from using the discovery cache and preferences of the current user.
-            ("HOME".to_owned(), folder.path().to_owned()),
+            ("HOME".to_owned(), home.to_owned()),
         ],
-        folder: manifests,
-    };
+        folder: Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(folder),
+    })
+}
+
+async fn run_all(version: &str) -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let shell = shell(version, home.path(), "kubectl/manifests")?;
+    let server = Server::start(2).await?;
+    let config = home.path().join("kubeconfig");
     let (mut commands, mut failures) = (0, Vec::new());
     for file in transcripts()? {
         std::fs::copy(server.kubeconfig(), &config)?;
@@ -64,4 +67,16 @@ async fn the_oldest_kubectl_prints_the_same_as_with_kube_apiserver() -> Result<(
 #[tokio::test]
 async fn the_newest_kubectl_prints_the_same_as_with_kube_apiserver() -> Result<()> {
     run_all("newest").await
+}
+
+// proves: AD-06
+#[tokio::test]
+async fn helm_installs_tests_upgrades_rolls_back_and_uninstalls_a_chart() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let shell = shell("newest", home.path(), "helm")?;
+    std::os::unix::fs::symlink(binary::helm()?, home.path().join("bin/helm"))?;
+    let server = Server::start(2).await?;
+    std::fs::copy(server.kubeconfig(), home.path().join("kubeconfig"))?;
+    tokio::task::spawn_blocking(move || transcript::run(&shell.folder.join("release.txt"), &shell)).await??;
+    Ok(())
 }
