@@ -55,7 +55,7 @@ pub enum Error {
     Service(String),
     #[error("dial tcp {address}: {}", dial_failure(.source))]
     Dial { address: String, source: std::io::Error },
-    #[error("tls: {0}")]
+    #[error("tls: {}", tls_failure(.0))]
     Tls(std::io::Error),
     #[error("context deadline exceeded")]
     Timeout,
@@ -81,6 +81,17 @@ fn dial_failure(error: &std::io::Error) -> String {
     match message.split_once(" (os error ") {
         Some((cause, _)) => format!("connect: {}", cause.to_lowercase()),
         None => message,
+    }
+}
+
+/// The cause of a failed handshake. A wrong `caBundle` gets the message of Go, which the guides of operators quote.
+fn tls_failure(error: &std::io::Error) -> String {
+    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            "failed to verify certificate: x509: certificate signed by unknown authority".to_owned()
+        }
+        _ => error.to_string(),
     }
 }
 

@@ -47,6 +47,23 @@ async fn a_refused_connection_is_reported_as_by_go() {
 }
 
 #[test]
+fn an_unknown_authority_is_reported_as_by_go() {
+    use api_streams::tls::CertificateCheck;
+    let (own, other) = (testing::Chain::new(), testing::Chain::new());
+    let name = ServerName::try_from("127.0.0.1").unwrap();
+    // A CA with another name, and one with the same name but another key.
+    for ca in [other.root, other.issuer] {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(ca).unwrap();
+        let error = Trust::from(roots).check(&own.leaf, &[], &name, rustls::pki_types::UnixTime::now()).unwrap_err();
+        assert_eq!(
+            Error::Tls(std::io::Error::other(error)).to_string(),
+            "tls: failed to verify certificate: x509: certificate signed by unknown authority"
+        );
+    }
+}
+
+#[test]
 fn a_service_resolves_to_the_ready_endpoints_of_its_port() {
     let service = json!({"spec": {"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, {"name": "b", "port": 443, "protocol": "TCP"}]}});
     let slices = [json!({"ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 8443}], "endpoints": [
