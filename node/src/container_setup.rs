@@ -16,6 +16,7 @@ pub mod usage;
 
 use crate::csi::Csi;
 use crate::files::{self, tree};
+use crate::hardware::Hardware;
 use crate::logs::{LogFile, folders};
 use crate::options::{Options, Real};
 use crate::pods::admission::sysctls::with_dots;
@@ -61,6 +62,7 @@ pub struct ContainerSetup {
     fetcher: Fetcher,
     options: Arc<Options>,
     settings: Real,
+    pub(crate) hardware: Hardware,
     pub(crate) csi: Csi,
     pub(crate) pulled: PulledImages,
     /// Limits concurrent measurements of pods' storage.
@@ -97,6 +99,7 @@ impl ContainerSetup {
         let csi = Csi::new(client.clone(), settings.root.clone(), options.node_name.clone());
         let pulled = PulledImages::new(&settings.root);
         Self {
+            hardware: Hardware::new(&client, &settings, &options.node_name),
             client,
             fetcher,
             csi,
@@ -171,8 +174,9 @@ impl ContainerSetup {
         sandbox: &SandboxStatus,
         image: &Image,
         attempt: u32,
-        envs: Environment,
+        mut envs: Environment,
     ) -> Result<ContainerConfig, ConfigError> {
+        self.hardware.add_variables(pod, container, &mut envs);
         security::verify_non_root(pod, container, image).map_err(ConfigError::Config)?;
         let by_name: HashMap<&str, &str> = envs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let lookup = |name: &str| by_name.get(name).map(|value| (*value).to_owned());
@@ -199,6 +203,7 @@ impl ContainerSetup {
         config.mounts = mounts;
         config.devices = storage::devices(&self.settings.root, pod, container).map_err(ConfigError::Config)?;
         config.envs = envs;
+        self.hardware.configure(pod, container, &mut config).await.map_err(ConfigError::Config)?;
         Ok(config)
     }
 

@@ -10,7 +10,7 @@
 
 mod driver;
 mod expansion;
-mod messages;
+pub(crate) mod messages;
 mod record;
 mod registration;
 mod set_up;
@@ -114,7 +114,7 @@ impl Csi {
 }
 
 /// Makes a request to the API server with a time limit.
-async fn request<T>(what: &str, request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+pub(crate) async fn request<T>(what: &str, request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
     match tokio::time::timeout(API_MAX, request).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(kube::Error::Api(status))) => Err(format!("failed to {what}: {}", status.message)),

@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 /// The kubelet's folder, which the manifests of CSI drivers name.
 pub(crate) const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// The folders in it that drivers mount.
-pub(crate) const PLUGIN_FOLDERS: [&str; 3] = ["pods", "plugins", "plugins_registry"];
+pub(crate) const PLUGIN_FOLDERS: [&str; 4] = ["pods", "plugins", "plugins_registry", DEVICE_PLUGINS];
+pub(crate) const DEVICE_PLUGINS: &str = "device-plugins";
 
 /// Maps the kubelet's folder and its [`PLUGIN_FOLDERS`] to the agent's folder, so that the manifests of CSI drivers work
 /// unchanged. Other paths stay as they are.

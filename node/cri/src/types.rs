@@ -1,7 +1,7 @@
 //! Data types of sandboxes, containers and images, with the fields of CRI v1 that the node agent uses.
 
 use jiff::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Labels and annotations.
 pub type Map = BTreeMap<String, String>;
@@ -178,6 +178,8 @@ pub struct ContainerConfig {
     pub envs: Vec<(String, String)>,
     pub mounts: Vec<Mount>,
     pub devices: Vec<Device>,
+    /// Names of the Container Device Interface, such as `example.com/gpu=0`.
+    pub cdi_devices: BTreeSet<String>,
     pub labels: Map,
     pub annotations: Map,
     /// Log file, relative to the log directory of the sandbox.
@@ -210,7 +212,8 @@ pub struct Mount {
 pub struct Device {
     pub container_path: String,
     pub host_path: String,
-    pub readonly: bool,
+    /// Letters for read, write and mknod: `r`, `w` and `m`.
+    pub permissions: String,
 }
 
 /// Visibility of mounts that are created later.

@@ -17,6 +17,7 @@ const IMAGES: TaskKind = TaskKind { name: "image garbage collection", on_error: 
 const PULLS: TaskKind = TaskKind { name: "abandoned pulls", on_error: OnError::Log };
 const EVICTION: TaskKind = TaskKind { name: "eviction", on_error: OnError::Log };
 const CSI: TaskKind = TaskKind { name: "CSI drivers", on_error: OnError::Log };
+const HARDWARE: TaskKind = TaskKind { name: "node hardware", on_error: OnError::Log };
 const SHUTDOWN: TaskKind = TaskKind { name: "node shutdown", on_error: OnError::Log };
 
 /// Creates the cgroups of the node. If the machine does not allow that, pods run without them.
@@ -41,6 +42,8 @@ pub(super) fn start(shared: &Arc<Shared>, samples: Samples, supervisor: &Supervi
     let node = Arc::clone(shared);
     spawn(supervisor, SHUTDOWN, move || shutdown::run(Arc::clone(&node)));
     let node = Arc::clone(shared);
+    spawn(supervisor, HARDWARE, move || hardware(Arc::clone(&node)));
+    let node = Arc::clone(shared);
     spawn(supervisor, CSI, move || csi(Arc::clone(&node)));
     let node = Arc::clone(shared);
     spawn(supervisor, PULLS, move || settle_pulls(Arc::clone(&node)));
@@ -62,5 +65,10 @@ async fn csi(shared: Arc<Shared>) {
             shared.state.send_modify(|state| state.volumes_in_use = Some(names));
         }
     };
-    tokio::join!(report, setup.csi.register_plugins());
+    tokio::join!(report, setup.csi.register_plugins(&setup.hardware));
+}
+
+async fn hardware(shared: Arc<Shared>) {
+    let Some(setup) = &shared.setup else { return };
+    setup.hardware.run(&shared.state).await;
 }

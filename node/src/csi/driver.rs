@@ -1,17 +1,10 @@
 //! Calls a CSI driver over gRPC on its unix socket.
 
 use super::messages::{Capabilities, NodeInfo};
-use crate::files::by_descriptor;
+use crate::rpc::call;
 use crate::volumes::{KUBELET_ROOT, on_node};
 use prost::Message;
-use rustix::fs::{Mode, OFlags};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use tonic::transport::Endpoint;
-use tonic_prost::ProstCodec;
-
-/// Time limit of a call, as in the kubelet.
-const CALL_MAX: Duration = Duration::from_secs(2 * 60);
 
 /// Values of `NodeServiceCapability`.
 #[derive(Clone, Copy)]
@@ -64,28 +57,4 @@ impl Driver {
         let response = call(&self.socket, &format!("/csi.v1.Node/{method}"), request).await;
         response.map_err(|error| format!("{method}: {error}"))
     }
-}
-
-/// Makes one call on a new connection, since plugins restart at any time.
-pub(super) async fn call<R: Message + Default + 'static>(
-    socket: &Path,
-    method: &str,
-    request: impl Message + 'static,
-) -> Result<R, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("failed to connect to {}: {error}", socket.display());
-    // The path itself can be longer than the 108 bytes of a socket address.
-    let file =
-        rustix::fs::open(socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|error| failed(&error))?;
-    let endpoint = Endpoint::from_shared(format!("unix://{}", by_descriptor(&file))).map_err(|error| failed(&error))?;
-    let method = method.parse().expect("the methods are literals");
-    let response = async {
-        let mut client = tonic::client::Grpc::new(endpoint.connect().await.map_err(|error| failed(&error))?);
-        client.ready().await.map_err(|error| failed(&error))?;
-        let mut request = tonic::Request::new(request);
-        request.set_timeout(CALL_MAX);
-        let response = client.unary(request, method, ProstCodec::default()).await;
-        response.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
-    };
-    let response = tokio::time::timeout(CALL_MAX, response).await.map_err(|_| "context deadline exceeded")?;
-    Ok(response?.into_inner())
 }

@@ -3,23 +3,23 @@
 pub(super) type Map = std::collections::BTreeMap<String, String>;
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct PluginInfo {
+pub(crate) struct PluginInfo {
     #[prost(string, tag = "1")]
-    pub(super) kind: String,
+    pub(crate) kind: String,
     #[prost(string, tag = "2")]
-    pub(super) name: String,
+    pub(crate) name: String,
     #[prost(string, tag = "3")]
-    pub(super) endpoint: String,
+    pub(crate) endpoint: String,
     #[prost(string, repeated, tag = "4")]
-    pub(super) supported_versions: Vec<String>,
+    pub(crate) supported_versions: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct RegistrationStatus {
+pub(crate) struct RegistrationStatus {
     #[prost(bool, tag = "1")]
-    pub(super) plugin_registered: bool,
+    pub(crate) plugin_registered: bool,
     #[prost(string, tag = "2")]
-    pub(super) error: String,
+    pub(crate) error: String,
 }
 
 /// `NodeGetInfoResponse`.

@@ -1,9 +1,12 @@
 //! Registers the CSI drivers that create a socket in `plugins_registry`, and lists them in the CSINode and the Node.
+//! Plugins of other types are passed to [`Hardware`].
 
-use super::driver::{Driver, call};
+use super::driver::Driver;
 use super::messages::{Map, PluginInfo, RegistrationStatus};
 use super::{Csi, request};
-use crate::volumes::PLUGIN_FOLDERS;
+use crate::hardware::{Hardware, Registration};
+use crate::rpc::call;
+use crate::volumes::{PLUGIN_FOLDERS, on_node};
 use api_machinery::names::is_dns1123_subdomain;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
@@ -33,18 +36,19 @@ type Socket = (i64, i64, PathBuf);
 
 enum Plugin {
     Registered(String, Arc<Driver>),
+    Other { _registration: Registration },
     Failed { at: Instant, pause: Duration },
 }
 
 impl Csi {
     /// Follows the plugins of the node until the future is dropped.
-    pub(crate) async fn register_plugins(&self) {
+    pub(crate) async fn register_plugins(&self, hardware: &Hardware) {
         if let Err(error) = PLUGIN_FOLDERS.iter().try_for_each(|name| fs::create_dir_all(self.root.join(name))) {
             tracing::warn!(%error, "failed to create the folders for CSI drivers");
         }
         let (mut plugins, mut is_announced, mut last_error) = (BTreeMap::new(), false, None);
         loop {
-            if self.scan(&mut plugins).await || !is_announced {
+            if self.scan(&mut plugins, hardware).await || !is_announced {
                 let announced = self.announce().await;
                 is_announced = announced == Ok(true);
                 if announced.as_ref().err() != last_error.as_ref() {
@@ -56,7 +60,7 @@ impl Csi {
     }
 
     /// Returns true if drivers came or went.
-    async fn scan(&self, plugins: &mut BTreeMap<Socket, Plugin>) -> bool {
+    async fn scan(&self, plugins: &mut BTreeMap<Socket, Plugin>, hardware: &Hardware) -> bool {
         let sockets = sockets(&self.root.join("plugins_registry"));
         let mut has_changed = plugins.extract_if(.., |socket, _| !sockets.contains(socket)).count() > 0;
         for socket in sockets {
@@ -65,7 +69,7 @@ impl Csi {
                 Some(Plugin::Failed { at, pause }) if at.elapsed() >= *pause => (*pause * 2).min(RETRY_MAX),
                 Some(_) => continue,
             };
-            let registered = tokio::time::timeout(REGISTRATION_MAX, self.register(&socket.2)).await;
+            let registered = tokio::time::timeout(REGISTRATION_MAX, self.register(&socket.2, hardware)).await;
             let registered = registered.unwrap_or_else(|_| Err("the plugin does not respond".to_owned()));
             has_changed |= registered.is_ok();
             let plugin = registered.unwrap_or_else(|error| {
@@ -77,26 +81,34 @@ impl Csi {
         // Of two plugins with one name, as during an upgrade, the newer one counts.
         let drivers = plugins.values().filter_map(|plugin| match plugin {
             Plugin::Registered(name, driver) => Some((name.clone(), Arc::clone(driver))),
-            Plugin::Failed { .. } => None,
+            Plugin::Other { .. } | Plugin::Failed { .. } => None,
         });
         *self.drivers.lock() = drivers.collect();
         has_changed
     }
 
-    async fn register(&self, socket: &Path) -> Result<Plugin, String> {
+    async fn register(&self, socket: &Path, hardware: &Hardware) -> Result<Plugin, String> {
         let info: PluginInfo = call(socket, &format!("{SERVICE}/GetInfo"), ()).await?;
         let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
-        let driver = match check(&info) {
-            Ok(()) => Driver::connect(&self.root, endpoint).await,
-            Err(error) => Err(error),
+        let plugin = if info.kind == "CSIPlugin" {
+            self.connect(&info, endpoint).await
+        } else {
+            let endpoint = on_node(&self.root, endpoint);
+            let registered = hardware.register(&info.kind, &info.name, &info.supported_versions, endpoint).await;
+            registered.map(|registration| Plugin::Other { _registration: registration })
         };
         let status = RegistrationStatus {
-            plugin_registered: driver.is_ok(),
-            error: driver.as_ref().err().cloned().unwrap_or_default(),
+            plugin_registered: plugin.is_ok(),
+            error: plugin.as_ref().err().cloned().unwrap_or_default(),
         };
         let notified = call::<()>(socket, &format!("{SERVICE}/NotifyRegistrationStatus"), status).await;
-        let driver = Arc::new(driver?);
-        notified.map(|()| Plugin::Registered(info.name, driver))
+        plugin.and_then(|plugin| notified.map(|()| plugin))
+    }
+
+    async fn connect(&self, info: &PluginInfo, endpoint: &Path) -> Result<Plugin, String> {
+        check(info)?;
+        let driver = Driver::connect(&self.root, endpoint).await?;
+        Ok(Plugin::Registered(info.name.clone(), Arc::new(driver)))
     }
 
     /// Writes the registered drivers to the API server. Returns false if another call is needed.
@@ -124,9 +136,6 @@ impl Csi {
 }
 
 fn check(info: &PluginInfo) -> Result<(), String> {
-    if info.kind != "CSIPlugin" {
-        return Err(format!("plugins of the type {:?} are not supported", info.kind));
-    }
     if !is_dns1123_subdomain(&info.name.to_ascii_lowercase()).is_empty() {
         return Err(format!("{:?} is not a valid name of a driver", info.name));
     }

@@ -74,7 +74,8 @@ impl Node {
         let csi = Arc::new(Csi::new(api.client(), root.to_owned(), "n1".into()));
         let (mut tasks, registry) = (JoinSet::new(), Arc::clone(&csi));
         tasks.spawn(async { axum::serve(listener, router).await.unwrap() });
-        tasks.spawn(async move { registry.register_plugins().await });
+        let hardware = crate::hardware::Hardware::new(&api.client(), &crate::testing::options(root).1, "n1");
+        tasks.spawn(async move { registry.register_plugins(&hardware).await });
         let drivers = api.until(|write| write.body["spec"].get("drivers").cloned()).await;
         assert_eq!(
             drivers,

@@ -172,7 +172,8 @@ impl Heartbeat {
             Some((node, at)) => (Some(node), Some(*at)),
             None => (None, None),
         };
-        let status = object::status(&self.options, &self.machine, &self.health(), current, Timestamp::now());
+        let mut status = object::status(&self.options, &self.machine, &self.health(), current, Timestamp::now());
+        object::add_devices(&mut status, &self.state.borrow());
         let is_due = at.is_none_or(|at| at.elapsed() >= self.report_period);
         if !is_due && !object::differs(current, &status) {
             return Ok(());

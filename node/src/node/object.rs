@@ -1,6 +1,6 @@
 //! Builds the metadata and the status of the Node object. Pure.
 
-use super::state::{Pressure, condition};
+use super::state::{Pressure, State, condition};
 use crate::options::{Capacity, Options};
 use crate::user_namespaces::handlers;
 use api_machinery::quantity::{Format, Quantity};
@@ -164,6 +164,14 @@ fn kibibytes(bytes: u64) -> String {
 /// change the Node.
 pub(crate) fn quantity(units: u64, format: Format) -> String {
     Quantity::from_units(i64::try_from(units).unwrap_or(i64::MAX), format).to_string()
+}
+
+/// Adds the resources of device plugins to a status. Unlike with other extended resources, not all of the capacity is allocatable.
+pub fn add_devices(status: &mut Value, state: &State) {
+    for (name, count) in &state.devices {
+        status["capacity"][name] = json!(quantity(count.capacity, Format::DecimalSi));
+        status["allocatable"][name] = json!(quantity(count.healthy, Format::DecimalSi));
+    }
 }
 
 /// True if the new status differs from the current one in more than the times of the heartbeat.

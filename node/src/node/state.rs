@@ -6,7 +6,7 @@ use crate::pods::unsupported::Rejection;
 use api_client::taints::tolerates;
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
@@ -16,6 +16,14 @@ pub struct State {
     pub is_shutting_down: bool,
     /// The CSI volumes that must stay attached; `None` until they are known.
     pub volumes_in_use: Option<BTreeSet<String>>,
+    /// The resources of device plugins, by name.
+    pub devices: BTreeMap<String, DeviceCount>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceCount {
+    pub capacity: u64,
+    pub healthy: u64,
 }
 
 /// Resources that are running out.

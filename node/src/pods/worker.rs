@@ -2,6 +2,7 @@
 //! change.
 
 mod environments;
+mod hardware;
 mod image_volumes;
 mod images;
 mod readiness;
@@ -72,6 +73,8 @@ impl Shared {
     /// Releases the resources of a stopped pod that are outside of its folder. The folder must stay until this has succeeded.
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
+        // First, since other pods may be waiting for it.
+        self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
         if let Some(cgroups) = &self.cgroups
             && let Err(error) = cgroups.remove_pod(uid, &self.roster).await
         {
@@ -245,6 +248,9 @@ impl Worker {
         // the status has its own reason.
         self.context.waiting.retain(|name, _| is_started(name));
         self.record_failure(pod, &plan);
+        if !self.admit(pod, &observed, &plan, now).await? {
+            return Ok(Outcome::Again);
+        }
         let mut acted = false;
         let creates = |action: &Action| matches!(action, Action::CreateSandbox(_) | Action::Start { .. });
         if plan.actions.iter().any(creates) && self.shared.setup.is_some() {

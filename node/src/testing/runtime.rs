@@ -33,6 +33,7 @@ pub(crate) struct FaultyRuntime {
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
     /// The user name of each pull with credentials.
     pub(crate) pull_users: Arc<Mutex<Vec<String>>>,
+    created: Arc<Mutex<Vec<ContainerConfig>>>,
 }
 
 impl FaultyRuntime {
@@ -44,6 +45,7 @@ impl FaultyRuntime {
             handlers: Arc::default(),
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
+            created: Arc::default(),
         }
     }
 
@@ -54,6 +56,11 @@ impl FaultyRuntime {
 
     pub(crate) fn was_called(&self, call: &str) -> bool {
         self.called.lock().contains(call)
+    }
+
+    /// The configurations of all containers so far.
+    pub(crate) fn created(&self) -> Vec<ContainerConfig> {
+        self.created.lock().clone()
     }
 
     async fn before(&self, call: &'static str) -> Result<()> {
@@ -122,6 +129,7 @@ impl Runtime for FaultyRuntime {
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
         self.before("create_container").await?;
         self.id_ranges.lock().push(pod.host.own_users);
+        self.created.lock().push(config.clone());
         self.inner.create_container(sandbox, config, pod).await
     }
 

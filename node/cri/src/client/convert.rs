@@ -98,6 +98,7 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
         envs: config.envs.iter().map(env).collect(),
         mounts: config.mounts.iter().map(|one| mount(one, pod.host.own_users)).collect(),
         devices: config.devices.iter().map(device).collect(),
+        cdi_devices: config.cdi_devices.iter().map(|name| proto::CdiDevice { name: name.clone() }).collect(),
         labels,
         annotations: config.annotations.clone(),
         log_path: config.log_path.clone(),
@@ -219,8 +220,8 @@ fn port_mapping(mapping: &PortMapping) -> proto::PortMapping {
 }
 
 fn device(device: &Device) -> proto::Device {
-    let Device { container_path, host_path, readonly } = device.clone();
-    proto::Device { container_path, host_path, permissions: if readonly { "r" } else { "mrw" }.to_owned() }
+    let Device { container_path, host_path, permissions } = device.clone();
+    proto::Device { container_path, host_path, permissions }
 }
 
 fn mount(mount: &Mount, own_users: Option<IdRange>) -> proto::Mount {

@@ -60,6 +60,7 @@ disable_tcp_service = true
 stream_server_address = "127.0.0.1"
 sandbox_image = "{PAUSE_IMAGE}"
 netns_mounts_under_state_dir = true
+enable_cdi = true
 restrict_oom_score_adj = {restrict_oom}
 disable_hugetlb_controller = false
 tolerate_missing_hugetlb_controller = true

@@ -16,7 +16,8 @@ pub(crate) fn devices(root: &Path, pod: &Pod, container: &Container) -> Result<V
         if !path.metadata().is_ok_and(|found| found.file_type().is_block_device()) {
             return Err(format!("volume {name} is not a block device, but is specified in volumeDevices"));
         }
-        Ok(Device { container_path: device_path.clone(), host_path: path.to_string_lossy().into_owned(), readonly })
+        let permissions = if readonly { "r" } else { "mrw" }.to_owned();
+        Ok(Device { container_path: device_path.clone(), host_path: path.to_string_lossy().into_owned(), permissions })
     };
     container.volume_devices.iter().flatten().map(device).collect()
 }

@@ -1,0 +1,107 @@
+//! Assigns parts of the machine to single containers: the devices of device plugins.
+//!
+//! ```text
+//! admit      before a sandbox is created: chooses for all containers of the pod, and writes the pod's record
+//! configure  before a container is created: adds the recorded choice to its configuration
+//! release    after the pod has stopped: removes the record
+//! ```
+//!
+//! The records in the folders of pods are the only state about pods. Everything that no record names is free. A pod that
+//! needs nothing has no record, takes no lock and causes no call.
+
+mod admission;
+mod assignment;
+mod device_api;
+mod device_choice;
+mod device_plugins;
+mod device_server;
+mod records;
+#[cfg(test)]
+mod tests;
+
+use crate::node::state::State;
+use crate::options::Real;
+use crate::pods::observed::uid;
+use assignment::{Assignment, Assignments};
+use device_plugins::DevicePlugins;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use kube::Client;
+use node_cri::ContainerConfig;
+use records::Records;
+use std::io;
+use std::path::PathBuf;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+
+pub(crate) use admission::Obstacle;
+
+/// The hardware of one node, and its assignment to pods.
+pub(crate) struct Hardware {
+    root: PathBuf,
+    plugins: DevicePlugins,
+    records: Records<Assignments>,
+    /// Held while a pod is admitted, so that two pods do not choose the same things.
+    admitting: AsyncMutex<()>,
+}
+
+/// A plugin that has registered through `plugins_registry` and is not a CSI driver.
+pub(crate) struct Registration;
+
+impl Hardware {
+    /// Reads the state that an earlier run of the agent has left.
+    pub(crate) fn new(client: &Client, settings: &Real, node_name: &str) -> Self {
+        Self {
+            root: settings.root.clone(),
+            plugins: DevicePlugins::new(client.clone(), &settings.root, node_name),
+            records: Records::load(&settings.root, "hardware.json"),
+            admitting: AsyncMutex::default(),
+        }
+    }
+
+    /// Serves the plugins, and keeps the numbers of devices in `state` current, until the future is dropped.
+    pub(crate) async fn run(&self, state: &watch::Sender<State>) {
+        self.plugins.run(state).await;
+    }
+
+    /// Registers a plugin of `plugins_registry`. `endpoint` is its socket on the node.
+    pub(crate) async fn register(
+        &self,
+        kind: &str,
+        name: &str,
+        versions: &[String],
+        endpoint: PathBuf,
+    ) -> Result<Registration, String> {
+        match kind {
+            "DevicePlugin" => self.plugins.register(name, versions, endpoint).await.map(|()| Registration),
+            _ => Err(format!("plugins of the type {kind:?} are not supported")),
+        }
+    }
+
+    /// Adds the variables of a container's devices to its own, which take precedence.
+    pub(crate) fn add_variables(&self, pod: &Pod, container: &Container, variables: &mut Vec<(String, String)>) {
+        self.assignment(pod, container).add_variables(variables);
+    }
+
+    /// Adds everything else that is assigned to a container, and lets plugins prepare its devices.
+    pub(crate) async fn configure(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        config: &mut ContainerConfig,
+    ) -> Result<(), String> {
+        let assignment = self.assignment(pod, container);
+        for (name, allocation) in &assignment.devices {
+            self.plugins.pre_start(name, allocation).await?;
+        }
+        assignment.add_devices(&self.root, config);
+        Ok(())
+    }
+
+    /// Frees everything that is assigned to a pod. Its containers must have stopped.
+    pub(crate) fn release(&self, uid: &str) -> io::Result<()> {
+        self.records.remove(uid)
+    }
+
+    fn assignment(&self, pod: &Pod, container: &Container) -> Assignment {
+        self.records.get(uid(pod)).and_then(|all| all.get(&container.name).cloned()).unwrap_or_default()
+    }
+}

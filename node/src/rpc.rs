@@ -1,0 +1,72 @@
+//! Calls plugins of the node over gRPC on their unix sockets. Each call has a new connection, since plugins restart at any time.
+
+use crate::files::by_descriptor;
+use prost::Message;
+use rustix::fs::{Mode, OFlags};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::time::Duration;
+use tonic::client::Grpc;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
+
+/// Default time limit of a call, as in the kubelet for CSI.
+const CALL_MAX: Duration = Duration::from_secs(2 * 60);
+
+pub(crate) async fn call<R: Message + Default + 'static>(
+    socket: &Path,
+    method: &str,
+    request: impl Message + 'static,
+) -> Result<R, String> {
+    call_within(CALL_MAX, socket, method, request).await
+}
+
+pub(crate) async fn call_within<R: Message + Default + 'static>(
+    limit: Duration,
+    socket: &Path,
+    method: &str,
+    request: impl Message + 'static,
+) -> Result<R, String> {
+    let method = method.parse().expect("the methods are literals");
+    let response = async {
+        let (mut client, _file) = connect(socket).await?;
+        let mut request = Request::new(request);
+        request.set_timeout(limit);
+        client.unary(request, method, ProstCodec::default()).await.map_err(shown)
+    };
+    let response = tokio::time::timeout(limit, response).await.map_err(|_| "context deadline exceeded")?;
+    Ok(response?.into_inner())
+}
+
+/// Calls a method without arguments, and passes each message of its response to `receive` until the plugin ends the stream.
+pub(crate) async fn stream<R: Message + Default + 'static>(
+    socket: &Path,
+    method: &str,
+    mut receive: impl FnMut(R),
+) -> Result<(), String> {
+    let method = method.parse().expect("the methods are literals");
+    let (mut client, _file) = connect(socket).await?;
+    let response = client.server_streaming(Request::new(()), method, ProstCodec::<(), R>::default()).await;
+    let mut messages = response.map_err(shown)?.into_inner();
+    while let Some(message) = messages.message().await.map_err(shown)? {
+        receive(message);
+    }
+    Ok(())
+}
+
+/// The client's address names the returned file, which must therefore stay open.
+async fn connect(socket: &Path) -> Result<(Grpc<Channel>, OwnedFd), String> {
+    let failed = |error: &dyn std::fmt::Display| format!("failed to connect to {}: {error}", socket.display());
+    // The path itself can be longer than the 108 bytes of a socket address.
+    let file =
+        rustix::fs::open(socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|error| failed(&error))?;
+    let endpoint = Endpoint::from_shared(format!("unix://{}", by_descriptor(&file))).map_err(|error| failed(&error))?;
+    let mut client = Grpc::new(endpoint.connect().await.map_err(|error| failed(&error))?);
+    client.ready().await.map_err(|error| failed(&error))?;
+    Ok((client, file))
+}
+
+fn shown(status: Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
