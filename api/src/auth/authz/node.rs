@@ -96,9 +96,19 @@ impl NodeAuthorizer {
                 let is_own = self.volumes.is_attached(attributes.name, node);
                 if is_own { Ok(()) } else { Err(Denial { reason: unrelated(node).into(), is_unrelated: true }) }
             }
-            // Pods with devices or certificates do not run here yet, so no object is related to a node.
-            ("resource.k8s.io", "resourceclaims" | "resourceslices")
-            | ("certificates.k8s.io", "podcertificaterequests") => self.get(node, None, attributes),
+            ("resource.k8s.io", "resourceclaims") => self.get(node, Some(Kind::ResourceClaim), attributes),
+            ("resource.k8s.io", "resourceslices")
+                if matches!(attributes.verb, "list" | "watch" | "deletecollection") =>
+            {
+                match attributes.selects("spec.nodeName", node) {
+                    true => Ok(()),
+                    false => deny("can only list/watch/deletecollection resourceslices with nodeName field selector"),
+                }
+            }
+            // Nodes need no single ResourceSlice, and pods with certificates do not run here yet.
+            ("resource.k8s.io", "resourceslices") | ("certificates.k8s.io", "podcertificaterequests") => {
+                self.get(node, None, attributes)
+            }
             _ if self.rules.iter().any(|rule| rule.allows(attributes)) => Ok(()),
             _ => deny(""),
         }

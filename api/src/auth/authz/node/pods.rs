@@ -6,8 +6,10 @@
 use super::volumes::Place;
 use crate::resources::core::pod::references::{Referenced, references};
 use api_machinery::meta;
+use api_machinery::value::{items_at, str_at};
 use api_storage::{Members, MembersVersion, Resource, ResourceStore, Storage, StorageError, Stored};
 use parking_lot::Mutex;
+use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -24,6 +26,7 @@ pub(super) enum Kind {
     PersistentVolume,
     PersistentVolumeClaim,
     Pod,
+    ResourceClaim,
     Secret,
     ServiceAccount,
 }
@@ -169,10 +172,21 @@ fn objects_of(pod: &Stored) -> Arc<[Object]> {
     let mut objects = vec![object(Kind::Pod, pod.name())];
     match pod.decode() {
         Ok(pod) if meta::annotation(&pod, MIRROR_ANNOTATION).is_some() => {}
-        Ok(pod) => objects.extend(references(&pod).iter().map(|(kind, name)| object((*kind).into(), name))),
+        Ok(pod) => {
+            objects.extend(references(&pod).iter().map(|(kind, name)| object((*kind).into(), name)));
+            objects.extend(resource_claims(&pod).map(|name| object(Kind::ResourceClaim, name)));
+        }
         Err(error) => {
             tracing::warn!(%error, "failed to decode a pod; its node gets no access to the objects that it refers to")
         }
     }
     objects.into()
+}
+
+/// The names of a pod's ResourceClaims. Those of generated claims are in its status, where NodeRestriction protects them.
+fn resource_claims(pod: &Value) -> impl Iterator<Item = &str> {
+    let named = items_at(pod, &["spec", "resourceClaims"]).iter();
+    let generated = items_at(pod, &["status", "resourceClaimStatuses"]).iter();
+    let claims = named.chain(generated).chain([&pod["status"]["extendedResourceClaimStatus"]]);
+    claims.filter_map(|claim| str_at(claim, &["resourceClaimName"]))
 }

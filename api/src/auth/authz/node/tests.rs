@@ -148,6 +148,36 @@ async fn a_node_may_read_its_own_objects_and_those_that_its_pods_refer_to() {
 }
 
 #[tokio::test]
+async fn a_node_may_read_the_resource_claims_of_its_pods_and_delete_its_slices() {
+    let cluster = Cluster::start();
+    let claims = json!([{"name": "x", "resourceClaimName": "named"}, {"name": "y", "resourceClaimTemplateName": "t"}]);
+    let status = json!({
+        "resourceClaimStatuses": [{"name": "y", "resourceClaimName": "generated"}],
+        "extendedResourceClaimStatus": {"resourceClaimName": "extended"},
+    });
+    let metadata = json!({"name": "p", "namespace": "a", "uid": uuid::Uuid::new_v4().to_string()});
+    let spec = json!({"nodeName": "n1", "resourceClaims": claims});
+    cluster.write(&json!({"metadata": metadata, "spec": spec, "status": status})).await;
+    cluster.create("other", "n2", json!({"resourceClaims": [{"name": "x", "resourceClaimName": "other"}]})).await;
+    let single = "node: can only get individual resources of this type";
+    let slices = "node: can only list/watch/deletecollection resourceslices with nodeName field selector";
+    for (verb, what, want) in [
+        ("get", "a@resourceclaims/named", "ok"),
+        ("get", "a@resourceclaims/generated", "ok"),
+        ("get", "a@resourceclaims/extended", "ok"),
+        ("get", "a@resourceclaims/other", UNRELATED),
+        ("get", "b@resourceclaims/named", UNRELATED),
+        ("update", "a@resourceclaims/named", single),
+        ("deletecollection", "resourceslices?spec.nodeName=n1,spec.driver=d", "ok"),
+        ("deletecollection", "resourceslices?spec.nodeName=n2", slices),
+        ("deletecollection", "resourceslices", slices),
+        ("delete", "resourceslices/s", single),
+    ] {
+        assert_eq!(cluster.ask("n1", verb, &format!("resource.k8s.io:{what}")).await, want, "{verb} {what}");
+    }
+}
+
+#[tokio::test]
 async fn a_node_needs_both_the_group_and_the_name_prefix_of_nodes() {
     let cluster = Cluster::start();
     cluster.create("p", "n1", json!({"imagePullSecrets": [{"name": "pull"}]})).await;
