@@ -19,6 +19,7 @@ mod tests;
 mod volume;
 
 use crate::container_setup::API_MAX;
+use crate::locks::Locks;
 use driver::{Ability, Driver};
 use kube::Client;
 use messages::Release;
@@ -27,8 +28,8 @@ use record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, watch};
+use std::sync::Arc;
+use tokio::sync::{OwnedMutexGuard, watch};
 
 pub(crate) use record::published_path;
 pub(crate) use volume::Volume;
@@ -41,7 +42,7 @@ pub(crate) struct Csi {
     /// By name.
     drivers: Mutex<BTreeMap<String, Arc<Driver>>>,
     /// By unique name. CSI allows only one operation at a time for a volume.
-    locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+    locks: Locks,
     /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes.
     in_use: watch::Sender<BTreeSet<String>>,
 }
@@ -53,7 +54,7 @@ impl Csi {
             root,
             node_name,
             drivers: Mutex::default(),
-            locks: Mutex::default(),
+            locks: Locks::default(),
             in_use: watch::Sender::default(),
         };
         csi.update_in_use();
@@ -97,12 +98,7 @@ impl Csi {
     }
 
     fn lock(&self, record: &Record) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
-        let mut locks = self.locks.lock();
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let known = locks.entry(record.unique_name()).or_default();
-        let lock = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&lock);
-        lock.lock_owned()
+        self.locks.lock(record.unique_name())
     }
 
     fn update_in_use(&self) {

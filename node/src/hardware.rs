@@ -1,4 +1,4 @@
-//! Assigns parts of the machine to single containers: the devices of device plugins.
+//! Assigns parts of the machine to single containers: the devices of device plugins, and those of ResourceClaims ([`dra`]).
 //!
 //! ```text
 //! admit      before a sandbox is created: chooses for all containers of the pod, and writes the pod's record
@@ -15,6 +15,10 @@ mod device_api;
 mod device_choice;
 mod device_plugins;
 mod device_server;
+mod dra;
+mod dra_api;
+mod dra_claims;
+mod dra_drivers;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -24,27 +28,33 @@ use crate::options::Real;
 use crate::pods::observed::uid;
 use assignment::{Assignment, Assignments};
 use device_plugins::DevicePlugins;
+use dra::Dra;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::Client;
 use node_cri::ContainerConfig;
 use records::Records;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
 pub(crate) use admission::Obstacle;
+pub(crate) use dra_claims::has_claims;
 
 /// The hardware of one node, and its assignment to pods.
 pub(crate) struct Hardware {
     root: PathBuf,
     plugins: DevicePlugins,
+    pub(crate) dra: Dra,
     records: Records<Assignments>,
     /// Held while a pod is admitted, so that two pods do not choose the same things.
     admitting: AsyncMutex<()>,
 }
 
-/// A plugin that has registered through `plugins_registry` and is not a CSI driver.
-pub(crate) struct Registration;
+/// A plugin that has registered through `plugins_registry` and is not a CSI driver. A DRA driver is registered until this is dropped.
+pub(crate) struct Registration {
+    _driver: Option<Arc<dra_drivers::Driver>>,
+}
 
 impl Hardware {
     /// Reads the state that an earlier run of the agent has left.
@@ -52,6 +62,7 @@ impl Hardware {
         Self {
             root: settings.root.clone(),
             plugins: DevicePlugins::new(client.clone(), &settings.root, node_name),
+            dra: Dra::new(client.clone(), &settings.root, node_name),
             records: Records::load(&settings.root, "hardware.json"),
             admitting: AsyncMutex::default(),
         }
@@ -59,7 +70,7 @@ impl Hardware {
 
     /// Serves the plugins, and keeps the numbers of devices in `state` current, until the future is dropped.
     pub(crate) async fn run(&self, state: &watch::Sender<State>) {
-        self.plugins.run(state).await;
+        tokio::join!(self.plugins.run(state), self.dra.drivers.run());
     }
 
     /// Registers a plugin of `plugins_registry`. `endpoint` is its socket on the node.
@@ -70,10 +81,12 @@ impl Hardware {
         versions: &[String],
         endpoint: PathBuf,
     ) -> Result<Registration, String> {
-        match kind {
-            "DevicePlugin" => self.plugins.register(name, versions, endpoint).await.map(|()| Registration),
-            _ => Err(format!("plugins of the type {kind:?} are not supported")),
-        }
+        let driver = match kind {
+            "DevicePlugin" => self.plugins.register(name, versions, endpoint).await.map(|()| None)?,
+            "DRAPlugin" => Some(self.dra.drivers.register(name, versions, endpoint)?),
+            _ => return Err(format!("plugins of the type {kind:?} are not supported")),
+        };
+        Ok(Registration { _driver: driver })
     }
 
     /// Adds the variables of a container's devices to its own, which take precedence.
@@ -88,6 +101,7 @@ impl Hardware {
         container: &Container,
         config: &mut ContainerConfig,
     ) -> Result<(), String> {
+        config.cdi_devices.extend(self.dra.cdi_devices(pod, container)?);
         let assignment = self.assignment(pod, container);
         for (name, allocation) in &assignment.devices {
             self.plugins.pre_start(name, allocation).await?;
@@ -96,7 +110,7 @@ impl Hardware {
         Ok(())
     }
 
-    /// Frees everything that is assigned to a pod. Its containers must have stopped.
+    /// Frees everything that [`Self::admit`] has assigned to a pod. Its containers must have stopped.
     pub(crate) fn release(&self, uid: &str) -> io::Result<()> {
         self.records.remove(uid)
     }

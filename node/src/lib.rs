@@ -17,6 +17,7 @@ pub mod hollow;
 pub mod hooks;
 mod image_gc;
 mod kubelet_config;
+mod locks;
 pub mod logs;
 mod memory;
 pub mod node;

@@ -13,6 +13,8 @@ use tonic_prost::ProstCodec;
 
 /// Default time limit of a call, as in the kubelet for CSI.
 const CALL_MAX: Duration = Duration::from_secs(2 * 60);
+/// Time limit of [`is_listening`].
+const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn call<R: Message + Default + 'static>(
     socket: &Path,
@@ -53,6 +55,10 @@ pub(crate) async fn stream<R: Message + Default + 'static>(
         receive(message);
     }
     Ok(())
+}
+
+pub(crate) async fn is_listening(socket: &Path) -> bool {
+    matches!(tokio::time::timeout(CONNECT_MAX, connect(socket)).await, Ok(Ok(_)))
 }
 
 /// The client's address names the returned file, which must therefore stay open.

@@ -1,6 +1,7 @@
 //! Tests of a whole agent with a fake runtime, a fake API server, and plugins on real sockets.
 
 mod devices;
+mod dra;
 mod plugin;
 
 use crate::options::Options;

@@ -23,7 +23,7 @@ impl Rejection {
     }
 
     /// Rejects a pod for a feature that the agent does not have.
-    fn unsupported(what: impl std::fmt::Display) -> Self {
+    pub(super) fn unsupported(what: impl std::fmt::Display) -> Self {
         Self::new("UnsupportedPodSpec", format!("this node agent does not support {what}"))
     }
 }
@@ -77,17 +77,17 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         // `resources`.
         overhead: _,
         resources: _,
+        // `hardware`.
+        resource_claims: _,
         // The worker checks them when it starts them, since the pod must not fail.
         ephemeral_containers: _,
         // Checked below.
         containers,
         init_containers,
         os,
-        resource_claims,
         security_context,
         volumes,
     } = spec;
-    reject_if(!is_empty(resource_claims), "spec.resourceClaims")?;
     if os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
         return Err(Rejection::new("PodOSNotSupported", message));
@@ -171,7 +171,6 @@ mod tests {
                 "volume \"v\": projected clusterTrustBundle",
             ),
             (container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}})), "container \"c\": lifecycle.stopSignal"),
-            (container(json!({"resources": {"claims": [{"name": "gpu"}]}})), "container \"c\": resources.claims"),
             (
                 container(json!({"livenessProbe": {"grpc": {"port": 1, "mode": "TLS"}}})),
                 "container \"c\": grpc.mode TLS",
@@ -226,6 +225,7 @@ mod tests {
             json!({"securityContext": {"sysctls": [{"name": "net/ipv4/tcp_syncookies", "value": "1"}], "fsGroup": 5,
                 "seccompProfile": {"type": "Localhost", "localhostProfile": "a.json"},
                 "supplementalGroupsPolicy": "Merge"}}),
+            container(json!({"resources": {"claims": [{"name": "gpu"}]}})),
             json!({"imagePullSecrets": [{"name": "s"}], "setHostnameAsFQDN": true, "subdomain": "s"}),
             json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]}),
             json!({"volumes": [{"name": "v", "emptyDir": {"medium": "HugePages"}}]}),

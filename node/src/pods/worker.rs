@@ -85,7 +85,8 @@ impl Shared {
         let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
         blocking(move || mounts::remove(&parts)).await?;
         if let Some(setup) = &self.setup {
-            let released = setup.csi.tear_down(uid).await;
+            // A driver that is missing does not keep the others from being called.
+            let released = setup.hardware.dra.unprepare(uid).await.and(setup.csi.tear_down(uid).await);
             released.inspect_err(|error| tracing::warn!(uid, "{error}; retrying")).map_err(std::io::Error::other)?;
         }
         self.unmount_images(&real.root, uid).await
@@ -319,6 +320,7 @@ impl Worker {
         let runtime = Arc::clone(&self.shared.runtime);
         match action {
             Action::CreateSandbox(attempt) => {
+                self.prepare_claims(pod).await?;
                 for old in &observed.sandboxes {
                     // A sandbox that ended by itself keeps its address until it is stopped.
                     runtime.stop_pod_sandbox(&old.id).await?;

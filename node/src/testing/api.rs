@@ -17,6 +17,7 @@ const CHANGES_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) path: String,
+    pub(crate) query: String,
     pub(crate) content_type: String,
     pub(crate) body: Value,
 }
@@ -96,7 +97,8 @@ impl FakeApi {
             return Ok(Response::new(self.watch(parts.uri.path())));
         }
         let name = parts.uri.path().trim_end_matches("/status").rsplit('/').next().unwrap_or_default().to_owned();
-        let (code, response) = if parts.uri.query().is_some_and(|query| query.contains("fieldSelector=")) {
+        let is_selective = parts.uri.query().is_some_and(|query| query.contains("fieldSelector="));
+        let (code, response) = if is_selective && parts.method == Method::GET {
             let items: Vec<&Value> =
                 self.objects.iter().filter(|(of, _)| *of == name).map(|(_, object)| object).collect();
             (StatusCode::OK, json!({"metadata": {"resourceVersion": "9"}, "items": items}))
@@ -110,6 +112,7 @@ impl FakeApi {
             let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
             let write = Write {
                 path: parts.uri.path().to_owned(),
+                query: parts.uri.query().unwrap_or_default().to_owned(),
                 content_type: content_type.unwrap_or_default().to_owned(),
                 body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
             };
@@ -119,6 +122,7 @@ impl FakeApi {
             }
             match self.response.get() {
                 Some((path, object)) if parts.uri.path().ends_with(path) => (StatusCode::OK, object.clone()),
+                _ if is_selective => (StatusCode::OK, json!({"metadata": {}, "items": []})),
                 _ => (StatusCode::OK, json!({"metadata": {"name": name, "uid": "u"}})),
             }
         };

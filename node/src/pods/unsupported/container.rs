@@ -38,9 +38,9 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
     } = container;
     let named = |what: &str| format!("container {name:?}: {what}");
     security_context.iter().for_each(of_security);
+    resources.iter().for_each(of_resources);
     reject_if(!is_empty(restart_policy_rules), named("restartPolicyRules"))?;
     let found = env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()).find_map(of_variable);
-    let found = found.or_else(|| resources.as_ref().and_then(of_resources).map(str::to_owned));
     let found = found.or_else(|| lifecycle.as_ref().and_then(of_lifecycle).map(str::to_owned));
     let mut probes = [liveness_probe, readiness_probe, startup_probe].into_iter().flatten();
     let found = found.or_else(|| probes.find_map(of_probe).map(str::to_owned));
@@ -60,10 +60,10 @@ fn of_variable(source: &EnvVarSource) -> Option<String> {
     file_key_ref.as_ref().map(|_| "env.valueFrom.fileKeyRef".to_owned())
 }
 
-fn of_resources(resources: &ResourceRequirements) -> Option<&'static str> {
-    // `container_setup::security`; `admission` compares them with the node's capacity.
-    let ResourceRequirements { claims, limits: _, requests: _ } = resources;
-    (!is_empty(claims)).then_some("resources.claims")
+/// All fields are supported. They are listed so that a new one causes a compile error.
+fn of_resources(resources: &ResourceRequirements) {
+    // `hardware` and `container_setup::security`; `admission` compares the amounts with the node's capacity.
+    let ResourceRequirements { claims: _, limits: _, requests: _ } = resources;
 }
 
 /// All fields are supported. They are listed so that a new one causes a compile error.

@@ -1,9 +1,10 @@
 //! Provides the hardware of a pod before its sandbox is created.
 
 use super::{Failure, Worker};
-use crate::hardware::Obstacle;
+use crate::hardware::{Obstacle, has_claims};
 use crate::pods::observed::{Observed, uid};
 use crate::pods::plan::{Action, Plan};
+use crate::pods::unsupported::Rejection;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -21,6 +22,7 @@ impl Worker {
         }
         let admitted = match &self.shared.setup {
             Some(setup) => self.unless_deleted(setup.hardware.admit(pod, &self.shared.roster)).await?,
+            None if has_claims(pod) => Err(Obstacle::Permanent(Rejection::unsupported("spec.resourceClaims"))),
             None => Ok(()),
         };
         match admitted {
@@ -37,5 +39,17 @@ impl Worker {
                 Err(Failure::Sandbox(cause))
             }
         }
+    }
+
+    /// Lets the drivers prepare the pod's ResourceClaims. Until they have, the pod waits with `ContainerCreating`.
+    pub(super) async fn prepare_claims(&self, pod: &Pod) -> Result<(), Failure> {
+        let Some(setup) = self.shared.setup.as_ref().filter(|_| has_claims(pod)) else { return Ok(()) };
+        // Boxed, so that the syncs of other pods do not need its memory.
+        let prepared = self.unless_deleted(Box::pin(setup.hardware.dra.prepare(pod, &self.shared.roster))).await?;
+        prepared.map_err(|error| {
+            let message = format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
+            self.shared.recorder.pod(pod, None, true, "FailedPrepareDynamicResources", message);
+            Failure::Sandbox(error)
+        })
     }
 }

@@ -1,0 +1,131 @@
+//! Prepares the ResourceClaims of pods: the node's side of Dynamic Resource Allocation.
+//!
+//! ```text
+//! prepare:    check all claims; for each: record it, NodePrepareResources, record its CDI devices
+//! unprepare:  for each claim: NodeUnprepareResources unless another pod has a record of it, remove it from the record
+//! ```
+//!
+//! A claim is recorded before the first call and until after the last, and both calls are idempotent, so the agent may crash at
+//! any step.
+
+use super::dra_api::PreparedDevice;
+use super::dra_claims::{self, Claim, Claims};
+use super::dra_drivers::Drivers;
+use super::records::Records;
+use crate::csi::request;
+use crate::locks::Locks;
+use crate::pods::observed::uid;
+use crate::pods::roster::Roster;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::{Api, Client};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+pub(crate) struct Dra {
+    client: Client,
+    pub(super) drivers: Drivers,
+    records: Records<Claims>,
+    /// The claims that this run of the agent has prepared, by UID. The records cannot replace it: a reboot undoes a preparation.
+    prepared: Mutex<BTreeMap<String, Vec<PreparedDevice>>>,
+    /// By the UID of the claim, which pods can share.
+    locks: Locks,
+}
+
+impl Dra {
+    pub(super) fn new(client: Client, root: &Path, node_name: &str) -> Self {
+        Self {
+            drivers: Drivers::new(client.clone(), root, node_name),
+            client,
+            records: Records::load(root, "claims.json"),
+            prepared: Mutex::default(),
+            locks: Locks::default(),
+        }
+    }
+
+    /// Prepares all claims of a pod that is about to get a sandbox.
+    pub(crate) async fn prepare(&self, pod: &Pod, roster: &Roster) -> Result<(), String> {
+        let api: Api<ResourceClaim> =
+            Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
+        let mut claims = Vec::new();
+        for reference in dra_claims::references(pod)? {
+            let action = format!("fetch ResourceClaim {}", reference.name);
+            let claim = Claim::new(pod, &reference, &request(&action, api.get(reference.name)).await?)?;
+            // Before the claim is recorded, since the pod could not be deleted then without the driver.
+            claim.drivers().iter().try_for_each(|name| self.drivers.get(name).map(drop))?;
+            self.check_previous_users(&claim, roster)?;
+            claims.push(claim);
+        }
+        for claim in claims {
+            self.prepare_claim(uid(pod), claim).await?;
+        }
+        Ok(())
+    }
+
+    /// Unprepares the claims of a pod whose containers have stopped.
+    pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
+        for (key, claim) in self.claims_of(pod_uid) {
+            let _lock = self.locks.lock(key.clone()).await;
+            let is_shared = self.records.all().iter().any(|(other, all)| other != pod_uid && all.contains_key(&key));
+            if !is_shared {
+                self.prepared.lock().remove(&key);
+                for name in claim.drivers() {
+                    self.drivers.get(&name)?.unprepare(&claim.id).await?;
+                }
+            }
+            let mut rest = self.claims_of(pod_uid);
+            rest.remove(&key);
+            // A removal also works on a full disk.
+            match rest.is_empty() {
+                true => self.records.remove(pod_uid).map_err(|error| error.to_string())?,
+                false => self.records.set(pod_uid, rest)?,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn cdi_devices(&self, pod: &Pod, container: &Container) -> Result<BTreeSet<String>, String> {
+        dra_claims::cdi_devices(pod, container, &self.claims_of(uid(pod)))
+    }
+
+    async fn prepare_claim(&self, pod_uid: &str, mut claim: Claim) -> Result<(), String> {
+        let _lock = self.locks.lock(claim.id.uid.clone()).await;
+        let known = self.prepared.lock().get(&claim.id.uid).cloned();
+        let devices = match known {
+            Some(devices) => devices,
+            None => {
+                self.record(pod_uid, claim.clone())?;
+                let mut devices = Vec::new();
+                for name in claim.drivers() {
+                    devices.extend(self.drivers.get(&name)?.prepare(&claim.id).await?);
+                }
+                self.prepared.lock().insert(claim.id.uid.clone(), devices.clone());
+                devices
+            }
+        };
+        claim.prepared = Some(devices);
+        self.record(pod_uid, claim)
+    }
+
+    /// A claim is deallocated when its pod has ended, which can be before the driver has unprepared it.
+    fn check_previous_users(&self, claim: &Claim, roster: &Roster) -> Result<(), String> {
+        let active = roster.active();
+        let mut ended = self.records.all();
+        ended.retain(|holder, _| active.iter().all(|pod| uid(pod) != holder));
+        match ended.values().flat_map(|claims| claims.values()).find(|old| claim.must_wait_for(old)) {
+            Some(_) => Err(format!("ResourceClaim {}: its previous user is not unprepared yet", claim.id.name)),
+            None => Ok(()),
+        }
+    }
+
+    fn claims_of(&self, pod_uid: &str) -> Claims {
+        self.records.get(pod_uid).as_deref().cloned().unwrap_or_default()
+    }
+
+    fn record(&self, pod_uid: &str, claim: Claim) -> Result<(), String> {
+        let mut claims = self.claims_of(pod_uid);
+        claims.insert(claim.id.uid.clone(), claim);
+        self.records.set(pod_uid, claims)
+    }
+}

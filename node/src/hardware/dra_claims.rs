@@ -1,0 +1,190 @@
+//! Finds the ResourceClaims of a pod, checks that the pod may use them, and selects the devices of a container. Pure.
+
+use super::dra_api::{ClaimId, PreparedDevice};
+use crate::pods::observed::uid;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The record of a pod, by the UID of the claim.
+pub(super) type Claims = BTreeMap<String, Claim>;
+
+/// A claim for which drivers may have been called.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) id: ClaimId,
+    /// Driver, pool and name of each device.
+    allocated: BTreeSet<[String; 3]>,
+    /// `None` until all drivers have prepared the claim.
+    pub(super) prepared: Option<Vec<PreparedDevice>>,
+}
+
+/// A pod's reference to a ResourceClaim.
+#[derive(Debug)]
+pub(super) struct Reference<'a> {
+    /// The name in `spec.resourceClaims`; `None` for the claim that the scheduler has created for extended resources.
+    in_pod: Option<&'a str>,
+    pub(super) name: &'a str,
+    /// True if the claim was generated from a template.
+    must_be_owned: bool,
+}
+
+impl Claim {
+    /// Checks that the claim is allocated, and reserved for the pod.
+    pub(super) fn new(pod: &Pod, reference: &Reference<'_>, claim: &ResourceClaim) -> Result<Self, String> {
+        let (namespace, pod_name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+        let (name, claim_uid) = (reference.name, claim.uid().unwrap_or_default());
+        let is_owned = claim.owner_references().iter().any(|one| one.controller == Some(true) && one.uid == uid(pod));
+        if reference.must_be_owned && !is_owned {
+            return Err(format!(
+                "ResourceClaim {namespace}/{name} was not created for Pod {namespace}/{pod_name} (Pod is not owner)"
+            ));
+        }
+        let status = claim.status.clone().unwrap_or_default();
+        if !status.reserved_for.iter().flatten().any(|consumer| consumer.uid == uid(pod)) {
+            let pod_uid = uid(pod);
+            return Err(format!("pod {pod_name} ({pod_uid}) is not allowed to use ResourceClaim {name} ({claim_uid})"));
+        }
+        let allocation = status.allocation.ok_or_else(|| format!("ResourceClaim {name}: not allocated"))?;
+        let results = allocation.devices.and_then(|devices| devices.results).unwrap_or_default();
+        Ok(Self {
+            id: ClaimId { namespace, uid: claim_uid, name: name.to_owned() },
+            allocated: results.into_iter().map(|one| [one.driver, one.pool, one.device]).collect(),
+            prepared: None,
+        })
+    }
+
+    pub(super) fn drivers(&self) -> BTreeSet<String> {
+        self.allocated.iter().map(|[driver, ..]| driver.clone()).collect()
+    }
+
+    /// True if the claim of a pod that has ended must be unprepared first: it has one of these devices, or is an earlier
+    /// allocation of this claim.
+    pub(super) fn must_wait_for(&self, old: &Self) -> bool {
+        match self.id == old.id {
+            true => self.allocated != old.allocated,
+            false => !self.allocated.is_disjoint(&old.allocated),
+        }
+    }
+}
+
+pub(crate) fn has_claims(pod: &Pod) -> bool {
+    !references(pod).is_ok_and(|all| all.is_empty())
+}
+
+/// Fails while a claim has not been generated from its template.
+pub(super) fn references(pod: &Pod) -> Result<Vec<Reference<'_>>, String> {
+    let (status, mut all) = (pod.status.as_ref(), Vec::new());
+    for claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
+        let mut generated = status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
+        let (name, must_be_owned) = match (&claim.resource_claim_name, generated.find(|one| one.name == claim.name)) {
+            (Some(name), _) => (Some(name.as_str()), false),
+            // Without a name, no claim is needed.
+            (None, Some(generated)) => (generated.resource_claim_name.as_deref(), true),
+            (None, None) => {
+                let full_name = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
+                return Err(format!("pod {full_name:?}: ResourceClaim not created yet"));
+            }
+        };
+        all.extend(name.map(|name| Reference { in_pod: Some(claim.name.as_str()), name, must_be_owned }));
+    }
+    let extended = status.and_then(|status| status.extended_resource_claim_status.as_ref());
+    all.extend(extended.map(|one| Reference { in_pod: None, name: &one.resource_claim_name, must_be_owned: false }));
+    Ok(all)
+}
+
+/// The CDI devices of a container. Fails unless all claims of the pod are prepared.
+pub(super) fn cdi_devices(pod: &Pod, container: &Container, claims: &Claims) -> Result<BTreeSet<String>, String> {
+    let mut names = BTreeSet::new();
+    for reference in references(pod)? {
+        let mut named = claims.values().filter(|claim| claim.id.name == reference.name);
+        let prepared = named.find_map(|claim| claim.prepared.as_ref());
+        let prepared = prepared.ok_or_else(|| format!("ResourceClaim {} is not prepared", reference.name))?;
+        for request in requests(pod, container, &reference) {
+            let is_wanted = |device: &&PreparedDevice| {
+                let served = &device.request_names;
+                request.is_empty() || served.is_empty() || served.iter().any(|name| name == request)
+            };
+            names.extend(prepared.iter().filter(is_wanted).flat_map(|device| device.cdi_device_ids.clone()));
+        }
+    }
+    Ok(names)
+}
+
+/// The requests of a claim that a container uses. An empty name stands for all of them.
+fn requests<'a>(pod: &'a Pod, container: &'a Container, reference: &Reference<'_>) -> Vec<&'a str> {
+    let Some(in_pod) = reference.in_pod else {
+        let extended = pod.status.iter().flat_map(|status| &status.extended_resource_claim_status);
+        let own = extended.flat_map(|one| &one.request_mappings).filter(|one| one.container_name == container.name);
+        return own.map(|one| one.request_name.as_str()).collect();
+    };
+    let used = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
+    used.filter(|one| one.name == in_pod).map(|one| one.request.as_deref().unwrap_or_default()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, from_value, json};
+
+    fn pod(claims: Value, status: Value) -> Pod {
+        let metadata = json!({"name": "p", "namespace": "a", "uid": "u"});
+        from_value(json!({"metadata": metadata, "spec": {"resourceClaims": claims}, "status": status})).unwrap()
+    }
+
+    fn claim(name: &str, device: &str, prepared: Value) -> Claim {
+        let id = json!({"namespace": "a", "uid": name, "name": name});
+        from_value(json!({"id": id, "allocated": [["d", "p", device]], "prepared": prepared})).unwrap()
+    }
+
+    #[test]
+    fn a_generated_claim_must_exist_belong_to_the_pod_and_be_reserved_for_it() {
+        let template = || json!([{"name": "x", "resourceClaimTemplateName": "t"}]);
+        let error = references(&pod(template(), json!({}))).unwrap_err();
+        assert_eq!(error, "pod \"a/p\": ResourceClaim not created yet");
+        assert!(!has_claims(&pod(template(), json!({"resourceClaimStatuses": [{"name": "x"}]}))));
+        let pod = pod(template(), json!({"resourceClaimStatuses": [{"name": "x", "resourceClaimName": "c"}]}));
+        for (owner, consumer, allocation, wanted) in [
+            ("u", "u", json!({}), None),
+            ("v", "u", json!({}), Some("ResourceClaim a/c was not created for Pod a/p (Pod is not owner)")),
+            ("u", "v", json!({}), Some("pod p (u) is not allowed to use ResourceClaim c (1)")),
+            ("u", "u", Value::Null, Some("ResourceClaim c: not allocated")),
+        ] {
+            let metadata = json!({"uid": "1", "ownerReferences": [{"uid": owner, "controller": true}]});
+            let status = json!({"reservedFor": [{"uid": consumer}], "allocation": allocation});
+            let claim = from_value(json!({"metadata": metadata, "status": status})).unwrap();
+            assert_eq!(Claim::new(&pod, &references(&pod).unwrap()[0], &claim).err().as_deref(), wanted);
+        }
+    }
+
+    #[test]
+    fn a_container_gets_the_devices_of_the_requests_that_it_names() {
+        let mapping = json!({"containerName": "mapped", "requestName": "two"});
+        let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": [mapping]}});
+        let pod = pod(json!([{"name": "x", "resourceClaimName": "c"}]), status);
+        let check = |container: Value, prepared: Value| {
+            let claims = Claims::from([("c".to_owned(), claim("c", "0", prepared))]);
+            cdi_devices(&pod, &from_value(container).unwrap(), &claims).map(String::from_iter)
+        };
+        let device = |requests: &[&str], id: &str| json!({"request_names": requests, "cdi_device_ids": [id]});
+        let prepared = json!([device(&["one"], "1"), device(&["two"], "2"), device(&[], "3")]);
+        for (container, wanted) in [
+            (json!({"resources": {"claims": [{"name": "x"}]}}), "123"),
+            (json!({"resources": {"claims": [{"name": "x", "request": "one"}]}}), "13"),
+            (json!({"name": "mapped"}), "23"),
+            (json!({}), ""),
+        ] {
+            assert_eq!(check(container, prepared.clone()).unwrap(), wanted);
+        }
+        assert_eq!(check(json!({}), Value::Null).unwrap_err(), "ResourceClaim c is not prepared");
+    }
+
+    #[test]
+    fn a_claim_waits_for_the_previous_user_of_its_devices_and_for_its_previous_allocation() {
+        let old = claim("c", "0", Value::Null);
+        let waits = |(name, device): (&str, &str)| claim(name, device, Value::Null).must_wait_for(&old);
+        assert_eq!([("c", "0"), ("c", "1"), ("d", "0"), ("d", "1")].map(waits), [false, true, true, false]);
+    }
+}

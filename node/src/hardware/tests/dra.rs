@@ -1,0 +1,135 @@
+//! Dynamic Resource Allocation.
+
+use super::plugin::{Server, one};
+use super::*;
+use crate::csi::messages::{PluginInfo, RegistrationStatus};
+use crate::hardware::dra_api::*;
+use crate::hardware::dra_drivers::{ABSENCE_MAX, Drivers};
+use prost::Message;
+use std::path::Path;
+use tokio::time::Instant;
+
+const PREPARE: &str = "NodePrepareResources";
+const UNPREPARE: &str = "NodeUnprepareResources";
+
+/// Starts the driver `d.io`, which fails for the claim `broken`.
+fn driver(root: &Path) -> Server {
+    Server::start(&root.join("plugins_registry/dra.sock"), |path, request| {
+        let uid = || ClaimsRequest::decode(request).unwrap().claims.remove(0).uid;
+        match path {
+            "/pluginregistration.Registration/GetInfo" => one(PluginInfo {
+                kind: "DRAPlugin".into(),
+                name: "d.io".into(),
+                endpoint: "/var/lib/kubelet/plugins_registry/dra.sock".into(),
+                supported_versions: vec!["v1beta1.DRAPlugin".into(), "v1.DRAPlugin".into()],
+            }),
+            "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodePrepareResources" => {
+                let device = PreparedDevice { request_names: Vec::new(), cdi_device_ids: vec!["d.io/gpu=0".into()] };
+                let error = if uid() == "broken" { "on purpose" } else { "" }.to_owned();
+                one(PrepareResponse { claims: [(uid(), Prepared { devices: vec![device], error })].into() })
+            }
+            "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodeUnprepareResources" => {
+                one(UnprepareResponse { claims: [(uid(), Unprepared::default())].into() })
+            }
+            _ => one(()),
+        }
+    })
+}
+
+/// A claim that is reserved for the pods `a` and `b`.
+fn claim(name: &str) -> (&'static str, Value) {
+    let result = json!({"request": "r", "driver": "d.io", "pool": "p", "device": name});
+    let status = json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [{"uid": "a"}, {"uid": "b"}]});
+    ("resourceclaims", json!({"metadata": {"name": name, "namespace": "a", "uid": name}, "status": status}))
+}
+
+fn user(name: &str, claim: &str) -> Value {
+    let mut pod = pod(name, json!({}));
+    pod["spec"]["resourceClaims"] = json!([{"name": "x", "resourceClaimName": claim}]);
+    pod["spec"]["containers"][0]["resources"]["claims"] = json!([{"name": "x"}]);
+    pod
+}
+
+/// The UIDs of the claims in the calls of a method.
+fn calls(driver: &Server, method: &str) -> Vec<String> {
+    driver.calls::<ClaimsRequest>(method).into_iter().flat_map(|call| call.claims).map(|claim| claim.uid).collect()
+}
+
+async fn fails_with(node: &Node, cause: &str) {
+    let is_wanted =
+        |event: &Value| event["reason"] == "FailedPrepareDynamicResources" && event.to_string().contains(cause);
+    node.write(|write| is_wanted(&write.body).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_shared_claim_is_prepared_once_and_unprepared_with_its_last_pod_also_after_a_restart() {
+    let root = tempfile::tempdir().unwrap();
+    let api = FakeApi::new([node(), idle_pod(), claim("c"), ("pods", user("a", "c")), ("pods", user("b", "c"))]);
+    let first = Node::start(options(root.path()).0, api, FaultyRuntime::new()).await;
+    fails_with(&first, "DRA driver d.io is not registered").await;
+    assert!(first.runtime.inner.list_pod_sandboxes(Some("a")).await.unwrap().is_empty());
+    let driver = driver(root.path());
+    for name in ["a", "b"] {
+        first.status(name, "Running").await;
+        assert_eq!(Vec::from_iter(first.container(name, 0).await.cdi_devices), ["d.io/gpu=0"]);
+    }
+    assert!(first.container("idle", 0).await.cdi_devices.is_empty());
+    let runtime = first.stop().await;
+
+    // The pod `b` is deleted while the agent does not run.
+    let api = FakeApi::new([node(), idle_pod(), ("pods", user("a", "c"))]);
+    let second = Node::start(options(root.path()).0, api, runtime).await;
+    until(|| !root.path().join("pods/b").exists()).await;
+    second.end("a", 1).await;
+    assert_eq!(Vec::from_iter(second.container("a", 1).await.cdi_devices), ["d.io/gpu=0"]);
+    assert!(calls(&driver, UNPREPARE).is_empty());
+    second.api.remove("pods", user("a", "c"));
+    until(|| !root.path().join("pods/a").exists()).await;
+    assert_eq!([calls(&driver, PREPARE), calls(&driver, UNPREPARE)], [["c"]; 2]);
+}
+
+#[tokio::test]
+async fn a_pod_does_not_start_with_a_claim_that_is_not_reserved_for_it_or_not_prepared() {
+    let root = tempfile::tempdir().unwrap();
+    let (driver, api) = (driver(root.path()), FakeApi::new([node(), idle_pod(), claim("c"), claim("broken")]));
+    let node = Node::start(options(root.path()).0, api, FaultyRuntime::new()).await;
+    until(|| !driver.calls::<RegistrationStatus>("NotifyRegistrationStatus").is_empty()).await;
+    node.api.change("pods", user("intruder", "c"));
+    fails_with(&node, "pod intruder (intruder) is not allowed to use ResourceClaim c (c)").await;
+    node.api.change("pods", user("a", "broken"));
+    fails_with(&node, "NodePrepareResources failed for ResourceClaim broken: on purpose").await;
+    assert_eq!(node.runtime.inner.list_pod_sandboxes(None).await.unwrap().len(), 1);
+    assert!(calls(&driver, PREPARE).iter().all(|uid| uid == "broken"));
+
+    node.api.remove("pods", user("a", "broken"));
+    until(|| calls(&driver, UNPREPARE) == ["broken"]).await;
+}
+
+#[tokio::test]
+async fn a_simulated_node_rejects_a_pod_with_claims() {
+    let options = Options { real: None, ..options(Path::new("/r")).0 };
+    let node = Node::start(options, FakeApi::new([idle_pod(), ("pods", user("a", "c"))]), FaultyRuntime::new()).await;
+    assert_eq!(node.status("a", "Failed").await["reason"], "UnsupportedPodSpec");
+}
+
+#[tokio::test]
+async fn the_slices_of_a_driver_are_deleted_once_when_it_has_been_gone_for_a_while() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([]));
+    let (load, services) = (|| Drivers::new(api.client(), root.path(), "n1"), ["v1.DRAPlugin".to_owned()]);
+    let deleted = || Vec::from_iter(api.writes().into_iter().map(|write| write.query.replace("%3D", "=")));
+    let (drivers, _server) = (load(), driver(root.path()));
+    let crashed = root.path().join("crashed.sock");
+    drop(std::os::unix::net::UnixListener::bind(&crashed).unwrap());
+    let _alive = drivers.register("d.io", &services, root.path().join("plugins_registry/dra.sock")).unwrap();
+    let _crashed = drivers.register("crashed.io", &services, crashed).unwrap();
+    assert!(drivers.register("a,b", &services, root.path().to_owned()).is_err());
+    for (time, count) in [(Duration::ZERO, 0), (ABSENCE_MAX, 1), (ABSENCE_MAX, 1)] {
+        drivers.delete_abandoned_slices(Instant::now() + time).await;
+        assert_eq!(deleted().len(), count);
+    }
+    assert!(deleted()[0].ends_with("spec.nodeName=n1%2Cspec.driver=crashed.io"), "{:?}", deleted());
+
+    let restarted = load();
+    restarted.delete_abandoned_slices(Instant::now() + ABSENCE_MAX).await;
+    assert!(deleted().len() == 2 && deleted()[1].ends_with("spec.driver=d.io"), "{:?}", deleted());
+}
