@@ -172,7 +172,7 @@ async fn start_agent(
         runtime,
         options: Arc::clone(&options),
         runtime_name: version.name,
-        roster: Roster::default(),
+        roster: Roster::new(options.real.as_ref().map(|real| real.kubelet.hardware.pinned()).unwrap_or_default()),
         cgroups,
         state,
     });

@@ -1,4 +1,4 @@
-//! Assigns parts of the machine to single containers: the devices of device plugins, and those of ResourceClaims ([`dra`]).
+//! Assigns parts of the machine to single containers: devices of device plugins and of ResourceClaims ([`dra`]), and CPUs.
 //!
 //! ```text
 //! admit      before a sandbox is created: chooses for all containers of the pod, and writes the pod's record
@@ -11,6 +11,8 @@
 
 mod admission;
 mod assignment;
+mod cpu_policy;
+mod cpu_sets;
 mod device_api;
 mod device_choice;
 mod device_plugins;
@@ -19,7 +21,9 @@ mod dra;
 mod dra_api;
 mod dra_claims;
 mod dra_drivers;
+mod layout;
 mod records;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -31,24 +35,28 @@ use device_plugins::DevicePlugins;
 use dra::Dra;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::Client;
-use node_cri::ContainerConfig;
+use node_cri::{ContainerConfig, Runtime};
 use records::Records;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 pub(crate) use admission::Obstacle;
 pub(crate) use dra_claims::has_claims;
+pub(crate) use settings::Settings;
 
 /// The hardware of one node, and its assignment to pods.
 pub(crate) struct Hardware {
     root: PathBuf,
+    settings: Settings,
     plugins: DevicePlugins,
     pub(crate) dra: Dra,
     records: Records<Assignments>,
     /// Held while a pod is admitted, so that two pods do not choose the same things.
     admitting: AsyncMutex<()>,
+    /// Notified when the records may have changed.
+    changed: Notify,
 }
 
 /// A plugin that has registered through `plugins_registry` and is not a CSI driver. A DRA driver is registered until this is dropped.
@@ -61,16 +69,18 @@ impl Hardware {
     pub(crate) fn new(client: &Client, settings: &Real, node_name: &str) -> Self {
         Self {
             root: settings.root.clone(),
+            settings: settings.kubelet.hardware.clone(),
             plugins: DevicePlugins::new(client.clone(), &settings.root, node_name),
             dra: Dra::new(client.clone(), &settings.root, node_name),
             records: Records::load(&settings.root, "hardware.json"),
             admitting: AsyncMutex::default(),
+            changed: Notify::new(),
         }
     }
 
-    /// Serves the plugins, and keeps the numbers of devices in `state` current, until the future is dropped.
-    pub(crate) async fn run(&self, state: &watch::Sender<State>) {
-        tokio::join!(self.plugins.run(state), self.dra.drivers.run());
+    /// Serves the plugins, and keeps the numbers of devices in `state` and the CPUs of containers current, until the future is dropped.
+    pub(crate) async fn run(&self, state: &watch::Sender<State>, runtime: &dyn Runtime) {
+        tokio::join!(self.plugins.run(state), self.dra.drivers.run(), self.keep_cpu_sets(runtime));
     }
 
     /// Registers a plugin of `plugins_registry`. `endpoint` is its socket on the node.
@@ -107,12 +117,15 @@ impl Hardware {
             self.plugins.pre_start(name, allocation).await?;
         }
         assignment.add_devices(&self.root, config);
+        self.confine(pod, container, &mut config.resources);
         Ok(())
     }
 
     /// Frees everything that [`Self::admit`] has assigned to a pod. Its containers must have stopped.
     pub(crate) fn release(&self, uid: &str) -> io::Result<()> {
-        self.records.remove(uid)
+        self.records.remove(uid)?;
+        self.changed.notify_one();
+        Ok(())
     }
 
     fn assignment(&self, pod: &Pod, container: &Container) -> Assignment {

@@ -9,7 +9,7 @@ use crate::eviction::{self, Signal};
 use crate::memory::swap;
 use crate::options::Capacity;
 use crate::pods::admission::sysctls;
-use crate::{image_gc, shutdown, user_namespaces};
+use crate::{hardware, image_gc, shutdown, user_namespaces};
 use api_machinery::codec::{self, Format};
 use api_machinery::quantity::Quantity;
 use node_cri::CgroupDriver;
@@ -31,6 +31,7 @@ pub struct KubeletConfig {
     pub(crate) pod_pids_limit: Option<u64>,
     /// Sum of `systemReserved` and `kubeReserved`.
     pub(crate) reserved: Reserved,
+    pub(crate) hardware: hardware::Settings,
     pub(crate) cgroups_per_qos: bool,
     /// Used if the runtime does not report its driver.
     pub(crate) cgroup_driver: CgroupDriver,
@@ -83,6 +84,11 @@ impl KubeletConfig {
     }
 
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
+        Self::parse_for(text, Path::new("/sys/devices/system"))
+    }
+
+    /// `system` describes the CPUs and NUMA nodes of the machine.
+    pub(crate) fn parse_for(text: &[u8], system: &Path) -> Result<Self, String> {
         let mut fields = match codec::decode(Format::Yaml, text).map_err(|error| error.to_string())?.value {
             Value::Object(fields) => Fields(fields),
             _ => Fields::default(),
@@ -90,7 +96,8 @@ impl KubeletConfig {
         if fields.text("apiVersion")?.as_deref() != Some(API_VERSION) || fields.text("kind")?.as_deref() != Some(KIND) {
             return Err(format!("expected kind {KIND} with apiVersion {API_VERSION}"));
         }
-        let config = Self::from_fields(&mut fields)?;
+        let mut config = Self::from_fields(&mut fields)?;
+        config.hardware = hardware::Settings::read(&mut fields, &mut config, system)?;
         if !fields.0.is_empty() {
             tracing::warn!(fields = ?Vec::from_iter(fields.0.keys()), "ignoring fields of the {KIND}");
         }
@@ -119,6 +126,7 @@ impl KubeletConfig {
             max_pods: fields.take("maxPods")?.filter(|pods| *pods > 0),
             pod_pids_limit: fields.take::<i64>("podPidsLimit")?.filter(|pids| *pids > 0).map(i64::unsigned_abs),
             reserved: reserved(fields)?,
+            hardware: hardware::Settings::default(),
             cgroups_per_qos: fields.take("cgroupsPerQOS")?.unwrap_or(true),
             cgroup_driver: match fields.text("cgroupDriver")?.as_deref() {
                 None | Some("cgroupfs") => CgroupDriver::Cgroupfs,

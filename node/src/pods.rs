@@ -7,7 +7,7 @@ pub(crate) mod ephemeral;
 mod image_name;
 pub mod observed;
 pub mod plan;
-mod resize;
+pub(crate) mod resize;
 pub(crate) mod resources;
 pub(crate) mod roster;
 pub mod status;

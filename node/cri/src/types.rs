@@ -237,6 +237,8 @@ pub struct Resources {
     pub cpu_quota: i64,
     /// Relative weight.
     pub cpu_shares: i64,
+    /// The CPUs that the container may use, such as `0-3,8`; empty for all.
+    pub cpuset_cpus: String,
     pub memory_limit_bytes: i64,
     /// Limit of the sum of memory and swap, for cgroup v1.
     pub memory_and_swap_limit_bytes: i64,

@@ -70,5 +70,5 @@ async fn csi(shared: Arc<Shared>) {
 
 async fn hardware(shared: Arc<Shared>) {
     let Some(setup) = &shared.setup else { return };
-    setup.hardware.run(&shared.state).await;
+    setup.hardware.run(&shared.state, shared.runtime.as_ref()).await;
 }

@@ -1,6 +1,7 @@
 //! The things that are assigned to a container, and their part of its configuration. Pure.
 
 use super::device_api::Access;
+use super::layout::Cpus;
 use crate::volumes::on_node;
 use node_cri::{ContainerConfig, Device, Mount};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ pub(super) type Assignments = BTreeMap<String, Assignment>;
 pub(super) struct Assignment {
     /// By the name of the resource.
     pub(super) devices: BTreeMap<String, Allocation>,
+    /// Exclusive CPUs. Without any, the container uses the shared pool.
+    pub(super) cpus: Cpus,
 }
 
 /// Devices of one plugin.

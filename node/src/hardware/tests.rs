@@ -1,7 +1,9 @@
 //! Tests of a whole agent with a fake runtime, a fake API server, and plugins on real sockets.
 
+mod cpus;
 mod devices;
 mod dra;
+pub(super) mod machine;
 mod plugin;
 
 use crate::options::Options;

@@ -18,6 +18,26 @@ pub(crate) type Obstacle = (&'static str, String);
 /// Reason of a resize that may fit when other pods end or shrink.
 pub(crate) const DEFERRED: &str = "Deferred";
 
+/// A resource that a policy assigns to the containers of Guaranteed pods once and for all.
+pub(crate) struct Pinned {
+    pub(crate) resource: &'static str,
+    /// The policy's name in messages.
+    pub(crate) policy: &'static str,
+}
+
+impl Pinned {
+    /// Rejects a change of this resource, with the kubelet's message.
+    pub(crate) fn obstacle(&self, desired: &Pod, allocated: &Pod) -> Option<Obstacle> {
+        let request = |container: &Container| {
+            let requests = resources::read(container.resources.as_ref().and_then(|own| own.requests.as_ref()));
+            resources::amount(&requests, self.resource)
+        };
+        let is_changed = containers(desired).map(request).ne(containers(allocated).map(request));
+        (is_changed && resources::qos_class(desired) == "Guaranteed")
+            .then(|| ("Infeasible", format!("Resize is infeasible for Guaranteed Pods alongside {}", self.policy)))
+    }
+}
+
 pub(crate) fn has_same_resources(a: &Pod, b: &Pod) -> bool {
     let is_same = |(a, b): (&Container, &Container)| a.resources == b.resources;
     containers(a).zip(containers(b)).all(is_same) && a.spec.iter().zip(&b.spec).all(|(a, b)| a.resources == b.resources)

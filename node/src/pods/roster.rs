@@ -4,7 +4,7 @@
 
 use super::observed::uid;
 use super::plan::{PodFailure, is_terminal};
-use super::resize::{self, Obstacle};
+use super::resize::{self, Obstacle, Pinned};
 use crate::options::Capacity;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -17,9 +17,9 @@ use tokio::sync::Notify;
 /// Time between two checks if a terminated pod has stopped.
 const STOP_POLL: Duration = Duration::from_millis(200);
 
-/// Entries by pod UID.
+/// Entries by pod UID, and the resources that cannot be resized.
 #[derive(Default)]
-pub(crate) struct Roster(Mutex<BTreeMap<String, Entry>>);
+pub(crate) struct Roster(Mutex<BTreeMap<String, Entry>>, Vec<Pinned>);
 
 #[derive(Clone)]
 pub(crate) struct Entry {
@@ -44,6 +44,10 @@ impl Entry {
 }
 
 impl Roster {
+    pub(crate) fn new(pinned: Vec<Pinned>) -> Self {
+        Self(Mutex::default(), pinned)
+    }
+
     /// Adds an admitted pod. `wake` is notified when its entry changes for other reasons than a change of the pod.
     pub(crate) fn add(&self, desired: Arc<Pod>, wake: Arc<Notify>) {
         let reported = resize::as_reported(&desired);
@@ -65,7 +69,7 @@ impl Roster {
             (entry.pod, entry.pending) = (Arc::clone(desired), None);
         } else {
             entry.pod = Arc::new(resize::with_resources_of(desired, &entry.pod));
-            allocate(&mut entries, uid(desired), allocatable);
+            allocate(&mut entries, uid(desired), allocatable, &self.1);
         }
     }
 
@@ -75,7 +79,7 @@ impl Roster {
         let deferred = entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))));
         let mut deferred: Vec<Arc<Pod>> = deferred.map(|entry| Arc::clone(&entry.pod)).collect();
         deferred.sort_by_key(|pod| std::cmp::Reverse(super::resources::priority(pod)));
-        deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable));
+        deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable, &self.1));
     }
 
     pub(crate) fn remove(&self, uid: &str) {
@@ -135,10 +139,11 @@ impl Roster {
     }
 }
 
-fn allocate(entries: &mut BTreeMap<String, Entry>, key: &str, allocatable: &Capacity) {
+fn allocate(entries: &mut BTreeMap<String, Entry>, key: &str, allocatable: &Capacity, pinned: &[Pinned]) {
     let Some((key, mut entry)) = entries.remove_entry(key) else { return };
     let others: Vec<&Pod> = entries.values().filter(|other| other.is_active()).map(|other| &*other.pod).collect();
-    let pending = resize::obstacle(&entry.desired, &entry.pod, &others, allocatable);
+    let pending = pinned.iter().find_map(|pinned| pinned.obstacle(&entry.desired, &entry.pod));
+    let pending = pending.or_else(|| resize::obstacle(&entry.desired, &entry.pod, &others, allocatable));
     if pending.is_none() {
         entry.pod = Arc::clone(&entry.desired);
     }

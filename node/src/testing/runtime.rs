@@ -34,6 +34,7 @@ pub(crate) struct FaultyRuntime {
     /// The user name of each pull with credentials.
     pub(crate) pull_users: Arc<Mutex<Vec<String>>>,
     created: Arc<Mutex<Vec<ContainerConfig>>>,
+    updated: Arc<Mutex<HashMap<String, Resources>>>,
 }
 
 impl FaultyRuntime {
@@ -46,6 +47,7 @@ impl FaultyRuntime {
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
             created: Arc::default(),
+            updated: Arc::default(),
         }
     }
 
@@ -61,6 +63,11 @@ impl FaultyRuntime {
     /// The configurations of all containers so far.
     pub(crate) fn created(&self) -> Vec<ContainerConfig> {
         self.created.lock().clone()
+    }
+
+    /// The last update of a container's resources.
+    pub(crate) fn updated(&self, id: &str) -> Option<Resources> {
+        self.updated.lock().get(id).cloned()
     }
 
     async fn before(&self, call: &'static str) -> Result<()> {
@@ -205,6 +212,7 @@ impl Runtime for FaultyRuntime {
 
     async fn update_container_resources(&self, id: &str, resources: &Resources) -> Result<()> {
         self.before("update_container_resources").await?;
+        self.updated.lock().insert(id.to_owned(), resources.clone());
         self.inner.update_container_resources(id, resources).await
     }
 

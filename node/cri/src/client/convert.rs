@@ -120,6 +120,7 @@ pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources
         cpu_period: resources.cpu_period,
         cpu_quota: resources.cpu_quota,
         cpu_shares: resources.cpu_shares,
+        cpuset_cpus: resources.cpuset_cpus.clone(),
         memory_limit_in_bytes: resources.memory_limit_bytes,
         oom_score_adj: resources.oom_score_adj,
         unified: oom_group.into_iter().chain(swap).collect(),

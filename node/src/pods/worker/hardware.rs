@@ -1,12 +1,14 @@
-//! Provides the hardware of a pod before its sandbox is created.
+//! Provides the hardware of a pod before its sandbox is created, and keeps it when the pod is resized.
 
 use super::{Failure, Worker};
 use crate::hardware::{Obstacle, has_claims};
 use crate::pods::observed::{Observed, uid};
 use crate::pods::plan::{Action, Plan};
+use crate::pods::resources::Size;
 use crate::pods::unsupported::Rejection;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use node_cri::Resources;
 
 impl Worker {
     /// Assigns hardware if the plan creates a sandbox. Returns false if the pod is rejected, which needs another plan.
@@ -51,5 +53,19 @@ impl Worker {
             self.shared.recorder.pod(pod, None, true, "FailedPrepareDynamicResources", message);
             Failure::Sandbox(error)
         })
+    }
+
+    /// The resources of a resized container, which keeps its CPUs.
+    pub(super) fn confined(&self, pod: &Pod, container: &Container, mut resources: Resources) -> Resources {
+        if let Some(setup) = &self.shared.setup {
+            setup.hardware.confine(pod, container, &mut resources);
+        }
+        resources
+    }
+
+    /// A pod with exclusive CPUs has no CPU quota.
+    pub(super) fn size_of_cgroup(&self, pod: &Pod, size: Size) -> Size {
+        let is_exclusive = self.shared.setup.as_ref().is_some_and(|setup| setup.hardware.has_exclusive_cpus(pod));
+        Size { cpu_limit: size.cpu_limit.filter(|_| !is_exclusive), ..size }
     }
 }

@@ -56,6 +56,7 @@ impl Worker {
                     .map_err(|error| format!("container {:?}: {error}", one.name))?;
                 let mut resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
                 memory::limit(&self.shared.options, pod, container, &mut resources);
+                let resources = self.confined(pod, container, resources);
                 let updated = self.shared.runtime.update_container_resources(&one.id, &resources).await;
                 updated.map_err(|error| error.to_string())?;
                 has_changed = true;
@@ -92,7 +93,7 @@ impl Worker {
     /// Creates the pod's cgroup or changes its limits.
     pub(super) async fn set_cgroup(&mut self, pod: &Pod, size: Size) -> Result<(), String> {
         if let Some(cgroups) = self.shared.cgroups.as_ref().filter(|_| self.cgroup_size != Some(size)) {
-            let set = cgroups.set_pod(pod, size, &self.shared.roster).await;
+            let set = cgroups.set_pod(pod, self.size_of_cgroup(pod, size), &self.shared.roster).await;
             set.map_err(|error| format!("failed to configure the cgroup of the pod: {error}"))?;
         }
         self.cgroup_size = Some(size);
