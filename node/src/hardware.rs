@@ -13,6 +13,7 @@ mod admission;
 mod assignment;
 mod cpu_policy;
 mod cpu_sets;
+mod demand;
 mod device_api;
 mod device_choice;
 mod device_plugins;
@@ -26,6 +27,7 @@ mod records;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 use crate::node::state::State;
 use crate::options::Real;

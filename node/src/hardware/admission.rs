@@ -4,15 +4,15 @@
 
 use super::Hardware;
 use super::assignment::{Allocation, Assignment, Assignments, Pool};
-use super::cpu_policy::exclusive_count;
+use super::demand::{Demand, in_order};
 use super::device_choice::Choice;
 use super::device_plugins::Resources;
 use super::layout::Cpus;
-use crate::pods::observed::{containers, is_sidecar, uid};
+use super::topology::{Mask, mask_of, pool_hints};
+use crate::pods::observed::{containers, uid};
 use crate::pods::roster::Roster;
 use crate::pods::unsupported::Rejection;
-use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason why a pod cannot have its hardware.
@@ -21,14 +21,6 @@ pub(crate) enum Obstacle {
     /// The pod waits.
     Temporary(String),
     Permanent(Rejection),
-}
-
-/// The hardware that a container needs.
-#[derive(Default, PartialEq)]
-struct Demand {
-    /// By the name of the resource.
-    devices: BTreeMap<String, usize>,
-    cpus: usize,
 }
 
 /// The hardware that is left for the next container of the pod.
@@ -48,7 +40,9 @@ impl Hardware {
             let mut allocations = assignments.values().flat_map(|one| &one.devices);
             return allocations.try_for_each(|(name, allocation)| check_health(name, allocation, &resources));
         }
-        if containers(pod).all(|container| self.demand(pod, container, &resources) == Demand::default()) {
+        if containers(pod)
+            .all(|container| Demand::of_container(&self.settings, &resources, pod, container) == Demand::default())
+        {
             return Ok(());
         }
         // Boxed, so that the syncs of other pods do not need its memory.
@@ -74,18 +68,44 @@ impl Hardware {
 
     async fn assign(&self, pod: &Pod, others: &[&Assignment]) -> Result<Assignments, Rejection> {
         let (mut supply, mut assignments) = (self.supply(others), Assignments::new());
+        let of_pod = match self.settings.aligns_whole_pods {
+            true => self.align(&Demand::of_pod(&self.settings, &supply.resources, pod), &supply)?,
+            false => None,
+        };
         for (container, is_temporary) in in_order(pod) {
-            let demand = self.demand(pod, container, &supply.resources);
-            assignments.insert(container.name.clone(), self.serve(demand, is_temporary, &mut supply).await?);
+            let demand = Demand::of_container(&self.settings, &supply.resources, pod, container);
+            let nodes = if self.settings.aligns_whole_pods { of_pod } else { self.align(&demand, &supply)? };
+            let assignment = self.serve(demand, nodes.unwrap_or(0), is_temporary, &mut supply).await?;
+            assignments.insert(container.name.clone(), assignment);
         }
         Ok(assignments)
     }
 
-    /// Chooses the hardware of one container, and takes it out of the supply.
-    async fn serve(&self, demand: Demand, is_temporary: bool, supply: &mut Supply) -> Result<Assignment, Rejection> {
+    /// Chooses the NUMA nodes for a demand; `None` if any will do.
+    fn align(&self, demand: &Demand, supply: &Supply) -> Result<Option<Mask>, Rejection> {
+        let Some(alignment) = self.settings.alignment else { return Ok(None) };
+        let (layout, mut kinds) = (&self.settings.layout, Vec::new());
+        if demand.cpus > 0 {
+            let places = BTreeMap::from_iter(layout.cpus.iter().map(|(cpu, place)| (*cpu, mask_of(place.node))));
+            kinds.extend(pool_hints(&places, &supply.cpus, demand.cpus));
+        }
+        for (name, count) in &demand.devices {
+            kinds.extend(pool_hints(&supply.resources[name].places(layout.nodes), &supply.devices[name], *count));
+        }
+        alignment.merge(layout.nodes, &kinds)
+    }
+
+    /// Chooses the hardware of one container, from `nodes` as far as possible, and takes it out of the supply.
+    async fn serve(
+        &self,
+        demand: Demand,
+        nodes: Mask,
+        is_temporary: bool,
+        supply: &mut Supply,
+    ) -> Result<Assignment, Rejection> {
         let mut assignment = Assignment::default();
         if let Some(policy) = self.settings.cpu.as_ref().filter(|_| demand.cpus > 0) {
-            assignment.cpus = policy.choose(&self.settings.layout, &supply.cpus, demand.cpus)?;
+            assignment.cpus = policy.choose(&self.settings.layout, &supply.cpus, demand.cpus, nodes)?;
             supply.cpus.take(&assignment.cpus, is_temporary);
         }
         for (name, count) in demand.devices {
@@ -95,19 +115,12 @@ impl Hardware {
                     "no healthy devices present; cannot allocate unhealthy devices {name}"
                 )));
             };
-            let choice = Choice::new(&name, count, pool).map_err(unexpected)?;
+            let choice = Choice::new(&name, count, pool).map_err(unexpected)?.near(&resource.places(nodes));
             let allocation = plugin.allocate(choice).await.map_err(unexpected)?;
             pool.take(&allocation.ids, is_temporary);
             assignment.devices.insert(name, allocation);
         }
         Ok(assignment)
-    }
-
-    fn demand(&self, pod: &Pod, container: &Container, resources: &Resources) -> Demand {
-        Demand {
-            devices: device_requests(pod, container, resources),
-            cpus: self.settings.cpu.as_ref().map_or(0, |_| exclusive_count(pod, container)),
-        }
     }
 
     fn supply(&self, others: &[&Assignment]) -> Supply {
@@ -126,29 +139,6 @@ impl Hardware {
             false => Err(unexpected("previously allocated CPUs are no longer available".to_owned())),
         }
     }
-}
-
-/// The containers in the order of their start, each with true if it ends before the next one starts.
-fn in_order(pod: &Pod) -> Vec<(&Container, bool)> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let init = spec.init_containers.iter().flatten().map(|container| (container, !is_sidecar(container)));
-    init.chain(spec.containers.iter().map(|container| (container, false))).collect()
-}
-
-/// The numbers of devices that a container needs from plugins. Other extended resources are only counted.
-fn device_requests(pod: &Pod, container: &Container, resources: &Resources) -> BTreeMap<String, usize> {
-    let claim = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
-    let is_claimed = |name: &str| {
-        let mut mappings = claim.iter().flat_map(|claim| &claim.request_mappings);
-        mappings.any(|one| one.container_name == container.name && one.resource_name == name)
-    };
-    let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
-    let limits = limits.filter(|(name, _)| resources.contains_key(*name) && !is_claimed(name));
-    let counts = limits.filter_map(|(name, amount)| {
-        let count = usize::try_from(amount.0.parse::<Quantity>().ok()?.value()).ok()?;
-        (count > 0).then(|| (name.clone(), count))
-    });
-    counts.collect()
 }
 
 /// The healthy devices that no other pod has, by resource.

@@ -3,6 +3,7 @@
 use super::admission::unexpected;
 use super::assignment::Pool;
 use super::layout::{Cpus, Layout};
+use super::topology::{Mask, mask_of};
 use crate::pods::resources::{Size, qos_class};
 use crate::pods::unsupported::Rejection;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -33,7 +34,14 @@ impl CpuPolicy {
         if self.is_strict && !unreserved.is_empty() { unreserved } else { all }
     }
 
-    pub(super) fn choose(&self, layout: &Layout, pool: &Pool<u32>, count: usize) -> Result<Cpus, Rejection> {
+    /// Takes CPUs of other NUMA nodes only if those in `nodes` do not suffice.
+    pub(super) fn choose(
+        &self,
+        layout: &Layout,
+        pool: &Pool<u32>,
+        count: usize,
+        nodes: Mask,
+    ) -> Result<Cpus, Rejection> {
         let available = &pool.free | &pool.reusable;
         let (free, threads) = (available.len(), layout.cpus.len() / layout.count(|place| place.core).max(1));
         let misaligned =
@@ -50,7 +58,8 @@ impl CpuPolicy {
             let cause = format!("not enough cpus available to satisfy request: requested={count}, available={free}");
             return Err(unexpected(cause));
         }
-        Ok(pack(layout, available, count))
+        let near = pack(layout, &available & &layout.select(|place| mask_of(place.node) & nodes != 0), count);
+        Ok(&pack(layout, &available - &near, count - near.len()) | &near)
     }
 }
 
@@ -115,7 +124,7 @@ mod tests {
         let settings = settings(&fields);
         let (policy, layout) = (settings.cpu.unwrap(), settings.layout);
         let pool = Pool::new(policy.free(&layout, &parse_list(used).unwrap()));
-        policy.choose(&layout, &pool, count).map(|cpus| format_list(&cpus)).map_err(|rejection| rejection.message)
+        policy.choose(&layout, &pool, count, 0).map(|cpus| format_list(&cpus)).map_err(|rejection| rejection.message)
     }
 
     #[test]

@@ -36,6 +36,20 @@ pub(super) struct Device {
     pub(super) id: String,
     #[prost(string, tag = "2")]
     pub(super) health: String,
+    #[prost(message, optional, tag = "3")]
+    pub(super) topology: Option<TopologyInfo>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct TopologyInfo {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) nodes: Vec<NumaNode>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct NumaNode {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
 }
 
 /// `PreStartContainerRequest`, `ContainerAllocateRequest` or `ContainerPreferredAllocationResponse`.

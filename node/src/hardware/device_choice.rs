@@ -2,7 +2,8 @@
 
 use super::assignment::Pool;
 use super::device_api::Candidates;
-use std::collections::BTreeSet;
+use super::topology::Mask;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A choice that the plugin's preference can complete.
 #[derive(Debug)]
@@ -22,6 +23,17 @@ impl Choice {
             return Err(format!("requested number of devices unavailable for {resource}. {numbers}"));
         }
         Ok(Self { count, chosen, candidates: pool.free.clone() })
+    }
+
+    /// Puts the devices first that have NUMA nodes in `places`. The plugin chooses among them if there are more than needed.
+    pub(super) fn near(mut self, places: &BTreeMap<String, Mask>) -> Self {
+        let is_near = |id: &String| places.get(id).is_some_and(|nodes| *nodes != 0);
+        if self.candidates.iter().filter(|id| is_near(id)).count() > self.count - self.chosen.len() {
+            self.candidates.retain(is_near);
+        } else {
+            self.chosen.extend(self.candidates.iter().filter(|id| is_near(id)).cloned());
+        }
+        self
     }
 
     /// The request for the plugin's preference; `None` if the choice is complete.

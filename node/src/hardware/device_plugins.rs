@@ -10,6 +10,7 @@ use super::device_api::{
 use super::device_choice::Choice;
 use super::device_server::Connection;
 use super::records;
+use super::topology::{Mask, mask_of};
 use crate::csi::request;
 use crate::files::by_descriptor;
 use crate::node::state::{DeviceCount, State};
@@ -88,6 +89,15 @@ impl Resource {
 
     pub(super) fn healthy(&self) -> impl Iterator<Item = &Device> {
         self.devices.values().filter(|device| self.plugin.is_some() && device.health == "Healthy")
+    }
+
+    /// The NUMA nodes of each device, as far as they are in `among`.
+    pub(super) fn places(&self, among: Mask) -> BTreeMap<String, Mask> {
+        let nodes = |device: &Device| {
+            let nodes = device.topology.iter().flat_map(|topology| &topology.nodes);
+            nodes.fold(0, |all: Mask, node| all | mask_of(node.id)) & among
+        };
+        self.devices.iter().map(|(id, device)| (id.clone(), nodes(device))).collect()
     }
 
     fn count(&self) -> DeviceCount {

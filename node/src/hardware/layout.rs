@@ -1,5 +1,6 @@
 //! Reads from sysfs how the CPUs of the machine form cores, sockets and NUMA nodes.
 
+use super::topology::{Mask, mask_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
@@ -23,6 +24,8 @@ pub(super) struct Place {
 pub(super) struct Layout {
     /// The CPUs that are online.
     pub(super) cpus: BTreeMap<u32, Place>,
+    /// The NUMA nodes, also those without CPUs.
+    pub(super) nodes: Mask,
 }
 
 impl Layout {
@@ -40,12 +43,14 @@ impl Layout {
             let (socket, core) = (lowest("core_siblings_list")?, lowest("thread_siblings_list")?);
             cpus.insert(cpu, Place { node: 0, socket: socket.unwrap_or(cpu), core: core.unwrap_or(cpu) });
         }
+        let mut nodes = 0;
         for node in list("node/online".to_owned()).unwrap_or_default() {
+            nodes |= mask_of(node);
             for cpu in list(format!("node/node{node}/cpulist"))? {
                 cpus.entry(cpu).and_modify(|place| place.node = node);
             }
         }
-        Ok(Self { cpus })
+        Ok(Self { cpus, nodes: if nodes == 0 { 1 } else { nodes } })
     }
 
     /// The CPUs for whose place `is_wanted` returns true.

@@ -2,6 +2,7 @@
 
 use super::cpu_policy::{CpuPolicy, pack};
 use super::layout::{Cpus, Layout, parse_list};
+use super::topology::{Alignment, NODES_MAX};
 use crate::kubelet_config::{Fields, KubeletConfig};
 use crate::pods::resize::Pinned;
 use std::collections::BTreeSet;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 /// Default of `cpuManagerReconcilePeriod`.
 const RECONCILE_PERIOD: Duration = Duration::from_secs(10);
+const POLICIES: [&str; 4] = ["none", "best-effort", "restricted", "single-numa-node"];
 const WHOLE_CORES: &str = "full-pcpus-only";
 const STRICT: &str = "strict-cpu-reservation";
 
@@ -20,6 +22,10 @@ pub(crate) struct Settings {
     /// `None` for the policy `none`.
     pub(super) cpu: Option<CpuPolicy>,
     pub(super) reconcile_period: Duration,
+    /// `None` for the topology policy `none`.
+    pub(super) alignment: Option<Alignment>,
+    /// True for the scope `pod`.
+    pub(super) aligns_whole_pods: bool,
 }
 
 impl Settings {
@@ -29,8 +35,21 @@ impl Settings {
         let known: &[&str] = if has_static_cpus { &[WHOLE_CORES, STRICT] } else { &[] };
         let cpu_options = options(fields, "cpuManagerPolicyOptions", known)?;
         let listed = fields.text("reservedSystemCPUs")?;
-        let needs_layout = has_static_cpus || listed.is_some();
+        let alignment = match one_of(fields, "topologyManagerPolicy", &POLICIES)? {
+            "best-effort" => Some(Alignment::BestEffort),
+            "restricted" => Some(Alignment::Restricted),
+            "single-numa-node" => Some(Alignment::SingleNode),
+            _ => None,
+        };
+        let aligns_whole_pods = one_of(fields, "topologyManagerScope", &["container", "pod"])? == "pod";
+        if alignment.is_some() {
+            options(fields, "topologyManagerPolicyOptions", &[])?;
+        }
+        let needs_layout = has_static_cpus || listed.is_some() || alignment.is_some();
         let layout = if needs_layout { Layout::read(system)? } else { Layout::default() };
+        if alignment.is_some() && layout.nodes.count_ones() > NODES_MAX {
+            return Err(format!("topologyManagerPolicy: the machine has more than {NODES_MAX} NUMA nodes"));
+        }
         let listed = listed.map(|text| listed_cpus(&text, &layout)).transpose()?;
         if let Some(cpus) = &listed {
             config.reserved.milli_cpu = cpus.len() as u64 * 1000;
@@ -44,7 +63,7 @@ impl Settings {
             false => None,
         };
         let reconcile_period = fields.duration("cpuManagerReconcilePeriod")?.unwrap_or(RECONCILE_PERIOD);
-        Ok(Self { layout, cpu, reconcile_period })
+        Ok(Self { layout, cpu, reconcile_period, alignment, aligns_whole_pods })
     }
 
     /// The resources whose requests Guaranteed pods cannot change.
@@ -119,6 +138,9 @@ mod tests {
             "cpuManagerPolicyOptions: {full-pcpus-only: 'true'}",
             "cpuManagerPolicyOptions: {align-by-socket: 'true'}\ncpuManagerPolicy: static\nkubeReserved: {cpu: 1}",
             "reservedSystemCPUs: 7-8",
+            "topologyManagerPolicy: strict",
+            "topologyManagerScope: node",
+            "topologyManagerPolicyOptions: {prefer-closest-numa-nodes: 'true'}\ntopologyManagerPolicy: restricted",
         ] {
             let error = config(text).unwrap_err();
             assert_eq!(error.split(':').next(), text.split(':').next(), "{error}");

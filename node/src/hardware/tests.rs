@@ -4,6 +4,7 @@ mod cpus;
 mod devices;
 mod dra;
 pub(super) mod machine;
+mod numa;
 mod plugin;
 
 use crate::options::Options;

@@ -11,10 +11,10 @@ use prost::Message;
 use std::path::Path;
 use tokio::sync::watch;
 
-const GPU: &str = "example.com/gpu";
+pub(super) const GPU: &str = "example.com/gpu";
 
-/// A plugin that prefers the last devices, and cannot allocate the device `x`.
-struct Plugin {
+/// A plugin that prefers the last devices, and cannot allocate the device `x`. Only `a` and `b` are on NUMA node 0.
+pub(super) struct Plugin {
     server: Server,
     /// Each letter is a device; capital ones are unhealthy. The stream of lists ends when this is dropped.
     devices: watch::Sender<&'static str>,
@@ -26,7 +26,7 @@ impl Plugin {
         Self { server: Server::start(socket, move |path, request| respond(path, request, changes.clone())), devices }
     }
 
-    async fn registered(root: &Path, letters: &'static str) -> Self {
+    pub(super) async fn registered(root: &Path, letters: &'static str) -> Self {
         let plugin = Self::start(&root.join("device-plugins/gpu.sock"), letters);
         register(root, "v1beta1", GPU).await.unwrap();
         plugin
@@ -75,7 +75,8 @@ fn respond(path: &str, request: &[u8], mut changes: watch::Receiver<&'static str
 
 fn device(letter: char) -> Device {
     let health = if letter.is_lowercase() { "Healthy" } else { "Unhealthy" };
-    Device { id: letter.to_lowercase().to_string(), health: health.into() }
+    let topology = Some(TopologyInfo { nodes: vec![NumaNode { id: i64::from(!"ab".contains(letter)) }] });
+    Device { id: letter.to_lowercase().to_string(), health: health.into(), topology }
 }
 
 async fn register(root: &Path, version: &str, name: &str) -> Result<(), String> {
@@ -87,12 +88,12 @@ async fn start(root: &Path) -> Node {
     Node::start(options(root).0, FakeApi::new([node(), idle_pod()]), FaultyRuntime::new()).await
 }
 
-async fn reports(node: &Node, capacity: &str, allocatable: &str) {
+pub(super) async fn reports(node: &Node, capacity: &str, allocatable: &str) {
     let is_wanted = |status: &Value| status["capacity"][GPU] == capacity && status["allocatable"][GPU] == allocatable;
     node.write(|write| is_wanted(&write.body["status"]).then_some(())).await;
 }
 
-fn gpus(config: &ContainerConfig) -> &str {
+pub(super) fn gpus(config: &ContainerConfig) -> &str {
     config.envs.iter().find(|(name, _)| name == "GPUS").map_or("", |(_, value)| value.as_str())
 }
 

@@ -1,0 +1,89 @@
+//! Computes the hardware that containers and pods need. Pure.
+
+use super::cpu_policy::exclusive_count;
+use super::device_plugins::Resources;
+use super::settings::Settings;
+use crate::pods::observed::is_sidecar;
+use api_machinery::quantity::Quantity;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Demand {
+    /// By the name of the resource.
+    pub(super) devices: BTreeMap<String, usize>,
+    pub(super) cpus: usize,
+}
+
+impl Demand {
+    pub(super) fn of_container(settings: &Settings, resources: &Resources, pod: &Pod, container: &Container) -> Self {
+        Self {
+            devices: device_requests(pod, container, resources),
+            cpus: settings.cpu.as_ref().map_or(0, |_| exclusive_count(pod, container)),
+        }
+    }
+
+    /// The most that the containers need at the same time.
+    pub(super) fn of_pod(settings: &Settings, resources: &Resources, pod: &Pod) -> Self {
+        let (mut running, mut peak) = (Self::default(), Self::default());
+        for (container, is_temporary) in in_order(pod) {
+            let now = Self::of_container(settings, resources, pod, container).combine(&running, usize::saturating_add);
+            peak = peak.combine(&now, usize::max);
+            if !is_temporary {
+                running = now;
+            }
+        }
+        peak
+    }
+
+    fn combine(mut self, other: &Self, operation: fn(usize, usize) -> usize) -> Self {
+        for (name, count) in &other.devices {
+            let own = self.devices.entry(name.clone()).or_default();
+            *own = operation(*own, *count);
+        }
+        self.cpus = operation(self.cpus, other.cpus);
+        self
+    }
+}
+
+/// The containers in the order of their start, each with true if it ends before the next one starts.
+pub(super) fn in_order(pod: &Pod) -> Vec<(&Container, bool)> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let init = spec.init_containers.iter().flatten().map(|container| (container, !is_sidecar(container)));
+    init.chain(spec.containers.iter().map(|container| (container, false))).collect()
+}
+
+/// The numbers of devices that a container needs from plugins. Other extended resources are only counted.
+fn device_requests(pod: &Pod, container: &Container, resources: &Resources) -> BTreeMap<String, usize> {
+    let claim = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+    let is_claimed = |name: &str| {
+        let mut mappings = claim.iter().flat_map(|claim| &claim.request_mappings);
+        mappings.any(|one| one.container_name == container.name && one.resource_name == name)
+    };
+    let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
+    let limits = limits.filter(|(name, _)| resources.contains_key(*name) && !is_claimed(name));
+    let counts = limits.filter_map(|(name, amount)| {
+        let count = usize::try_from(amount.0.parse::<Quantity>().ok()?.value()).ok()?;
+        (count > 0).then(|| (name.clone(), count))
+    });
+    counts.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hardware::tests::machine::settings;
+    use serde_json::json;
+
+    #[test]
+    fn an_init_container_counts_together_with_the_sidecars_before_it() {
+        let settings = settings("cpuManagerPolicy: static\nkubeReserved: {cpu: 1}");
+        let of = |cpu: &str| json!({"requests": {"cpu": cpu}});
+        for (init, wanted) in [("2", 4), ("5", 6)] {
+            let init = json!([{"restartPolicy": "Always", "resources": of("1")}, {"resources": of(init)}]);
+            let spec = json!({"initContainers": init, "containers": [{"resources": of("1")}, {"resources": of("2")}]});
+            let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": {"qosClass": "Guaranteed"}})).unwrap();
+            assert_eq!(Demand::of_pod(&settings, &Resources::new(), &pod).cpus, wanted);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Alignment to NUMA nodes.
+
+use super::cpus::{guaranteed, options_with};
+use super::devices::{GPU, Plugin, gpus, reports};
+use super::*;
+
+const SINGLE_NODE: &str =
+    "cpuManagerPolicy: static\nreservedSystemCPUs: '0,4'\ntopologyManagerPolicy: single-numa-node";
+
+#[tokio::test]
+async fn a_container_gets_cpus_and_devices_of_one_node_or_is_rejected() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([node(), idle_pod()]));
+    let agent = Node::start(options_with(root.path(), SINGLE_NODE), api, FaultyRuntime::new()).await;
+    let _plugin = Plugin::registered(root.path(), "abcd").await;
+    reports(&agent, "4", "4").await;
+    // The plugin prefers `d`, which is on the other node.
+    agent.api.change("pods", guaranteed("first", json!({"cpu": "2", GPU: "1"})));
+    let config = agent.container("first", 0).await;
+    assert_eq!((&*config.resources.cpuset_cpus, gpus(&config)), ("1,5", "b"));
+    agent.api.change("pods", guaranteed("second", json!({"cpu": "1", GPU: "2"})));
+    let config = agent.container("second", 0).await;
+    assert_eq!((&*config.resources.cpuset_cpus, gpus(&config)), ("2", "cd"));
+    agent.api.change("pods", guaranteed("third", json!({"cpu": "1", GPU: "1"})));
+    assert_eq!(agent.status("third", "Failed").await["reason"], "TopologyAffinityError");
+}
+
+#[tokio::test]
+async fn with_the_scope_pod_all_containers_are_on_one_node() {
+    for (scope, wanted) in [("container", ["1,5", "2,6"]), ("pod", ["2,6", "3,7"])] {
+        let (root, mut pod) = (tempfile::tempdir().unwrap(), guaranteed("a", json!({"cpu": "2"})));
+        pod["spec"]["containers"].as_array_mut().unwrap().push(container("b", json!({"cpu": "2"})));
+        let options = options_with(root.path(), &format!("{SINGLE_NODE}\ntopologyManagerScope: {scope}"));
+        let agent = Node::start(options, FakeApi::new([node(), idle_pod(), ("pods", pod)]), FaultyRuntime::new()).await;
+        let configs = [agent.container("a", 0).await, agent.container("b", 0).await];
+        assert_eq!(configs.map(|config| config.resources.cpuset_cpus), wanted);
+        agent.stop().await;
+    }
+}
