@@ -1,4 +1,4 @@
-//! Assigns parts of the machine to single containers: devices of device plugins and of ResourceClaims ([`dra`]), and CPUs.
+//! Assigns parts of the machine to single containers: devices of device plugins and of ResourceClaims ([`dra`]), CPUs and memory.
 //!
 //! ```text
 //! admit      before a sandbox is created: chooses for all containers of the pod, and writes the pod's record
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The records in the folders of pods are the only state about pods. Everything that no record names is free. A pod that
-//! needs nothing has no record, takes no lock and causes no call.
+//! needs nothing has no record, waits for no other pod and causes no call.
 
 mod admission;
 mod assignment;
@@ -23,6 +23,7 @@ mod dra_api;
 mod dra_claims;
 mod dra_drivers;
 mod layout;
+mod memory_policy;
 mod records;
 mod settings;
 #[cfg(test)]

@@ -239,6 +239,8 @@ pub struct Resources {
     pub cpu_shares: i64,
     /// The CPUs that the container may use, such as `0-3,8`; empty for all.
     pub cpuset_cpus: String,
+    /// The NUMA nodes whose memory it may use, in the same form.
+    pub cpuset_mems: String,
     pub memory_limit_bytes: i64,
     /// Limit of the sum of memory and swap, for cgroup v1.
     pub memory_and_swap_limit_bytes: i64,

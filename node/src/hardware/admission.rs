@@ -8,6 +8,7 @@ use super::demand::{Demand, in_order};
 use super::device_choice::Choice;
 use super::device_plugins::Resources;
 use super::layout::Cpus;
+use super::memory_policy::Groups;
 use super::topology::{Mask, mask_of, pool_hints};
 use crate::pods::observed::{containers, uid};
 use crate::pods::roster::Roster;
@@ -29,6 +30,7 @@ struct Supply {
     /// By the name of the resource.
     devices: BTreeMap<String, Pool<String>>,
     cpus: Pool<u32>,
+    memory: Groups,
 }
 
 impl Hardware {
@@ -92,6 +94,10 @@ impl Hardware {
         for (name, count) in &demand.devices {
             kinds.extend(pool_hints(&supply.resources[name].places(layout.nodes), &supply.devices[name], *count));
         }
+        if let Some(policy) = self.settings.memory.as_ref().filter(|_| demand.memory_bytes > 0) {
+            // Without any hint, the pod is rejected for its memory and not for its topology, as by the kubelet.
+            kinds.extend(Some(policy.hints(&supply.memory, demand.memory_bytes)).filter(|hints| !hints.is_empty()));
+        }
         alignment.merge(layout.nodes, &kinds)
     }
 
@@ -107,6 +113,9 @@ impl Hardware {
         if let Some(policy) = self.settings.cpu.as_ref().filter(|_| demand.cpus > 0) {
             assignment.cpus = policy.choose(&self.settings.layout, &supply.cpus, demand.cpus, nodes)?;
             supply.cpus.take(&assignment.cpus, is_temporary);
+        }
+        if let Some(policy) = self.settings.memory.as_ref().filter(|_| demand.memory_bytes > 0) {
+            assignment.memory = Some(policy.take(&mut supply.memory, demand.memory_bytes, nodes, is_temporary)?);
         }
         for (name, count) in demand.devices {
             let (resource, pool) = (&supply.resources[&name], supply.devices.entry(name.clone()).or_default());
@@ -127,7 +136,12 @@ impl Hardware {
         let resources = self.plugins.resources();
         let used: Cpus = others.iter().flat_map(|other| other.cpus.iter().copied()).collect();
         let cpus = self.settings.cpu.as_ref().map(|policy| policy.free(&self.settings.layout, &used));
-        Supply { devices: device_pools(&resources, others), resources, cpus: Pool::new(cpus.unwrap_or_default()) }
+        Supply {
+            devices: device_pools(&resources, others),
+            resources,
+            cpus: Pool::new(cpus.unwrap_or_default()),
+            memory: Groups::new(others),
+        }
     }
 
     /// Rejects a pod whose CPUs have become reserved or gone offline, as can happen with a reboot.

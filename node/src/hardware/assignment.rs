@@ -2,6 +2,7 @@
 
 use super::device_api::Access;
 use super::layout::Cpus;
+use super::memory_policy::Block;
 use crate::volumes::on_node;
 use node_cri::{ContainerConfig, Device, Mount};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ pub(super) struct Assignment {
     pub(super) devices: BTreeMap<String, Allocation>,
     /// Exclusive CPUs. Without any, the container uses the shared pool.
     pub(super) cpus: Cpus,
+    /// `None` if the container may use the memory of all NUMA nodes.
+    pub(super) memory: Option<Block>,
 }
 
 /// Devices of one plugin.

@@ -1,15 +1,22 @@
-//! Confines containers to their CPUs: new ones in their configuration, running ones whenever the shared pool changes.
+//! Confines containers to their CPUs and NUMA nodes: new ones in their configuration, running ones whenever the shared pool changes.
 
 use super::Hardware;
 use super::layout::{Cpus, format_list};
+use super::topology::mask_of;
 use crate::pods::observed::uid;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_cri::{ContainerState, Error, LABEL_POD_UID, Resources, Runtime};
 use std::collections::BTreeMap;
 
 impl Hardware {
-    /// Sets the CPUs of a container. Exclusive CPUs need no quota, which could only throttle the container by mistake.
+    /// Sets the CPUs and NUMA nodes of a container. Exclusive CPUs need no quota, which could only throttle the container by mistake.
     pub(crate) fn confine(&self, pod: &Pod, container: &Container, resources: &mut Resources) {
+        if let Some(policy) = &self.settings.memory
+            && let Some(block) = self.assignment(pod, container).memory
+        {
+            let nodes = policy.allocatable.keys().copied().filter(|node| mask_of(*node) & block.nodes != 0);
+            resources.cpuset_mems = format_list(&nodes.collect());
+        }
         let Some(shared) = self.shared_cpus() else { return };
         let own = self.exclusive_cpus(uid(pod), &container.name);
         if own.is_some() {

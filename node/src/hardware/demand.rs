@@ -2,6 +2,7 @@
 
 use super::cpu_policy::exclusive_count;
 use super::device_plugins::Resources;
+use super::memory_policy::bound_bytes;
 use super::settings::Settings;
 use crate::pods::observed::is_sidecar;
 use api_machinery::quantity::Quantity;
@@ -13,6 +14,7 @@ pub(super) struct Demand {
     /// By the name of the resource.
     pub(super) devices: BTreeMap<String, usize>,
     pub(super) cpus: usize,
+    pub(super) memory_bytes: u64,
 }
 
 impl Demand {
@@ -20,6 +22,7 @@ impl Demand {
         Self {
             devices: device_requests(pod, container, resources),
             cpus: settings.cpu.as_ref().map_or(0, |_| exclusive_count(pod, container)),
+            memory_bytes: settings.memory.as_ref().map_or(0, |_| bound_bytes(pod, container)),
         }
     }
 
@@ -27,8 +30,8 @@ impl Demand {
     pub(super) fn of_pod(settings: &Settings, resources: &Resources, pod: &Pod) -> Self {
         let (mut running, mut peak) = (Self::default(), Self::default());
         for (container, is_temporary) in in_order(pod) {
-            let now = Self::of_container(settings, resources, pod, container).combine(&running, usize::saturating_add);
-            peak = peak.combine(&now, usize::max);
+            let now = Self::of_container(settings, resources, pod, container).combine(&running, u64::saturating_add);
+            peak = peak.combine(&now, u64::max);
             if !is_temporary {
                 running = now;
             }
@@ -36,12 +39,14 @@ impl Demand {
         peak
     }
 
-    fn combine(mut self, other: &Self, operation: fn(usize, usize) -> usize) -> Self {
+    fn combine(mut self, other: &Self, operation: fn(u64, u64) -> u64) -> Self {
+        let of_counts = |a: usize, b: usize| usize::try_from(operation(a as u64, b as u64)).unwrap_or(usize::MAX);
         for (name, count) in &other.devices {
             let own = self.devices.entry(name.clone()).or_default();
-            *own = operation(*own, *count);
+            *own = of_counts(*own, *count);
         }
-        self.cpus = operation(self.cpus, other.cpus);
+        self.cpus = of_counts(self.cpus, other.cpus);
+        self.memory_bytes = operation(self.memory_bytes, other.memory_bytes);
         self
     }
 }

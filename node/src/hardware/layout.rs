@@ -1,4 +1,4 @@
-//! Reads from sysfs how the CPUs of the machine form cores, sockets and NUMA nodes.
+//! Reads from sysfs how the CPUs of the machine form cores, sockets and NUMA nodes, and the memory of these nodes.
 
 use super::topology::{Mask, mask_of};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +62,30 @@ impl Layout {
     pub(super) fn count(&self, group: impl Fn(&Place) -> u32) -> usize {
         BTreeSet::from_iter(self.cpus.values().map(group)).len()
     }
+}
+
+/// The bytes of each NUMA node of a layout, without those in huge pages.
+pub(super) fn read_memory(system: &Path, layout: &Layout) -> Result<BTreeMap<u32, u64>, String> {
+    let mut sizes = BTreeMap::new();
+    for node in (0..Mask::BITS).filter(|node| mask_of(*node) & layout.nodes != 0) {
+        let folder = system.join(format!("node/node{node}"));
+        let text = fs::read_to_string(folder.join("meminfo")).unwrap_or_default();
+        let total = text.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
+        let total_kib: u64 = total
+            .and_then(|word| word.parse().ok())
+            .ok_or_else(|| format!("failed to read the size of the memory from {}", folder.display()))?;
+        let pools = fs::read_dir(folder.join("hugepages")).into_iter().flatten().flatten();
+        let huge_kib: u64 = pools.filter_map(|pool| pool_kib(&pool.path())).sum();
+        sizes.insert(node, total_kib.saturating_sub(huge_kib) * 1024);
+    }
+    Ok(sizes)
+}
+
+/// The size of a pool of huge pages, from a folder such as `hugepages-2048kB`.
+fn pool_kib(folder: &Path) -> Option<u64> {
+    let page_kib: u64 = folder.file_name()?.to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+    let pages: u64 = fs::read_to_string(folder.join("nr_hugepages")).ok()?.trim().parse().ok()?;
+    Some(page_kib * pages)
 }
 
 /// Parses the kernel's list format, such as `0-3,8`.

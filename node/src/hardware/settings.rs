@@ -1,10 +1,14 @@
 //! Reads the fields of the KubeletConfiguration that assign hardware. Policies and options that are not built are errors.
 
 use super::cpu_policy::{CpuPolicy, pack};
-use super::layout::{Cpus, Layout, parse_list};
+use super::layout::{Cpus, Layout, parse_list, read_memory};
+use super::memory_policy::MemoryPolicy;
 use super::topology::{Alignment, NODES_MAX};
+use crate::eviction::Signal;
 use crate::kubelet_config::{Fields, KubeletConfig};
 use crate::pods::resize::Pinned;
+use api_machinery::quantity::Quantity;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -22,6 +26,8 @@ pub(crate) struct Settings {
     /// `None` for the policy `none`.
     pub(super) cpu: Option<CpuPolicy>,
     pub(super) reconcile_period: Duration,
+    /// `None` for the policy `None`.
+    pub(super) memory: Option<MemoryPolicy>,
     /// `None` for the topology policy `none`.
     pub(super) alignment: Option<Alignment>,
     /// True for the scope `pod`.
@@ -45,7 +51,8 @@ impl Settings {
         if alignment.is_some() {
             options(fields, "topologyManagerPolicyOptions", &[])?;
         }
-        let needs_layout = has_static_cpus || listed.is_some() || alignment.is_some();
+        let has_static_memory = one_of(fields, "memoryManagerPolicy", &["None", "Static"])? == "Static";
+        let needs_layout = has_static_cpus || has_static_memory || listed.is_some() || alignment.is_some();
         let layout = if needs_layout { Layout::read(system)? } else { Layout::default() };
         if alignment.is_some() && layout.nodes.count_ones() > NODES_MAX {
             return Err(format!("topologyManagerPolicy: the machine has more than {NODES_MAX} NUMA nodes"));
@@ -63,12 +70,16 @@ impl Settings {
             false => None,
         };
         let reconcile_period = fields.duration("cpuManagerReconcilePeriod")?.unwrap_or(RECONCILE_PERIOD);
-        Ok(Self { layout, cpu, reconcile_period, alignment, aligns_whole_pods })
+        let memory = if has_static_memory { Some(memory_policy(fields, config, system, &layout)?) } else { None };
+        Ok(Self { layout, cpu, memory, reconcile_period, alignment, aligns_whole_pods })
     }
 
     /// The resources whose requests Guaranteed pods cannot change.
     pub(crate) fn pinned(&self) -> Vec<Pinned> {
-        Vec::from_iter(self.cpu.as_ref().map(|_| Pinned { resource: "cpu", policy: "CPU Manager policy \"static\"" }))
+        let cpu = self.cpu.as_ref().map(|_| Pinned { resource: "cpu", policy: "CPU Manager policy \"static\"" });
+        let memory =
+            self.memory.as_ref().map(|_| Pinned { resource: "memory", policy: "Memory Manager policy \"Static\"" });
+        cpu.into_iter().chain(memory).collect()
     }
 }
 
@@ -111,6 +122,42 @@ fn reserved_cpus(listed: Option<Cpus>, milli_cpu: u64, layout: &Layout) -> Resul
     }
 }
 
+/// `reservedMemory` must distribute exactly the memory that is not allocatable over the NUMA nodes, as in the kubelet.
+fn memory_policy(
+    fields: &mut Fields,
+    config: &KubeletConfig,
+    system: &Path,
+    layout: &Layout,
+) -> Result<MemoryPolicy, String> {
+    if layout.nodes.count_ones() > NODES_MAX {
+        return Err(format!("memoryManagerPolicy: the machine has more than {NODES_MAX} NUMA nodes"));
+    }
+    let mut allocatable = read_memory(system, layout)?;
+    let required = config.reserved.memory_bytes + config.eviction.kept_free(Signal::Memory, allocatable.values().sum());
+    let mut reserved = 0;
+    for entry in fields.take::<Vec<Value>>("reservedMemory")?.unwrap_or_default() {
+        let invalid =
+            || format!("reservedMemory: {entry} must have a NUMA node of this machine and only memory that it has");
+        let (node, bytes) = reservation(&entry).ok_or_else(invalid)?;
+        let left = allocatable.get_mut(&node).filter(|left| **left >= bytes).ok_or_else(invalid)?;
+        *left -= bytes;
+        reserved += bytes;
+    }
+    if reserved == 0 || reserved != required {
+        let sum = format!("the sum of systemReserved, kubeReserved and the hard eviction threshold, {required} bytes");
+        return Err(format!("reservedMemory: the total of {reserved} bytes must be above 0 and equal to {sum}"));
+    }
+    Ok(MemoryPolicy { allocatable })
+}
+
+/// The NUMA node and the bytes of an entry of `reservedMemory`.
+fn reservation(entry: &Value) -> Option<(u32, u64)> {
+    let amount = entry["limits"].as_object().filter(|limits| limits.len() == 1)?.get("memory")?;
+    let amount: Quantity = amount.as_str().map_or_else(|| amount.to_string(), str::to_owned).parse().ok()?;
+    let node = entry.get("numaNode").map_or(Some(0), Value::as_u64)?;
+    Some((u32::try_from(node).ok()?, u64::try_from(amount.value()).ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use crate::hardware::layout::format_list;
@@ -140,6 +187,10 @@ mod tests {
             "reservedSystemCPUs: 7-8",
             "topologyManagerPolicy: strict",
             "topologyManagerScope: node",
+            "memoryManagerPolicy: static",
+            "reservedMemory: []\nmemoryManagerPolicy: Static",
+            "reservedMemory: [{numaNode: 0, limits: {memory: 1Gi}}]\nmemoryManagerPolicy: Static",
+            "reservedMemory: [{numaNode: 2, limits: {memory: 1}}]\nmemoryManagerPolicy: Static\nkubeReserved: {memory: 1}",
             "topologyManagerPolicyOptions: {prefer-closest-numa-nodes: 'true'}\ntopologyManagerPolicy: restricted",
         ] {
             let error = config(text).unwrap_err();

@@ -121,6 +121,7 @@ pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources
         cpu_quota: resources.cpu_quota,
         cpu_shares: resources.cpu_shares,
         cpuset_cpus: resources.cpuset_cpus.clone(),
+        cpuset_mems: resources.cpuset_mems.clone(),
         memory_limit_in_bytes: resources.memory_limit_bytes,
         oom_score_adj: resources.oom_score_adj,
         unified: oom_group.into_iter().chain(swap).collect(),

@@ -24,6 +24,7 @@ async fn shares(node: &Node, cpus: &str) {
     until(|| node.runtime.updated(&id).is_some_and(|resources| resources.cpuset_cpus == cpus)).await;
 }
 
+// proves: KL-19
 #[tokio::test]
 async fn exclusive_cpus_leave_the_shared_pool_until_their_pod_is_gone_also_across_a_restart() {
     let (root, mut first) = (tempfile::tempdir().unwrap(), guaranteed("first", json!({"cpu": "2"})));

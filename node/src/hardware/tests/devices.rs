@@ -105,6 +105,7 @@ async fn rejection(node: &Node, name: &str, count: &str) -> String {
     cause.unwrap().strip_suffix(", which is unexpected").unwrap().to_owned()
 }
 
+// proves: KL-19
 #[tokio::test]
 async fn a_container_gets_the_devices_of_its_init_container_and_those_that_the_plugin_prefers() {
     let root = tempfile::tempdir().unwrap();

@@ -61,6 +61,7 @@ async fn fails_with(node: &Node, cause: &str) {
     node.write(|write| is_wanted(&write.body).then_some(())).await;
 }
 
+// proves: KL-19
 #[tokio::test]
 async fn a_shared_claim_is_prepared_once_and_unprepared_with_its_last_pod_also_after_a_restart() {
     let root = tempfile::tempdir().unwrap();

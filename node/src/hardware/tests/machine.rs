@@ -1,4 +1,4 @@
-//! A machine with two sockets, each of which is a NUMA node with two cores of two threads.
+//! A machine with two sockets, each of which is a NUMA node with two cores of two threads, and with 4 GiB besides its huge pages.
 //!
 //! ```text
 //! node 0: cores {0, 4} {1, 5}      node 1: cores {2, 6} {3, 7}
@@ -21,6 +21,8 @@ pub(in crate::hardware) fn config(fields: &str) -> Result<KubeletConfig, String>
     let nodes = ["0-1,4-5", "2-3,6-7"];
     for (node, cpus) in nodes.into_iter().enumerate() {
         write(&format!("node/node{node}/cpulist"), cpus);
+        write(&format!("node/node{node}/meminfo"), &format!("Node {node} MemTotal:  {} kB", 5 << 20));
+        write(&format!("node/node{node}/hugepages/hugepages-2048kB/nr_hugepages"), "512");
     }
     for cpu in 0..8_usize {
         let core = cpu % 4;

@@ -36,3 +36,21 @@ async fn with_the_scope_pod_all_containers_are_on_one_node() {
         agent.stop().await;
     }
 }
+
+// proves: KL-19
+#[tokio::test]
+async fn memory_is_bound_to_a_node_that_has_enough_of_it_and_the_cpus_follow() {
+    let memory = "memoryManagerPolicy: Static\nkubeReserved: {memory: 1Gi}";
+    let fields = format!("{SINGLE_NODE}\n{memory}\nreservedMemory: [{{numaNode: 0, limits: {{memory: 1Gi}}}}]");
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([node(), idle_pod()]));
+    let agent = Node::start(options_with(root.path(), &fields), api, FaultyRuntime::new()).await;
+    for (name, memory, wanted) in [("large", "4Gi", ("2,6", "1")), ("small", "3Gi", ("1,5", "0"))] {
+        agent.api.change("pods", guaranteed(name, json!({"cpu": "2", "memory": memory})));
+        let resources = agent.container(name, 0).await.resources;
+        assert_eq!((&*resources.cpuset_cpus, &*resources.cpuset_mems), wanted);
+    }
+    assert_eq!(agent.container("idle", 0).await.resources.cpuset_mems, "");
+    agent.api.change("pods", guaranteed("last", json!({"cpu": "500m", "memory": "1Mi"})));
+    let message = agent.status("last", "Failed").await["message"].to_string();
+    assert!(message.contains("no NUMA nodes with enough memory"), "{message}");
+}
