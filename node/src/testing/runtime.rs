@@ -28,6 +28,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) inner: FakeRuntime,
     faults: Arc<Mutex<HashMap<&'static str, Fault>>>,
     called: Arc<Mutex<HashSet<&'static str>>>,
+    /// Replaces the version of the inner runtime.
+    pub(crate) version: Option<Version>,
     pub(crate) handlers: Arc<Mutex<Vec<Handler>>>,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
@@ -43,6 +45,7 @@ impl FaultyRuntime {
             inner: FakeRuntime::new(Options::default()),
             faults: Arc::default(),
             called: Arc::default(),
+            version: None,
             handlers: Arc::default(),
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
@@ -97,7 +100,8 @@ impl FaultyRuntime {
 impl Runtime for FaultyRuntime {
     async fn version(&self) -> Result<Version> {
         self.before("version").await?;
-        self.inner.version().await
+        let own = self.inner.version().await?;
+        Ok(self.version.clone().unwrap_or(own))
     }
 
     async fn status(&self) -> Result<RuntimeStatus> {

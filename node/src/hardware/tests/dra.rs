@@ -107,6 +107,18 @@ async fn a_pod_does_not_start_with_a_claim_that_is_not_reserved_for_it_or_not_pr
 }
 
 #[tokio::test]
+async fn a_container_with_claims_does_not_start_if_the_runtime_would_ignore_its_devices() {
+    let (root, mut runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    runtime.version = Some(node_cri::Version { name: "containerd".into(), version: "1.6.20".into() });
+    let _driver = driver(root.path());
+    let api = FakeApi::new([node(), idle_pod(), claim("c"), ("pods", user("a", "c"))]);
+    let node = Node::start(options(root.path()).0, api, runtime).await;
+    let message = "containerd 1.6.20 does not support the CDI devices of ResourceClaims";
+    node.write(|write| write.body.to_string().contains(message).then_some(())).await;
+    assert!(node.runtime.created().iter().all(|one| one.name == "idle"));
+}
+
+#[tokio::test]
 async fn a_simulated_node_rejects_a_pod_with_claims() {
     let options = Options { real: None, ..options(Path::new("/r")).0 };
     let node = Node::start(options, FakeApi::new([idle_pod(), ("pods", user("a", "c"))]), FaultyRuntime::new()).await;

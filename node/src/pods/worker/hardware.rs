@@ -8,7 +8,10 @@ use crate::pods::resources::Size;
 use crate::pods::unsupported::Rejection;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
-use node_cri::Resources;
+use node_cri::{ContainerConfig, Resources, Version};
+
+/// The first version of containerd that reads the CDI devices of a CRI request.
+const CONTAINERD_WITH_CDI: [u32; 3] = [1, 7, 2];
 
 impl Worker {
     /// Assigns hardware if the plan creates a sandbox. Returns false if the pod is rejected, which needs another plan.
@@ -55,6 +58,19 @@ impl Worker {
         })
     }
 
+    /// Fails if the runtime would start a container without the devices of its claims. Pods without claims are not checked, because
+    /// device plugins often send device files beside the CDI names, for such runtimes.
+    pub(super) async fn require_cdi(&self, pod: &Pod, config: &ContainerConfig) -> Result<(), String> {
+        if config.cdi_devices.is_empty() || !has_claims(pod) {
+            return Ok(());
+        }
+        let runtime = self.shared.runtime.version().await.map_err(|error| error.to_string())?;
+        if ignores_cdi(&runtime) {
+            return Err(format!("containerd {} does not support the CDI devices of ResourceClaims", runtime.version));
+        }
+        Ok(())
+    }
+
     /// The resources of a resized container, which keeps its CPUs.
     pub(super) fn confined(&self, pod: &Pod, container: &Container, mut resources: Resources) -> Resources {
         if let Some(setup) = &self.shared.setup {
@@ -67,5 +83,33 @@ impl Worker {
     pub(super) fn size_of_cgroup(&self, pod: &Pod, size: Size) -> Size {
         let is_exclusive = self.shared.setup.as_ref().is_some_and(|setup| setup.hardware.has_exclusive_cpus(pod));
         Size { cpu_limit: size.cpu_limit.filter(|_| !is_exclusive), ..size }
+    }
+}
+
+/// CRI does not report support for CDI, so other runtimes and unknown versions are assumed to have it.
+fn ignores_cdi(runtime: &Version) -> bool {
+    let parts = runtime.version.trim_start_matches('v').split(['.', '-', '+', '~']);
+    let numbers: Vec<u32> = parts.take(3).map_while(|part| part.parse().ok()).collect();
+    runtime.name == "containerd" && <[u32; 3]>::try_from(numbers).is_ok_and(|own| own < CONTAINERD_WITH_CDI)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_old_versions_of_containerd_ignore_cdi_devices() {
+        for (name, version, wanted) in [
+            ("containerd", "1.6.20~ds1", true),
+            ("containerd", "v1.7.1-k3s1", true),
+            ("containerd", "v1.7.2", false),
+            ("containerd", "1.7.10", false),
+            ("containerd", "2.0.0+unknown", false),
+            ("containerd", "0a1b2c3", false),
+            ("other", "1.0.0", false),
+        ] {
+            let runtime = Version { name: name.to_owned(), version: version.to_owned() };
+            assert_eq!(ignores_cdi(&runtime), wanted, "{name} {version}");
+        }
     }
 }

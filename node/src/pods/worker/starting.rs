@@ -68,6 +68,10 @@ impl Worker {
                 }
             }
         };
+        let supported = self.require_cdi(pod, &container_config).await;
+        if let Err(message) = supported {
+            return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &message));
+        }
         if let Some(target) = debugger.and_then(|one| one.target_container_name.as_deref()).filter(|it| !it.is_empty())
         {
             let Some(target) = observed.current(target) else {
