@@ -92,8 +92,9 @@ impl Matching {
 /// Returns `REGISTRY/REPOSITORY` of an image, without tag and digest.
 pub(crate) fn repository(image: &str) -> String {
     let name = image.split('@').next().unwrap_or(image);
+    let is_host = |first: &str| first.contains(['.', ':']) || first.bytes().any(|byte| byte.is_ascii_uppercase());
     let (registry, repository) = match name.split_once('/') {
-        Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => (first, rest.to_owned()),
+        Some((first, rest)) if is_host(first) || first == "localhost" => (first, rest.to_owned()),
         Some(_) => (DEFAULT_REGISTRY, name.to_owned()),
         None => (DEFAULT_REGISTRY, format!("library/{name}")),
     };
@@ -189,6 +190,7 @@ mod tests {
         });
         assert_eq!(names("web:1", &auths), ["hub:1"]);
         assert_eq!(names("someone/web", &auths), ["hub:1"]);
+        assert!(names("Someone/web", &auths).is_empty(), "a part with capital letters is a host");
         assert_eq!(names("registry.test/team/web@sha256:00", &auths), ["team:2", "user:pw:x"]);
         assert_eq!(names("registry.test/other/web", &auths), ["user:pw:x"]);
         assert_eq!(names("a.cloud.test/web", &auths), ["wild:3"]);
