@@ -62,7 +62,7 @@ fn insufficient_resource<'a>(
 }
 
 /// Checks huge pages and extended resources against the node's status. An extended resource that the node does not list
-/// belongs to the cluster as a whole, and only the scheduler counts it.
+/// belongs to the cluster as a whole, and only the scheduler counts it. The same holds for one that a ResourceClaim provides.
 fn insufficient_extended_resource<'a>(
     pod: &Pod,
     others: impl Iterator<Item = &'a Pod> + Clone,
@@ -70,7 +70,10 @@ fn insufficient_extended_resource<'a>(
 ) -> Option<Rejection> {
     let offered = node.and_then(|node| node.status.as_ref()?.allocatable.as_ref());
     let requests = resources::requests(pod.spec.as_ref()?);
-    let mut names = requests.keys().map(String::as_str).filter(|name| !RESOURCES.contains(name));
+    let claim = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+    let is_claimed =
+        |name: &str| claim.is_some_and(|claim| claim.request_mappings.iter().any(|one| one.resource_name == name));
+    let mut names = requests.keys().map(String::as_str).filter(|name| !RESOURCES.contains(name) && !is_claimed(name));
     names.find_map(|name| {
         let all =
             offered.and_then(|offered| offered.get(name)?.0.parse().ok()).map(|all: Quantity| i128::from(all.value()));
@@ -165,6 +168,17 @@ mod tests {
         assert_eq!(check(Some(&node), json!({"example.com/of-the-cluster": "2"})), None);
         let pages = message("hugepages-2Mi", "requested: 4194304, used: 2097152, capacity: 0");
         assert_eq!(check(None, json!({"hugepages-2Mi": "4Mi"})), pages);
+    }
+
+    #[test]
+    fn a_resource_of_a_claim_is_not_limited_by_the_amount_that_a_device_plugin_has_left() {
+        let node: Node = serde_json::from_value(json!({"status": {"allocatable": {"a.io/gpu": "0"}}})).unwrap();
+        for (claimed, is_rejected) in [("a.io/gpu", false), ("a.io/other", true)] {
+            let mut pod = pod(json!({"a.io/gpu": "1"}), json!([]));
+            let status = json!({"extendedResourceClaimStatus": {"requestMappings": [{"resourceName": claimed}]}});
+            pod.status = serde_json::from_value(status).unwrap();
+            assert_eq!(insufficient_extended_resource(&pod, std::iter::empty(), Some(&node)).is_some(), is_rejected);
+        }
     }
 
     #[test]
