@@ -6,6 +6,7 @@ mod dra;
 pub(super) mod machine;
 mod numa;
 mod plugin;
+mod resize;
 
 use crate::options::Options;
 use crate::testing::api::{FakeApi, Write};

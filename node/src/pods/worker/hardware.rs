@@ -75,6 +75,8 @@ impl Worker {
     pub(super) fn confined(&self, pod: &Pod, container: &Container, mut resources: Resources) -> Resources {
         if let Some(setup) = &self.shared.setup {
             setup.hardware.confine(pod, container, &mut resources);
+            // The shared pool can shrink during the call, and an older set that arrives last would never be corrected.
+            resources.cpuset_cpus.clear();
         }
         resources
     }

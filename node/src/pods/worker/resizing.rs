@@ -3,7 +3,7 @@
 use super::Worker;
 use crate::container_setup::fields::find;
 use crate::container_setup::security;
-use crate::memory;
+use crate::memory::{self, swap::Behavior};
 use crate::pods::observed::{Observed, reported};
 use crate::pods::resize;
 use crate::pods::resources::Size;
@@ -51,7 +51,10 @@ impl Worker {
                 is_complete = false;
                 continue;
             }
-            if from.for_kernel() != to.size.for_kernel() {
+            // The limit of swap follows the memory request, which the kernel does not know otherwise.
+            let has_other_swap = from.memory_request != to.size.memory_request
+                && self.shared.options.real.as_ref().is_some_and(|real| real.kubelet.swap == Behavior::LimitedSwap);
+            if has_other_swap || from.for_kernel() != to.size.for_kernel() {
                 self.check_memory(pod, Some(&one.id), from, to.size)
                     .map_err(|error| format!("container {:?}: {error}", one.name))?;
                 let mut resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
