@@ -15,6 +15,7 @@ mod pattern;
 mod rules;
 mod validate;
 
+use crate::codec::append_name;
 use crate::field::Path;
 use crate::schema::ListKind;
 use crate::value::{items_at, str_or_empty};
@@ -164,7 +165,7 @@ impl At<'_> {
         match self {
             Self::Root => String::new(),
             Self::Field(At::Root, name) => (*name).to_owned(),
-            Self::Field(parent, name) | Self::Key(parent, name) => parent.dotted() + "." + name,
+            Self::Field(parent, name) | Self::Key(parent, name) => parent.dotted() + "." + &shortened(name),
             Self::Index(parent, index) => format!("{}[{index}]", parent.dotted()),
         }
     }
@@ -179,11 +180,18 @@ impl At<'_> {
         match self {
             Self::Root => Path::root(ROOT_PATH),
             Self::Field(At::Root, name) => Path::root((*name).to_owned()),
-            Self::Field(parent, name) => parent.path().child((*name).to_owned()),
-            Self::Key(parent, name) => parent.path().key(*name),
+            Self::Field(parent, name) => parent.path().child(shortened(name)),
+            Self::Key(parent, name) => parent.path().key(shortened(name)),
             Self::Index(parent, index) => parent.path().index(*index),
         }
     }
+}
+
+/// A name in a path. A client chooses the keys of maps, and all paths below a key repeat it.
+fn shortened(name: &str) -> String {
+    let mut shown = String::new();
+    append_name(&mut shown, name);
+    shown
 }
 
 fn texts<'a>(schema: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {

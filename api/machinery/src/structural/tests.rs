@@ -172,3 +172,15 @@ fn a_search_for_a_long_repetition_is_not_brief() {
         assert_eq!(root.validate_briefly(&object, None).is_some(), is_brief, "{pattern}");
     }
 }
+
+#[test]
+fn paths_in_a_custom_object_truncate_long_keys() {
+    let resource = "{type: object, x-embedded-resource: true, properties: {a: {type: string}}}";
+    let root = Node::root(&with_field(&format!("{{type: object, additionalProperties: {resource}}}")));
+    let mut object = json!({"f": {"k".repeat(100_000): {"b": 1, "metadata": {"c": 1}}}});
+    let unknown = root.prune(&mut object).unwrap();
+    assert_eq!(unknown.len(), 2);
+    assert!(unknown.iter().all(|message| message.len() < 1_000));
+    let missing_kind = root.validate(&object, None).aggregate().unwrap();
+    assert!(missing_kind.len() < 2_000 && missing_kind.contains("kkk...].kind"));
+}
