@@ -37,6 +37,8 @@ pub(super) struct RotatingFile {
     /// True if the last write failed within a line.
     is_torn: bool,
     needs_maintenance: bool,
+    /// The time in the name of the last old file.
+    replaced: Timestamp,
 }
 
 /// The files that were replaced.
@@ -55,7 +57,7 @@ impl RotatingFile {
         let file = append(path)?;
         let (bytes, limit) = (file.metadata()?.len(), limits.bytes);
         let old = OldFiles { path: path.to_owned(), limits };
-        Ok(Self { old, file, bytes, limit, is_torn: false, needs_maintenance: true })
+        Ok(Self { old, file, bytes, limit, is_torn: false, needs_maintenance: true, replaced: Timestamp::UNIX_EPOCH })
     }
 
     /// Appends lines, and replaces the file before a line that would make it too large.
@@ -84,7 +86,14 @@ impl RotatingFile {
     }
 
     fn replace(&mut self, now: Timestamp) -> io::Result<()> {
-        fs::rename(&self.old.path, self.old.name(now))?;
+        // One batch can fill several files, which must not overwrite each other.
+        self.replaced = now.max(self.replaced + SignedDuration::from_millis(1));
+        // The file is missing if another program has moved it, or if the last call could not create it.
+        if let Err(error) = fs::rename(&self.old.path, self.old.name(self.replaced))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
+        }
         self.file = append(&self.old.path)?;
         (self.bytes, self.needs_maintenance) = (0, true);
         Ok(())
@@ -203,6 +212,28 @@ mod tests {
         let mut log = RotatingFile::open(&path, limits).unwrap();
         log.write([&b"five\n"[..]].into_iter(), time("2026-01-02T00:00:00Z")).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "four\nfive\n");
+    }
+
+    #[test]
+    fn the_files_of_one_batch_do_not_overwrite_each_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let limits = Limits { bytes: 4, ..Limits::default() };
+        let mut log = RotatingFile::open(&folder.path().join("audit.log"), limits).unwrap();
+        let lines = ["one\n", "two\n", "six\n"];
+        log.write(lines.into_iter().map(str::as_bytes), time("2026-01-01T00:00:00Z")).unwrap();
+        let read = |name: String| fs::read_to_string(folder.path().join(name)).unwrap();
+        assert_eq!(names(folder.path()).into_iter().map(read).collect::<Vec<_>>(), lines);
+    }
+
+    #[test]
+    fn a_missing_file_is_created_by_the_next_replacement() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, now) = (folder.path().join("audit.log"), time("2026-01-01T00:00:00Z"));
+        let mut log = RotatingFile::open(&path, Limits { bytes: 4, ..Limits::default() }).unwrap();
+        log.write([&b"one\n"[..]].into_iter(), now).unwrap();
+        fs::remove_file(&path).unwrap();
+        log.write([&b"two\n"[..]].into_iter(), now).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "two\n");
     }
 
     #[test]
