@@ -20,11 +20,12 @@ use bytes::Bytes;
 use credentials::Credentials;
 use daemon::Resolver;
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use pool::{Connection, Pool};
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use target::{Address, Target};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -43,6 +44,8 @@ const LARGE_CALLS_MAX: usize = 4;
 const LARGE_BYTES: usize = 128 << 10;
 /// Concurrent lookups of the host name of one client. Further ones wait.
 const LOOKUPS_MAX: usize = 4;
+/// A server with a full set of calls that has sent no response for this time hangs; see [`Client::is_overloaded`].
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Failure of a request, with the messages of Go's client.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +108,8 @@ pub struct Client {
     pool: Arc<Pool>,
     calls: Semaphore,
     large_calls: Semaphore,
+    /// The time of the last response to a call.
+    responded: Mutex<Option<Instant>>,
 }
 
 impl Client {
@@ -119,6 +124,7 @@ impl Client {
             pool: Arc::default(),
             calls: Semaphore::new(CALLS_MAX),
             large_calls: Semaphore::new(LARGE_CALLS_MAX),
+            responded: Mutex::default(),
         }
     }
 
@@ -143,6 +149,12 @@ impl Client {
     /// The configured path.
     pub fn path(&self) -> &str {
         &self.target.path
+    }
+
+    /// True if further calls must wait although the server responds.
+    pub(crate) fn is_overloaded(&self, now: Instant) -> bool {
+        let responded = *self.responded.lock();
+        self.calls.available_permits() == 0 && responded.is_some_and(|at| now < at + SILENCE_MAX)
     }
 
     /// Posts a review as JSON to the configured path, and returns the body of a successful response.
@@ -177,6 +189,7 @@ impl Client {
         let call = async {
             let _permit = self.calls.acquire().await;
             let response = self.exchange(registry, request, true).await?;
+            *self.responded.lock() = Some(Instant::now());
             if !response.status().is_success() {
                 return Err(Error::Status(response.status()));
             }

@@ -46,12 +46,23 @@ impl std::fmt::Debug for Lendable {
 }
 
 /// Waits for the call of a webhook, and frees the seats of the request if it takes long.
-pub(crate) async fn wait_for_webhook<T>(cx: &RequestContext, review_bytes: usize, call: impl Future<Output = T>) -> T {
+///
+/// The seats are kept while the webhook is overloaded. Only they limit the queue of its calls, and with a long queue one user could
+/// make calls time out, which skips a webhook with the failure policy Ignore.
+pub(crate) async fn wait_for_webhook<T>(
+    cx: &RequestContext,
+    review_bytes: usize,
+    is_overloaded: impl Fn() -> bool,
+    call: impl Future<Output = T>,
+) -> T {
     let mut call = pin!(call);
-    if let Some(seats) = cx.seats.get() {
-        match tokio::time::timeout(SEATED_TIME, &mut call).await {
-            Ok(response) => return response,
-            Err(_) => seats.lend(review_bytes),
+    while let Some(seats) = cx.seats.get() {
+        if let Ok(response) = tokio::time::timeout(SEATED_TIME, &mut call).await {
+            return response;
+        }
+        if !is_overloaded() {
+            seats.lend(review_bytes);
+            break;
         }
     }
     call.await
@@ -63,17 +74,36 @@ mod tests {
     use super::*;
     use crate::auth::UserInfo;
     use crate::filters::request_info::RequestInfo;
-    use api_machinery::flowcontrol::Work;
+    use api_machinery::flowcontrol::{Rejection, Work};
 
-    #[test]
-    fn writes_keep_their_seats_when_the_memory_for_waiting_ones_is_used() {
+    fn context() -> RequestContext {
+        let info = RequestInfo::from_parts(&::http::Method::POST, "/api/v1/namespaces", "").unwrap();
+        RequestContext::new(info, Arc::new(UserInfo::default()))
+    }
+
+    /// A function that starts a write in a level with one seat.
+    fn one_seat() -> impl Fn() -> Result<Lendable, Rejection> {
         let level = Arc::new(Level::new("level", &Arc::default()));
         level.set_seats(1);
         let flow = Arc::new(Flow::new("flow", "", None, Arc::clone(&level), ""));
-        let info = RequestInfo::from_parts(&::http::Method::POST, "/api/v1/namespaces", "").unwrap();
-        let cx = Arc::new(RequestContext::new(info, Arc::new(UserInfo::default())));
-        let work = Work { seats: 1, final_seats: 0, final_time: Duration::ZERO };
-        let start = || level.start(0, work, &flow, &cx).map(|started| Lendable::new(Arc::clone(&level), started.key));
+        let (cx, work) = (Arc::new(context()), Work { seats: 1, final_seats: 0, final_time: Duration::ZERO });
+        move || level.start(0, work, &flow, &cx).map(|started| Lendable::new(Arc::clone(&level), started.key))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_keep_their_seats_while_the_webhook_is_overloaded() {
+        let (start, cx) = (one_seat(), context());
+        cx.seats.set(start().unwrap()).unwrap();
+        for is_overloaded in [true, false] {
+            let call = wait_for_webhook(&cx, 1, || is_overloaded, std::future::pending::<()>());
+            assert!(tokio::time::timeout(SEATED_TIME * 10, call).await.is_err());
+            assert_eq!(start().is_err(), is_overloaded);
+        }
+    }
+
+    #[test]
+    fn writes_keep_their_seats_when_the_memory_for_waiting_ones_is_used() {
+        let start = one_seat();
         let first = start().unwrap();
         assert!(start().is_err());
         first.lend(WAITING_BYTES_MAX);

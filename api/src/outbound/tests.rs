@@ -19,6 +19,21 @@ async fn calls_share_a_connection() {
 }
 
 #[tokio::test]
+async fn a_server_is_overloaded_only_if_calls_wait_although_it_responds() {
+    let server = Server::start(|_, _| json!(1)).await;
+    let (client, start) = (Client::of(&server.config("/a")), Instant::now());
+    let fill = || client.calls.try_acquire_many(CALLS_MAX as u32).unwrap();
+    let calls = fill();
+    assert!(!client.is_overloaded(start));
+    drop(calls);
+    call(&client, 60_000).await.unwrap();
+    assert!(!client.is_overloaded(start));
+    let _calls = fill();
+    assert!(client.is_overloaded(start));
+    assert!(!client.is_overloaded(Instant::now() + SILENCE_MAX));
+}
+
+#[tokio::test]
 async fn untrusted_slow_failing_and_verbose_servers_are_errors() {
     let (server, other) = (Server::start(|_, _| json!("x".repeat(100))).await, Server::start(|_, _| json!(1)).await);
     let trusting_other = |url: String| json!({"url": url, "caBundle": other.config("")["caBundle"]});

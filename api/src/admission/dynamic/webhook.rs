@@ -147,7 +147,8 @@ impl Webhook {
         let _memory = request.registry.memory().reserve(review_bytes)?;
         let started = Instant::now();
         let call = self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX);
-        let response = match fairness::wait_for_webhook(request.http, review_bytes, call).await {
+        let is_overloaded = || self.client.is_overloaded(Instant::now());
+        let response = match fairness::wait_for_webhook(request.http, review_bytes, is_overloaded, call).await {
             Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating)
                 .map_err(|error| format!("received invalid webhook response: {error}")),
             Err(error) => Err(format!("failed to call webhook: {error}")),
