@@ -12,8 +12,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Size of the reviews of all writes without seats in one priority level. Further writes keep their seats.
 pub(super) const WAITING_BYTES_MAX: usize = 8 << 20;
-/// Smaller reviews count as this size, which limits the number of writes.
-const REVIEW_BYTES_MIN: usize = 2 << 10;
+/// Smaller reviews count as this size, which limits the number of writes. Each can keep some hundred KiB that no other limit counts:
+/// its headers and small decoded objects.
+const REVIEW_BYTES_MIN: usize = 16 << 10;
 /// Time for which a write keeps its seats during a call.
 const SEATED_TIME: Duration = Duration::from_millis(100);
 
@@ -99,6 +100,16 @@ mod tests {
             assert!(tokio::time::timeout(SEATED_TIME * 10, call).await.is_err());
             assert_eq!(start().is_err(), is_overloaded);
         }
+    }
+
+    #[test]
+    fn only_some_hundred_writes_with_small_reviews_wait_without_seats() {
+        let (start, mut running) = (one_seat(), Vec::new());
+        while let Ok(write) = start() {
+            write.lend(1);
+            running.push(write);
+        }
+        assert_eq!(running.len(), 512 + 1);
     }
 
     #[test]

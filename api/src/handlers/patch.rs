@@ -31,6 +31,8 @@ impl Call<'_> {
         let bytes = self.read(body).await?;
         let patch = Patch::parse(patch_type, &bytes)?;
         self.cx.audit.iter().for_each(|audit| audit.patch(|| bytes.clone()));
+        // Only the decoded patch counts as memory, and the write can wait for long without seats.
+        drop(bytes);
         self.reserve_memory(patch.memory_bytes())?;
         let (expected, validation) = (self.body_kind(), options.field_validation);
         let cx = self.registry_cx(options.dry_run);

@@ -306,3 +306,23 @@ async fn a_webhook_that_hangs_delays_only_the_writes_that_it_matches() {
         () = others => {}
     }
 }
+
+#[tokio::test]
+async fn a_patch_that_waits_for_a_webhook_does_not_keep_its_body() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.post(MAPS, &map("m")).await.expect(201);
+    server.hooks("validating", &[hook(&backend, "hang", "configmaps")]).await;
+    let (path, body) = (format!("{MAPS}/m"), Bytes::from(json!({"data": {"k": "new"}}).to_string()));
+    let headers = [("content-type", "application/merge-patch+json")];
+    let called = async {
+        while backend.take().is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    let mut patch = Box::pin(server.send(Method::PATCH, &path, &headers, body.clone()));
+    tokio::select! {
+        biased;
+        reply = &mut patch => panic!("the patch has ended with {}", reply.code),
+        () = called => assert!(body.is_unique()),
+    }
+}
