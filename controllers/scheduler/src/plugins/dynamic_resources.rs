@@ -12,6 +12,7 @@ mod selector;
 
 pub use reservations::Reservations;
 
+use super::gang_scheduling::group_of;
 use super::normalize;
 use crate::framework::{
     ClusterEvent, Cycle, CycleState, Failure, Hint, Plugin, Rejection, Remedy, Step, Unschedulable,
@@ -26,6 +27,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim};
 use parking_lot::Mutex;
 use request::Request;
+use reservations::Planned;
 use search::{Limits, Solution};
 use selector::Compiler;
 use std::collections::{BTreeMap, HashMap};
@@ -41,6 +43,8 @@ pub struct DynamicResources(pub Arc<Reservations>);
 #[derive(Debug, Default)]
 pub struct State {
     allocated: Vec<Arc<ResourceClaim>>,
+    /// Claims whose allocation was chosen for another pod, and is not shown by the informer yet.
+    shared: Vec<Planned>,
     pending: Vec<Arc<ResourceClaim>>,
     /// The requests of all pending claims, each as a list of alternatives.
     requests: Vec<Vec<Request>>,
@@ -101,7 +105,7 @@ impl Plugin for DynamicResources {
         let node = self.0.listers.nodes.index().get(&Key::new("", node));
         let node = node.ok_or_else(|| Rejection::unresolvable("the selected node no longer exists"))?;
         let allocations = self.solve(&state, &node)?.allocations;
-        self.0.reserve(pod, &state.allocated, state.pending.into_iter().zip(allocations));
+        self.0.reserve(pod, &state.allocated, state.pending.into_iter().zip(allocations).chain(state.shared));
         Ok(())
     }
 
@@ -138,8 +142,12 @@ impl DynamicResources {
                 return Err("resourceclaim in use".to_owned());
             } else if allocation(&claim).is_some() {
                 state.allocated.push(claim);
-            } else if assumed.contains_key(&key) {
-                return Err(format!("resource claim {key} is in the process of being allocated"));
+            } else if let Some(chosen) = assumed.get(&key) {
+                // A member of a gang cannot wait for the allocation: it is written only after the whole gang is placed.
+                if group_of(&pod.pod).is_none() {
+                    return Err(format!("resource claim {key} is in the process of being allocated"));
+                }
+                state.shared.push((claim, chosen.clone()));
             } else {
                 let classes = listers.device_classes.index();
                 request::read(&claim, state.pending.len(), classes, &mut state.compiler, &mut state.requests)?;
@@ -179,7 +187,9 @@ impl DynamicResources {
     }
 
     fn solve(&self, state: &State, node: &Node) -> Result<Solution, Rejection> {
-        let mut selectors = state.allocated.iter().filter_map(|claim| allocation(claim)?.node_selector.as_ref());
+        let written = state.allocated.iter().filter_map(|claim| allocation(claim));
+        let chosen = state.shared.iter().map(|(_, chosen)| chosen);
+        let mut selectors = written.chain(chosen).filter_map(|one| one.node_selector.as_ref());
         if !selectors.all(|selector| selects_node(selector, node)) {
             return Err(Rejection::unresolvable(UNAVAILABLE));
         }

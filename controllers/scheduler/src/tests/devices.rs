@@ -86,6 +86,21 @@ fn reserved_tainted_and_overlapping_devices_are_unavailable() {
 }
 
 #[test]
+fn members_of_a_gang_share_a_claim_before_its_allocation_is_written() {
+    let mut bench = bench([devices(&[1]), devices(&[1])], &json!({"requests": [request("r", json!({}))]}));
+    let [first, second] =
+        ["p", "q"].map(|name| format!(r#"{name}{} spec={{"schedulingGroup":{{"podGroupName":"g"}}}}"#, &POD[1..]));
+    bench.profiles[0].reserve(&pod(&first), "a").unwrap();
+    assert_eq!(bench.feasible(&second), "a");
+    let message = bench.schedule(&format!("alone{}", &POD[1..]));
+    assert!(message.contains("is in the process of being allocated"), "{message}");
+    // The device stays reserved as long as one of the members needs it.
+    bench.profiles[0].reserve(&pod(&second), "a").unwrap();
+    bench.profiles[0].unreserve(&pod(&first), "a");
+    assert_eq!(bench.feasible(&POD.replace("first", "second")), "b");
+}
+
+#[test]
 fn a_search_with_too_many_combinations_ends() {
     let claim = json!({"requests": [request("r", json!({"count": 16})), request("s", json!({"count": 16}))]});
     let message = bench([devices(&[1; 31]), devices(&[])], &claim).schedule(POD);

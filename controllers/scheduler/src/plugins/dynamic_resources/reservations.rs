@@ -17,7 +17,7 @@ const ATTEMPTS_MAX: usize = 8;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A claim as the decision saw it, and the allocation that it has or gets.
-type Planned = (Arc<ResourceClaim>, AllocationResult);
+pub(super) type Planned = (Arc<ResourceClaim>, AllocationResult);
 
 /// State that all profiles share.
 pub struct Reservations {
@@ -80,19 +80,22 @@ impl Reservations {
             let mut claim = api.get(&name).await?;
             if claim.uid() != seen.uid()
                 || claim.metadata.deletion_timestamp.is_some()
-                || allocation(&claim) != allocation(seen)
+                || !is_expected(allocation(&claim), allocation(seen), wanted)
             {
                 return Err(format!("{name} was deleted, allocated or released in the meantime").into());
             }
             if allocation(&claim).is_none() && !claim.finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
                 claim.finalizers_mut().push(FINALIZER.to_owned());
-                claim = api.replace(&name, &parameters, &claim).await?;
+                claim = match api.replace(&name, &parameters, &claim).await {
+                    Err(kube::Error::Api(status)) if status.code == 409 => continue,
+                    outcome => outcome?,
+                };
             }
             if is_reserved_for(&claim, &pod.pod) {
                 return Ok(claim);
             }
             let status = claim.status.get_or_insert_default();
-            status.allocation = Some(wanted.clone());
+            status.allocation.get_or_insert_with(|| wanted.clone());
             status.reserved_for.get_or_insert_default().push(consumer(&pod.pod));
             match api.replace_status(&name, &parameters, &claim).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
@@ -104,5 +107,31 @@ impl Reservations {
 
     fn api(&self, claim: &ResourceClaim) -> Api<ResourceClaim> {
         Api::namespaced(self.client.clone(), claim.metadata.namespace.as_deref().unwrap_or_default())
+    }
+}
+
+/// True if a claim has the allocation that the decision saw, or the wanted one, which another member of a gang has written.
+fn is_expected(stored: Option<&AllocationResult>, seen: Option<&AllocationResult>, wanted: &AllocationResult) -> bool {
+    // The API server can add or drop other fields.
+    let [own, wanted] = [stored, Some(wanted)]
+        .map(|one| one.map(|one| (one.devices.as_ref().map(|devices| &devices.results), &one.node_selector)));
+    stored == seen || own == wanted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::object;
+    use serde_json::json;
+
+    #[test]
+    fn a_claim_may_have_received_the_wanted_allocation_but_no_other() {
+        let [wanted, other] = ["wanted", "other"].map(|device| -> AllocationResult {
+            object(json!({"devices": {"results": [{"request": "r", "driver": "d", "pool": "p", "device": device}]}}))
+        });
+        assert!(is_expected(None, None, &wanted));
+        assert!(is_expected(Some(&wanted), None, &wanted));
+        assert!(!is_expected(Some(&other), None, &wanted));
+        assert!(!is_expected(None, Some(&wanted), &wanted));
     }
 }
