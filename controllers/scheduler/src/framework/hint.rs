@@ -24,7 +24,7 @@ pub enum ClusterEvent {
     Storage(Option<Key>),
     /// A ResourceClaim, ResourceSlice, DeviceClass or DeviceTaintRule has changed.
     Devices,
-    /// A PodGroup was created, or has another spec or one more running member.
+    /// A PodGroup was created, or has another spec, one more running member or one less waiting member.
     PodGroup(Key),
     /// The waiting pod itself changed.
     Updated,

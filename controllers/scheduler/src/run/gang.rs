@@ -113,14 +113,20 @@ impl Scheduler {
         let pod = delta.object();
         let Some(key) = group_of(pod) else { return };
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        if matches!(delta, Delta::Deleted(_)) || is_finished(pod) || pod.metadata.deletion_timestamp.is_some() {
-            return self.gangs.members.lock().remove(&key, uid);
-        }
         let is_bound =
             pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).is_some_and(|name| !name.is_empty());
-        self.gangs.members.lock().put(&key, uid, is_bound);
-        // A pod that is created with a node has no attempt that would include the others.
-        if is_bound && matches!(delta, Delta::Applied { old: None, .. }) {
+        let is_gone =
+            matches!(delta, Delta::Deleted(_)) || is_finished(pod) || pod.metadata.deletion_timestamp.is_some();
+        let may_help_others = if is_gone {
+            self.gangs.members.lock().remove(&key, uid);
+            // In the last trial, a waiting member may have taken the node that the others need.
+            !is_bound
+        } else {
+            self.gangs.members.lock().put(&key, uid, is_bound);
+            // A pod that is created with a node has no attempt that would include the others.
+            is_bound && matches!(delta, Delta::Applied { old: None, .. })
+        };
+        if may_help_others {
             self.change(|state| state.handle_event(&ClusterEvent::PodGroup(key)));
         }
     }

@@ -132,3 +132,14 @@ async fn running_members_count_and_a_lower_min_count_takes_effect() {
     cluster.gang("g", 2);
     assert_eq!(cluster.settle().await.0, "g2");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gang_is_retried_when_a_waiting_member_is_deleted() {
+    let cluster = Cluster::start().await;
+    cluster.gang("g", 2);
+    cluster.join("g1", "cpu=3");
+    cluster.join("g2 g3", "cpu=2");
+    assert_eq!(cluster.settle().await.0, "");
+    cluster.pods.delete(&Key::new("a", "g1"));
+    assert_eq!(cluster.settle().await.0, "g2 g3");
+}
