@@ -146,6 +146,8 @@ impl Scheduler {
             };
             let has_group = queued.pod.spec().scheduling_group.is_some();
             if has_group && self.schedule_member(&queued, &mut snapshot, &mut algorithm).await {
+                // A trial can be slow, and its requests share this thread.
+                tokio::task::yield_now().await;
                 continue;
             }
             let profile =
