@@ -198,7 +198,7 @@ impl Registry {
     pub(crate) async fn storable<'v>(&self, kind: &Kind, mut object: Cow<'v, Value>) -> Result<Cow<'v, Value>, Status> {
         if let Some(custom) = kind.custom() {
             let storage = &custom.resource.storage;
-            // Most objects need neither step, and are not copied.
+            // `to_mut` copies the object. Most need neither a conversion nor defaults, so both are checked first.
             if meta::api_version(&object) != storage.api_version {
                 custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
             }

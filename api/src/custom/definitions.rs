@@ -53,7 +53,8 @@ pub(super) struct Definition {
     /// The annotation that groups of Kubernetes need.
     pub(super) approval: String,
     pub(super) has_finalizer: bool,
-    /// True if the names are accepted and the status needs no change, until another definition of the group changes.
+    /// True if the names are accepted and the status needed no change when it was last computed. It is computed again only if
+    /// another definition of the group is not settled.
     pub(super) is_settled: AtomicBool,
     /// `None` if the keys of the objects would be those of a built-in resource. Such a definition is never served.
     pub(super) objects: Option<Arc<Objects>>,
@@ -141,7 +142,7 @@ impl Registry {
         }
         let served = |entry: Option<&Entry>| entry.and_then(|entry| entry.served.as_ref().map(Arc::as_ptr));
         let has_other_kinds = changes.iter().any(|(name, entry)| served(known.all.get(name)) != served(entry.as_ref()));
-        // Dropping them ends their watches, whose clients must find the new snapshot.
+        // Dropping an old entry ends its watches. That must follow the new snapshot, which their clients use when they reconnect.
         let mut replaced = Vec::new();
         for (name, entry) in changes {
             replaced.extend(match entry {

@@ -20,7 +20,8 @@ pub struct Cache {
     assumed: BTreeSet<String>,
     /// Name of the nominated node, by uid of the pod.
     nominations: HashMap<String, String>,
-    /// Nodes that differ from the snapshot. False if they only have newer states of pods that count as before.
+    /// Nodes that differ from the snapshot. The value is true if their cached filter results, scores and counts are outdated; it is
+    /// false if only pods have changed, in fields that [`PodInfo::counts_like`] ignores.
     dirty: BTreeMap<String, bool>,
 }
 

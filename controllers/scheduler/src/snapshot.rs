@@ -100,7 +100,7 @@ impl Snapshot {
         self.update_sums(&old, node);
     }
 
-    /// Like [`Self::put`], for a node that differs in nothing on which kept results depend. It keeps its generation.
+    /// Like [`Self::put`], but the node keeps its generation, so that its cached results stay valid.
     pub(crate) fn put_equivalent(&mut self, name: &str, node: &Arc<NodeInfo>) {
         match self.position(name) {
             Some(position) => self.nodes[position] = Arc::clone(node),

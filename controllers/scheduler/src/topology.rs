@@ -112,6 +112,7 @@ impl Counts {
 
     fn update(&mut self, snapshot: &Snapshot) {
         let seen = self.generation;
+        // Only a change of labels or taints can change which nodes the query includes.
         let selects_nodes = seen == 0 || snapshot.is_relabelled_since(seen);
         for (position, generation) in snapshot.generations().iter().enumerate().filter(|(_, at)| **at > seen) {
             self.generation = self.generation.max(*generation);

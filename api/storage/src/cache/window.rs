@@ -1,7 +1,8 @@
 //! Window of the recent changes of a resource, which every watcher reads at its own pace.
 //!
 //! Cursors are ordered: `floor <= cursor <= end`. Changes are dropped without waiting for slow watchers. A watcher whose
-//! cursor falls below the floor continues from the store's history.
+//! cursor falls below the floor continues from the store's history. A watch by an indexed field, such as that of one node's pods,
+//! can also start below the floor if no later change with its value was dropped ([`Dropped`]).
 
 use super::change::ObjectChange;
 use super::dropped::Dropped;
@@ -21,10 +22,10 @@ const WINDOW_CHANGES_MIN: usize = 100;
 /// Memory that the window of one resource may use. When it is exceeded, the oldest changes are dropped, and watchers that
 /// have not read them continue from the store's history.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// Memory per watched value of an indexed field, such as a node, if the sum is above [`WINDOW_BYTES_MAX`]. Both the rate of
-/// changes and the number of watchers that can fall behind grow with the number of nodes.
+/// The limit grows beyond [`WINDOW_BYTES_MAX`] to this much per watched value of an indexed field, such as a node name. Both the
+/// rate of changes and the number of watchers that can fall behind grow with the number of nodes.
 const WINDOW_BYTES_PER_VALUE: usize = 64 << 10;
-/// Limit of that sum.
+/// The limit never grows beyond this.
 const LARGE_WINDOW_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of changes that one call of [`Window::take`] returns, so that a slow watcher does not hold the lock for
 /// long. A revision is never split, even if it has more changes.

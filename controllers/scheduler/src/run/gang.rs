@@ -1,8 +1,8 @@
 //! Gang scheduling: no pod of a PodGroup is bound until `minCount` of its pods can be placed.
 //!
-//! When the queue returns a member, all waiting members are tried in a row, and no other pod in between. If enough fit they are
-//! bound; otherwise every reservation is reverted before the next cycle. A waiting gang therefore holds nothing, and gangs cannot
-//! block each other. Members do not preempt in a trial, since their victims might be deleted for a gang that does not fit.
+//! When the queue returns a member, a *trial* reserves nodes for all waiting members, with no other pod in between. If enough fit
+//! they are bound; otherwise every reservation is reverted before the next cycle. A waiting gang therefore holds nothing, and gangs
+//! cannot block each other. Members do not preempt in a trial, since their victims might be deleted for a gang that does not fit.
 
 mod condition;
 mod members;

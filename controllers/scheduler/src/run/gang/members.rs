@@ -22,14 +22,12 @@ struct Group {
 pub(super) enum Plan {
     /// Enough members have a node, so the pod is scheduled like any other.
     Alone,
+    /// Fewer than `minCount` members exist.
     TooFew,
-    /// The gang pauses, or the last attempt of another member has not ended.
+    /// Retry after the backoff: the gang pauses after a failed trial, or the last attempt of another member has not ended.
     Later,
     /// Try the pod together with the `others` that wait. At least `needed` of them all must fit.
-    Trial {
-        others: Vec<String>,
-        needed: usize,
-    },
+    Trial { others: Vec<String>, needed: usize },
 }
 
 impl Members {
