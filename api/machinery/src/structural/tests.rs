@@ -93,6 +93,13 @@ fn a_list_that_already_has_duplicates_can_be_changed() {
     assert!(errors(schema, "[1, 1, 2]", Some("[1, 2]")).contains("f[1]: Duplicate value: 1"));
 }
 
+#[test]
+fn old_duplicates_in_one_list_allow_new_ones_in_another() {
+    let schema = "{type: object, additionalProperties: {type: array, x-list-type: set, items: {type: integer}}}";
+    assert_eq!(errors(schema, "{a: [1, 1], b: [2, 2]}", Some("{a: [1, 1]}")), "");
+    assert!(errors(schema, "{a: [1], b: [2, 2]}", Some("{a: [1]}")).contains("Duplicate value: 2"));
+}
+
 // proves: EX-03
 #[test]
 fn rules_see_old_values_and_spare_unchanged_ones() {

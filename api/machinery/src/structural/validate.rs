@@ -41,9 +41,13 @@ impl Node {
         steps: &mut usize,
         budget: &Budget,
     ) -> ErrorList {
-        let mut walk = Walk { errors: ErrorList::new(), steps };
+        let mut walk = Walk::new(steps);
         walk.value(self, at, value, old);
-        let mut errors = walk.errors;
+        let Walk { mut errors, duplicates, .. } = walk;
+        // Duplicates from before the schema had list types must not block changes of the object.
+        if !duplicates.is_empty() && !old.is_some_and(|old| has_duplicates(self, old)) {
+            errors.append(duplicates);
+        }
         if *steps > STEPS_MAX {
             return Error::forbidden(&at.path(), "validation against the schema takes too many steps").into();
         }
@@ -61,10 +65,16 @@ impl Node {
 
 struct Walk<'a> {
     errors: ErrorList,
+    /// The errors of lists whose items or keys must be unique.
+    duplicates: ErrorList,
     steps: &'a mut usize,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    fn new(steps: &'a mut usize) -> Self {
+        Self { errors: ErrorList::new(), duplicates: ErrorList::new(), steps }
+    }
+
     fn is_over(&self) -> bool {
         *self.steps > STEPS_MAX || self.errors.is_full()
     }
@@ -86,11 +96,7 @@ impl Walk<'_> {
         }
         node.children(at, value, old, &mut |node, at, value, old| self.value(node, at, value, old));
         node.constraints.iter().for_each(|constraint| self.constraint(constraint, at, value));
-        // Duplicates from before the schema had a list type must not block changes of the list.
-        if let (Some(_), Value::Array(items)) = (node.list, value)
-            && has_duplicates(node, items)
-            && !old.and_then(Value::as_array).is_some_and(|olds| has_duplicates(node, olds))
-        {
+        if let (Some(_), Value::Array(items)) = (node.list, value) {
             self.unique(node, at, items);
         }
         if node.is_resource && value.is_object() && !matches!(at, At::Root) {
@@ -117,7 +123,7 @@ impl Walk<'_> {
         // For alternatives, the errors are those of the one that fits best.
         let (mut passed, mut errors) = (0, ErrorList::new());
         for node in nodes {
-            let mut walk = Walk { errors: ErrorList::new(), steps: self.steps };
+            let mut walk = Walk::new(self.steps);
             walk.value(node, at, value, None);
             match constraint {
                 _ if walk.errors.is_empty() => passed += 1,
@@ -148,8 +154,8 @@ impl Walk<'_> {
         for (index, item) in items.iter().enumerate() {
             let count = counts.entry(node.identity(item)).or_default();
             *count += 1;
-            if *count == 2 && !self.is_over() {
-                self.fail(Error::duplicate(&at.path().index(index), node.identity(item)));
+            if *count == 2 && !self.duplicates.is_full() {
+                self.duplicates.push(Error::duplicate(&at.path().index(index), node.identity(item)));
             }
         }
     }
@@ -183,9 +189,13 @@ impl Walk<'_> {
     }
 }
 
-fn has_duplicates(list: &Node, items: &[Value]) -> bool {
+/// True if a set or a list with keys anywhere in the value has duplicates.
+fn has_duplicates(node: &Node, value: &Value) -> bool {
     let mut seen = HashSet::new();
-    !items.iter().all(|item| seen.insert(list.identity(item)))
+    let mut items = value.as_array().filter(|_| node.list.is_some()).into_iter().flatten();
+    let mut found = items.any(|item| !seen.insert(node.identity(item)));
+    node.children(&At::Root, value, None, &mut |node, _, value, _| found = found || has_duplicates(node, value));
+    found
 }
 
 /// Orders failed alternatives. Errors that name a field are more helpful than others.
