@@ -2,7 +2,7 @@
 
 use super::resource::{FIELD_KEYS, Resource, Version, at_path};
 use crate::registry::strategy::{Claim, REPLICAS_PATHS, Reservation, SelectableFields, keep_all_but_status};
-use crate::registry::{Cx, Hooks, KindInfo, Registry, Strategy};
+use crate::registry::{Cx, Hooks, KindInfo, Part, Registry, Strategy};
 use crate::resources::lifecycle;
 use crate::resources::value::{keep, remove};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -10,6 +10,7 @@ use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::schema::Schema;
 use api_machinery::status::Status;
+use api_machinery::structural::Scope;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -64,16 +65,20 @@ impl Custom {
     }
 
     /// The errors of any validation of this strategy; `None` if it would take long.
-    pub(crate) fn validate_briefly(&self, new: &Value, old: Option<&Value>) -> Option<ErrorList> {
-        Some(self.check_replicas(new, self.version.with_structure(|structure| structure.validate_briefly(new, old))?))
+    pub(crate) fn validate_briefly(&self, part: Part, new: &Value, old: Option<&Value>) -> Option<ErrorList> {
+        let scope = if part == Part::Status { Scope::Status } else { Scope::Object };
+        let errors = self.version.with_structure(|structure| structure.validate_briefly(scope, new, old))?;
+        Some(self.check_replicas(scope, new, errors))
     }
 
     fn check(&self, new: &Value, old: Option<&Value>) -> ErrorList {
-        self.check_replicas(new, self.version.with_structure(|structure| structure.validate(new, old)))
+        self.check_replicas(Scope::Object, new, self.version.with_structure(|structure| structure.validate(new, old)))
     }
 
-    fn check_replicas(&self, new: &Value, mut errors: ErrorList) -> ErrorList {
-        for path in self.replicas_paths().into_iter().filter(|_| self.version.spec().subresources.scale.is_some()) {
+    fn check_replicas(&self, scope: Scope, new: &Value, mut errors: ErrorList) -> ErrorList {
+        // The first path is that of the spec.
+        let paths = self.replicas_paths().into_iter().skip(usize::from(scope == Scope::Status));
+        for path in paths.filter(|_| self.version.spec().subresources.scale.is_some()) {
             let replicas = at_path(new, path);
             let problem = match replicas.as_u64().map(i32::try_from) {
                 None if !replicas.is_null() => "should be a non-negative integer".to_owned(),
@@ -129,7 +134,8 @@ impl Strategy for Custom {
     }
 
     fn validate_status_update(&self, new: &Value, old: &Value) -> ErrorList {
-        self.check(new, Some(old))
+        let errors = self.version.with_structure(|structure| structure.validate_status(new, old));
+        self.check_replicas(Scope::Status, new, errors)
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {

@@ -130,7 +130,7 @@ impl Registry {
 
     async fn finish_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Vec<String>, Status> {
         let mut errors = validate_metadata(kind, object);
-        errors.append(self.validated(kind, object, None, || kind.strategy.validate(object)).await);
+        errors.append(self.validated(kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await);
         if !errors.is_empty() {
             return Err(kind.invalid(meta::name(object), &errors));
         }

@@ -56,6 +56,7 @@ impl Registry {
     pub(super) async fn validated(
         &self,
         kind: &Kind,
+        part: super::Part,
         new: &Value,
         old: Option<&Value>,
         validate: impl FnOnce() -> ErrorList,
@@ -64,7 +65,7 @@ impl Registry {
             return self.lane.run(validate).await;
         }
         let Some(custom) = kind.custom() else { return validate() };
-        match custom.validate_briefly(new, old) {
+        match custom.validate_briefly(part, new, old) {
             Some(errors) => errors,
             None => self.lane.run(validate).await,
         }

@@ -292,6 +292,7 @@ impl Checker {
         }
         let path = path.to_string();
         self.errors.append(node.validate_at(
+            super::Scope::Object,
             &At::Field(&At::Root, &path),
             &pruned,
             None,

@@ -176,7 +176,7 @@ fn a_search_for_a_long_repetition_is_not_brief() {
     let object = json!({"f": "a".repeat(1000)});
     for (pattern, is_brief) in [("^a{1,1000}$", true), ("b{1000}", false)] {
         let root = Node::root(&with_field(&format!("{{type: string, pattern: '{pattern}'}}")));
-        assert_eq!(root.validate_briefly(&object, None).is_some(), is_brief, "{pattern}");
+        assert_eq!(root.validate_briefly(Scope::Object, &object, None).is_some(), is_brief, "{pattern}");
     }
 }
 

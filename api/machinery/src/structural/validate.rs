@@ -20,21 +20,34 @@ const STEP_BYTES: usize = 4;
 
 const RULES_SKIPPED: &str = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
 
+/// The part of an object that is checked against the schema. Rules always see the whole object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Object,
+    Status,
+}
+
 impl Node {
     /// Validates a pruned and defaulted value. `old` is `None` for a create.
     pub fn validate(&self, value: &Value, old: Option<&Value>) -> ErrorList {
-        self.validate_at(&At::Root, value, old, &mut 0, &rules::budget())
+        self.validate_at(Scope::Object, &At::Root, value, old, &mut 0, &rules::budget())
     }
 
-    /// As [`Self::validate`], but returns `None` as soon as it has taken a few milliseconds.
-    pub fn validate_briefly(&self, value: &Value, old: Option<&Value>) -> Option<ErrorList> {
+    /// Validates an object after an update of its subresource `status`.
+    pub fn validate_status(&self, value: &Value, old: &Value) -> ErrorList {
+        self.validate_at(Scope::Status, &At::Root, value, Some(old), &mut 0, &rules::budget())
+    }
+
+    /// As [`Self::validate`] or [`Self::validate_status`], but returns `None` as soon as it has taken a few milliseconds.
+    pub fn validate_briefly(&self, scope: Scope, value: &Value, old: Option<&Value>) -> Option<ErrorList> {
         let (mut steps, budget) = (STEPS_MAX - BRIEF_STEPS_MAX, Budget::new(BRIEF_COST_MAX));
-        let errors = self.validate_at(&At::Root, value, old, &mut steps, &budget);
+        let errors = self.validate_at(scope, &At::Root, value, old, &mut steps, &budget);
         (steps <= STEPS_MAX && !budget.is_exhausted()).then_some(errors)
     }
 
     pub(super) fn validate_at(
         &self,
+        scope: Scope,
         at: &At<'_>,
         value: &Value,
         old: Option<&Value>,
@@ -42,7 +55,11 @@ impl Node {
         budget: &Budget,
     ) -> ErrorList {
         let mut walk = Walk::new(steps);
-        walk.value(self, at, value, old);
+        if scope == Scope::Object {
+            walk.value(self, at, value, old);
+        } else if let (Some(node), Some(status)) = (self.property("status"), value.get("status")) {
+            walk.value(node, &At::Field(at, "status"), status, old.and_then(|old| old.get("status")));
+        }
         let Walk { mut errors, duplicates, .. } = walk;
         // Duplicates from before the schema had list types must not block changes of the object.
         if !duplicates.is_empty() && !old.is_some_and(|old| has_duplicates(self, old)) {

@@ -108,6 +108,20 @@ async fn status_and_scale_change_only_their_part() {
 }
 
 #[tokio::test]
+async fn a_status_update_checks_only_the_status() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"open": {"m": -1}}))).await.expect(201);
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/required", json!(["other"])).await.expect(200);
+    server.redefine("/spec/versions/0/subresources/scale/specReplicasPath", ".spec.open.m".into()).await.expect(200);
+    for (size, code) in [(json!(1), 200), (json!(-1), 422), (json!("a"), 422)] {
+        server.patch(&format!("{HAT}/status"), "merge-patch", &json!({"status": {"size": size}})).await.expect(code);
+    }
+    let rejected = server.patch(HAT, "merge-patch", &json!({"spec": {"color": "red"}})).await.expect(422);
+    let message = rejected["message"].as_str().unwrap();
+    assert!(message.contains("other: Required value") && message.contains("non-negative"), "{message}");
+}
+
+#[tokio::test]
 async fn unknown_fields_that_are_kept_have_owners() {
     let server = Server::with_hats().await;
     let apply = async |manager: &str, open: Value| {
