@@ -3,7 +3,7 @@
 use super::create::set_scope;
 use super::kind::Kind;
 use super::strategy::Cx;
-use super::subresource::{scale_config, scale_of};
+use super::subresource::{lacks_replicas, replicas_required, scale_config, scale_of};
 use super::update::Part;
 use super::{Object, Registry, Written};
 use api_machinery::meta;
@@ -71,8 +71,14 @@ impl Registry {
         force: bool,
     ) -> Result<Written, Status> {
         let config = scale_config(kind, scale)?;
-        let written =
-            self.update(kind, cx, name, Part::Main, |live| kind.apply(cx, Some(live), &config, force)).await?;
+        let written = self
+            .update(kind, cx, name, Part::Main, |live| {
+                if lacks_replicas(kind, live) && lacks_replicas(kind, &config) {
+                    return Err(replicas_required(kind));
+                }
+                kind.apply(cx, Some(live), &config, force)
+            })
+            .await?;
         let object = written.object.decode().map_err(|error| kind.status(&error, name))?;
         Ok(Written { object: Object::Unstored(scale_of(kind, &object)), ..written })
     }

@@ -13,6 +13,8 @@ use api_machinery::value;
 use serde_json::{Value, json};
 
 const SCALE: GroupKind<'static> = GroupKind { group: "autoscaling", kind: "Scale" };
+/// The replicas that a patch of the Scale sees if a custom object has none (kube-apiserver's value).
+const UNSET_REPLICAS: i64 = i32::MIN as i64;
 
 /// The Scale of an object.
 pub fn scale_of(kind: &Kind, object: &Value) -> Value {
@@ -38,6 +40,16 @@ pub(crate) fn replicas_paths(kind: &Kind) -> [Vec<&str>; 2] {
     kind.strategy.replicas_paths().map(|path| path.split('.').skip(1).collect())
 }
 
+/// True for a custom object without replicas in its spec. In a built-in one that means 0.
+pub(super) fn lacks_replicas(kind: &Kind, object: &Value) -> bool {
+    kind.custom().is_some() && value::i64_at(object, &replicas_paths(kind)[0]).is_none()
+}
+
+pub(super) fn replicas_required(kind: &Kind) -> Status {
+    let [path, _] = kind.strategy.replicas_paths();
+    Status::bad_request(format!("the spec replicas field {path:?} cannot be empty"))
+}
+
 impl Registry {
     /// Changes `spec.replicas` through a Scale; `change` returns the wanted Scale for the current one.
     ///
@@ -52,7 +64,14 @@ impl Registry {
     ) -> Result<Written, Status> {
         let written = self
             .update(kind, cx, name, Part::Main, |object| {
-                let scale = change(&scale_of(kind, object))?;
+                let mut current = scale_of(kind, object);
+                if lacks_replicas(kind, object) {
+                    current["spec"]["replicas"] = UNSET_REPLICAS.into();
+                }
+                let scale = change(&current)?;
+                if kind.custom().is_some() && scale["spec"]["replicas"] == UNSET_REPLICAS {
+                    return Err(replicas_required(kind));
+                }
                 check_scale(&scale)?;
                 let mut new = object.clone();
                 let [wanted, _] = replicas_paths(kind);

@@ -122,6 +122,18 @@ async fn a_status_update_checks_only_the_status() {
 }
 
 #[tokio::test]
+async fn a_patch_of_the_scale_must_set_replicas_if_the_object_has_none() {
+    let (server, scale) = (Server::with_hats().await, format!("{HAT}/scale"));
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    let rejected = server.patch(&scale, "merge-patch", &json!({})).await.expect(400);
+    assert_eq!(rejected["message"], r#"the spec replicas field ".spec.size" cannot be empty"#);
+    let replace = json!([{"op": "replace", "path": "/spec/replicas", "value": 0}]);
+    server.patch(&scale, "json-patch", &replace).await.expect(200);
+    server.patch(&scale, "merge-patch", &json!({})).await.expect(200);
+    assert_eq!(server.get(HAT).await.expect(200)["spec"]["size"], 0);
+}
+
+#[tokio::test]
 async fn unknown_fields_that_are_kept_have_owners() {
     let server = Server::with_hats().await;
     let apply = async |manager: &str, open: Value| {
