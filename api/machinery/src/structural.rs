@@ -27,6 +27,7 @@ use std::collections::HashMap;
 
 pub use check::check;
 pub use definitions::{OBJECT_META, schema};
+pub use format::add_unrecognized_formats;
 pub use validate::Scope;
 
 pub const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";

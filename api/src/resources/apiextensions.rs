@@ -8,8 +8,9 @@ use crate::registry::strategy::{Cx, KindInfo, Strategy, Subresource, keep_all_bu
 use crate::resources::lifecycle;
 use crate::resources::value::{child, default_absent, default_zero, flag, items_mut, keep, list, set, text, texts};
 use api_machinery::field::ErrorList;
-use api_machinery::{meta, time, value};
+use api_machinery::{gotext, meta, structural, time, value};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 pub(crate) use conditions::{APPROVAL, Approval, Condition, is_true};
 
@@ -17,6 +18,10 @@ pub(crate) use conditions::{APPROVAL, Approval, Condition, is_true};
 pub(crate) const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// The versions of ConversionReview that the server can send.
 pub(crate) const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+/// Warnings about the formats of one write. Further ones are dropped.
+const FORMAT_WARNINGS_MAX: usize = 32;
+/// Characters of a format that a warning shows.
+const FORMAT_CHARACTERS_MAX: usize = 100;
 
 static INFO: KindInfo = KindInfo {
     short_names: &["crd", "crds"],
@@ -88,6 +93,13 @@ impl Strategy for CustomResourceDefinition {
         validation::status(new)
     }
 
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let (formats, stored) = (unrecognized_formats(object), old.map(unrecognized_formats).unwrap_or_default());
+        let added = formats.difference(&stored).take(FORMAT_WARNINGS_MAX);
+        let shown = added.map(|name| name.chars().take(FORMAT_CHARACTERS_MAX).collect::<String>());
+        shown.map(|name| format!("unrecognized format {}", gotext::quote(&name))).collect()
+    }
+
     fn allow_unconditional_update(&self) -> bool {
         false
     }
@@ -108,6 +120,14 @@ impl Strategy for CustomResourceDefinition {
         let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
         Condition::new("Terminating", true, "InstanceDeletionPending", message).set(&mut object["status"], now);
     }
+}
+
+fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
+    let mut found = BTreeSet::new();
+    for version in list(&definition["spec"], "versions") {
+        structural::add_unrecognized_formats(&version["schema"]["openAPIV3Schema"], &mut found);
+    }
+    found
 }
 
 /// Adds the fields that Go writes even if they are empty.

@@ -1,7 +1,10 @@
 //! The formats of strings that kube-apiserver checks. All others are ignored.
 
+use crate::value::{items_at, str_or_empty};
 use crate::{duration, names, time};
 use base64::Engine;
+use serde_json::Value;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 /// Units of durations such as `3 days`, besides those of Go. Longer words may begin with the last ones.
@@ -40,6 +43,27 @@ pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
         "uuid5" => |text| uuid_version(text) == Some('5'),
         _ => return None,
     })
+}
+
+/// Adds the formats in a schema, at any depth, that kube-apiserver does not know for their type.
+pub fn add_unrecognized_formats<'a>(schema: &'a Value, found: &mut BTreeSet<&'a str>) {
+    let format = str_or_empty(schema, &["format"]);
+    let is_known = format.is_empty()
+        || match str_or_empty(schema, &["type"]) {
+            "" | "string" => format == "password" || check_of(format).is_some(),
+            "integer" => matches!(format, "int32" | "int64"),
+            "number" => matches!(format, "float" | "double"),
+            _ => false,
+        };
+    if !is_known {
+        found.insert(format);
+    }
+    let properties = schema["properties"].as_object().into_iter().flat_map(|fields| fields.values());
+    let single = ["items", "additionalProperties", "not"].into_iter().filter_map(|key| schema.get(key));
+    let alternatives = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| items_at(schema, &[key]));
+    for child in properties.chain(single).chain(alternatives) {
+        add_unrecognized_formats(child, found);
+    }
 }
 
 fn is_hex(text: &str, digits: usize) -> bool {

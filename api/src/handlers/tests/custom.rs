@@ -316,6 +316,23 @@ async fn new_finalizers_without_a_path_get_a_warning() {
 }
 
 #[tokio::test]
+async fn new_unrecognized_formats_get_a_warning() {
+    let server = Server::with_hats().await;
+    for (field, of, format, is_reported) in [
+        ("a", "string", "date-time", false),
+        ("b", "integer", "int32", false),
+        ("c", "string", "int32", true),
+        ("d", "number", "int32", false),
+        ("e", "boolean", "date", true),
+    ] {
+        let path = format!("/spec/versions/0/schema/openAPIV3Schema/properties/{field}");
+        let reply = server.redefine(&path, json!({"type": "array", "items": {"type": of, "format": format}})).await;
+        let wanted = Vec::from_iter(is_reported.then(|| format!("unrecognized format {format:?}")));
+        assert_eq!((reply.code, reply.warnings), (200, wanted), "{field}");
+    }
+}
+
+#[tokio::test]
 async fn an_object_of_another_kind_is_invalid() {
     let response = Server::with_hats().await.post(HATS, &json!({"kind": "Cap", "metadata": {"name": "a"}})).await;
     assert_eq!(response.rejection().2, r#"Cap.example.com "a" is invalid: kind: Invalid value: "Cap": must be Hat"#);
