@@ -33,6 +33,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 pub use pool::Body;
+pub(crate) use target::read_service;
 pub use tls::Trust;
 
 /// Time limit for connecting, including the lookup of the host name and the TLS handshake.

@@ -156,8 +156,13 @@ impl Monitor {
                     return unavailable("ServiceAccessError", format!("{about} cannot be checked due to: {error}"));
                 }
             };
+        let read = outbound::read_service(&self.registry, namespace, name).await;
+        let lacks_slices = read.is_ok_and(|(_, slices)| slices.is_empty());
         match items_at(&service, &["spec", "ports"]).iter().find(|one| one["port"] == *port) {
             None => unavailable("ServicePortError", format!("{about} is not listening on port {port}")),
+            Some(_) if lacks_slices => {
+                unavailable("EndpointsNotFound", format!("cannot find endpointslices for {about}"))
+            }
             Some(port) => {
                 let name = str_or_empty(port, &["name"]);
                 unavailable(

@@ -51,7 +51,7 @@ impl Target {
         let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else {
             return Ok((self.host.clone(), self.port, None));
         };
-        let (service, slices) = read(registry, namespace, name).await.map_err(|status| match status.code {
+        let (service, slices) = read_service(registry, namespace, name).await.map_err(|status| match status.code {
             // kube-apiserver uses the singular here, and clients match it.
             404 => Error::Service(format!("service {name:?} not found")),
             _ => Error::Service(status.message),
@@ -62,7 +62,11 @@ impl Target {
 }
 
 /// A Service and its EndpointSlices, from the watch caches.
-async fn read(registry: &Registry, namespace: &str, name: &str) -> Result<(Value, Vec<Value>), Status> {
+pub(crate) async fn read_service(
+    registry: &Registry,
+    namespace: &str,
+    name: &str,
+) -> Result<(Value, Vec<Value>), Status> {
     let kind = |group, resource| registry.kinds().stored(group, resource).ok_or_else(Status::unknown_resource);
     let (services, slices) = (kind("", "services")?, kind("discovery.k8s.io", "endpointslices")?);
     let service = services.store()?.get(Some(namespace), name, ReadRevision::Any).await;

@@ -123,6 +123,20 @@ async fn an_extension_is_discovered_and_gets_requests_while_it_is_available() {
     assert_eq!(discovered(admin, "g.io").await, Value::Null);
 }
 
+#[tokio::test]
+async fn the_condition_distinguishes_missing_slices_from_missing_endpoints() {
+    let (server, port) = start().await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.g.io", port).await;
+    let service = json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "None", "ports": [{"port": port}]}});
+    assert_eq!(admin.post(SERVICES, service).await.code, 201);
+    until_reason(admin, "v1.g.io", "EndpointsNotFound").await;
+    let slice = json!({"metadata": {"name": "s", "labels": {"kubernetes.io/service-name": "s"}},
+        "addressType": "IPv4", "endpoints": []});
+    assert_eq!(admin.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice).await.code, 201);
+    until_reason(admin, "v1.g.io", "MissingEndpoints").await;
+}
+
 // proves: AG-19
 #[tokio::test]
 async fn local_group_versions_are_registered_and_the_front_proxy_is_published() {
