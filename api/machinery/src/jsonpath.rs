@@ -1,8 +1,12 @@
 //! The JSONPath of printer columns and other paths in a CustomResourceDefinition, such as
-//! `.status.conditions[?(@.type=="Ready")].status`. Unions, recursive descent and nested filters are not supported.
+//! `.status.conditions[?(@.type=="Ready")].status`. Nested filters are not supported.
 
 use serde_json::Value;
+use std::cell::Cell;
 use std::cmp::Ordering::{self, Equal, Greater, Less};
+
+/// Values that one search visits before it gives up. Unions and recursive descent can visit a value many times.
+const VISITS_MAX: usize = 100_000;
 
 /// The comparisons of a filter, with the orderings that satisfy them.
 const OPERATORS: [(&str, &[Ordering]); 6] = [
@@ -21,6 +25,10 @@ pub struct JsonPath(Vec<Step>);
 enum Step {
     Field(String),
     All,
+    /// The value itself and all values below it: `..`.
+    Descendants,
+    /// Several fields or slices: `['a','b']`.
+    Union(Vec<Step>),
     /// Items from one index up to another. Negative ones count from the end.
     Slice(i64, Option<i64>),
     /// Items that have a value at a path, which may have to satisfy a comparison.
@@ -46,12 +54,17 @@ impl JsonPath {
 
     /// The first value that the path selects.
     pub fn first<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        first(&self.0, value)
+        first(&self.0, value, &Cell::new(VISITS_MAX))
     }
 }
 
 /// The first step of a path, and the text after it.
 fn step(text: &str) -> Option<(Step, &str)> {
+    if let Some(rest) = text.strip_prefix("..") {
+        // A name needs no further dot.
+        let next = if rest.starts_with(['.', '[']) { rest } else { &text[1..] };
+        return (!next.starts_with("..")).then_some((Step::Descendants, next));
+    }
     if let Some(rest) = text.strip_prefix(".*").or_else(|| text.strip_prefix("[*]")) {
         return Some((Step::All, rest));
     }
@@ -59,15 +72,30 @@ fn step(text: &str) -> Option<(Step, &str)> {
         let (name, rest) = name(rest, &['.', '[']);
         return (!name.is_empty()).then_some((Step::Field(name), rest));
     }
-    if let Some(rest) = text.strip_prefix("['") {
-        let (name, rest) = name(rest, &['\'']);
-        return Some((Step::Field(name), rest.strip_prefix("']")?));
-    }
     if let Some(rest) = text.strip_prefix("[?(") {
         let (condition, rest) = rest.split_once(")]")?;
         return Some((filter(condition.trim().strip_prefix('@')?)?, rest));
     }
-    let (range, rest) = text.strip_prefix('[')?.split_once(']')?;
+    let (mut selectors, mut rest) = (Vec::new(), text.strip_prefix('[')?);
+    loop {
+        let (one, after) = selector(rest)?;
+        selectors.push(one);
+        match after.split_at_checked(1)? {
+            (",", after) => rest = after.trim_start(),
+            ("]", after) if selectors.len() == 1 => return Some((selectors.pop()?, after)),
+            ("]", after) => return Some((Step::Union(selectors), after)),
+            _ => return None,
+        }
+    }
+}
+
+/// A quoted name, an index or a slice within brackets, and the text after it.
+fn selector(text: &str) -> Option<(Step, &str)> {
+    if let Some(rest) = text.strip_prefix('\'') {
+        let (name, rest) = name(rest, &['\'']);
+        return Some((Step::Field(name), rest.strip_prefix('\'')?));
+    }
+    let (range, rest) = text.split_at(text.find([',', ']'])?);
     let bound = |text: &str| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) };
     let step = match range.split_once(':') {
         Some((start, end)) => Step::Slice(bound(start)?.unwrap_or(0), bound(end)?),
@@ -105,10 +133,19 @@ fn filter(condition: &str) -> Option<Step> {
     Some(Step::Filter(JsonPath::parse(path)?, Some((orderings, literal))))
 }
 
-fn first<'v>(steps: &[Step], value: &'v Value) -> Option<&'v Value> {
+fn first<'v>(steps: &[Step], value: &'v Value, visits_left: &Cell<usize>) -> Option<&'v Value> {
     let Some((step, rest)) = steps.split_first() else { return Some(value) };
-    let next = |value: &'v Value| first(rest, value);
+    select(step, rest, value, visits_left)
+}
+
+fn select<'v>(step: &Step, rest: &[Step], value: &'v Value, visits_left: &Cell<usize>) -> Option<&'v Value> {
+    visits_left.set(visits_left.get().checked_sub(1)?);
+    let next = |value: &'v Value| first(rest, value, visits_left);
+    let descend = |value: &'v Value| select(step, rest, value, visits_left);
     match (step, value) {
+        (Step::Descendants, Value::Object(fields)) => next(value).or_else(|| fields.values().find_map(descend)),
+        (Step::Descendants, Value::Array(items)) => next(value).or_else(|| items.iter().find_map(descend)),
+        (Step::Union(selectors), _) => selectors.iter().find_map(|one| select(one, rest, value, visits_left)),
         (Step::Field(name), _) => next(value.get(name)?),
         (Step::All, Value::Object(fields)) => fields.values().find_map(next),
         (Step::All, Value::Array(items)) => items.iter().find_map(next),
@@ -123,7 +160,7 @@ fn first<'v>(steps: &[Step], value: &'v Value) -> Option<&'v Value> {
                     compare(found, literal).is_some_and(|order| wanted.contains(&order))
                 })
             };
-            items.iter().filter(|item| path.first(item).is_some_and(satisfies)).find_map(next)
+            items.iter().filter(|item| first(&path.0, item, visits_left).is_some_and(satisfies)).find_map(next)
         }
         _ => None,
     }
@@ -155,11 +192,23 @@ mod tests {
             (".list[?(@.type!='A')].n", Some(3)),
             (".list[?(@.n>3)].n", None),
             (".list[?(@.x)].n", Some(3)),
+            (".list[1,0].n", Some(3)),
+            (".list[0]['x', 'n']", Some(2)),
+            ("..n", Some(2)),
+            ("..[1].n", Some(3)),
+            ("..absent", None),
         ] {
             assert_eq!(JsonPath::parse(path).unwrap().first(&object).and_then(Value::as_i64), expected, "{path}");
         }
-        for path in ["a", ".a[", ".a[x]", ".a[?(@.b=1)]", "..a"] {
+        for path in ["a", ".a[", ".a[x]", ".a[?(@.b=1)]", "....a", ".a[0,]"] {
             assert!(JsonPath::parse(path).is_none(), "{path}");
         }
+    }
+
+    #[test]
+    fn a_search_with_exponentially_many_branches_ends() {
+        let nested = (0..60).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
+        let path = JsonPath::parse(&format!("{}.a", "[0,0]".repeat(60))).unwrap();
+        assert_eq!(path.first(&nested), None);
     }
 }
