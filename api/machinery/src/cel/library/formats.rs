@@ -35,7 +35,7 @@ const FORMATS: &[(&str, Check)] = &[
     ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
     ("byte", |text| unless(STANDARD.decode(text).is_ok(), "invalid base64")),
     ("date", |text| unless(super::time::parse_date(text).is_some(), "invalid date")),
-    ("datetime", |text| unless(crate::time::parse_clamped(text).is_some(), "invalid datetime")),
+    ("datetime", |text| unless(crate::time::parse_clamped(&text.to_ascii_uppercase()).is_some(), "invalid datetime")),
 ];
 
 fn named<'a>(name: &str) -> Option<Val<'a>> {
@@ -58,8 +58,12 @@ fn unless(is_valid: bool, error: &str) -> Vec<String> {
     if is_valid { Vec::new() } else { vec![error.to_owned()] }
 }
 
+/// Each of the four hyphens is optional.
 fn is_uuid(text: &str) -> bool {
-    let lengths = || text.split('-').map(str::len);
-    (lengths().eq([8, 4, 4, 4, 12]) || lengths().eq([32]))
-        && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+    let rest = [8, 4, 4, 4, 12].into_iter().try_fold(text, |rest, length| {
+        let rest = rest.strip_prefix('-').filter(|_| length != 8).unwrap_or(rest);
+        let (digits, rest) = rest.split_at_checked(length)?;
+        digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(rest)
+    });
+    rest == Some("")
 }

@@ -76,8 +76,15 @@ fn extreme<'a>(a: &Args<'_, 'a>, wanted: Ordering) -> Outcome<Val<'a>> {
 
 fn slice<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let (list, start, end) = (a.uncharged_list(0)?, a.int(1)?, a.int(2)?);
-    if start < 0 || start > end || end > list.len() as i64 {
-        return Err(failed(format!("cannot slice({start}, {end}), list is length {}", list.len())));
+    let invalid = |why: &str| failed(format!("cannot slice({start}, {end}), {why}"));
+    if start < 0 || end < 0 {
+        return Err(invalid("negative indexes not supported"));
+    }
+    if start > end {
+        return Err(invalid("start index must be less than or equal to end index"));
+    }
+    if end > list.len() as i64 {
+        return Err(invalid(&format!("list is length {}", list.len())));
     }
     a.meter.units((end - start) as usize)?;
     (start..end).map(|index| list.at(index as usize, a.meter)).collect::<Outcome<_>>().map(Val::list)

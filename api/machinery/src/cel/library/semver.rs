@@ -34,15 +34,19 @@ impl Val<'_> {
 }
 
 impl Semver {
-    /// A lenient parse accepts the prefix `v`, leading zeros and missing numbers.
+    /// A lenient parse accepts the prefix `v`, leading zeros and missing numbers if nothing follows them.
     fn parse(text: &str, is_lenient: bool) -> Option<Self> {
         let text = text.strip_prefix('v').filter(|_| is_lenient).unwrap_or(text);
-        let (text, _build) = split_identifiers(text, '+')?;
+        let (text, build) = split_identifiers(text, '+')?;
         let (core, pre_release) = split_identifiers(text, '-')?;
         let is_padded =
             |part: &str| part.len() > 1 && part.starts_with('0') && part.bytes().all(|byte| byte.is_ascii_digit());
-        let is_strict = core.split('.').count() == 3 && !core.split('.').any(is_padded);
-        if !(is_lenient || is_strict) || pre_release.split('.').any(is_padded) {
+        let is_complete = core.split('.').count() == 3;
+        let is_valid = match is_lenient {
+            true => is_complete || pre_release.is_empty() && build.is_empty(),
+            false => is_complete && !core.split('.').any(is_padded),
+        };
+        if !is_valid || pre_release.split('.').any(is_padded) {
             return None;
         }
         let mut numbers = [0; 3];

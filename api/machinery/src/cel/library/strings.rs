@@ -19,7 +19,7 @@ pub(super) const TABLE: Table = &[
     ("string.replace(string, string) string; string.replace(string, string, int) string", replace),
     ("string.split(string) [string]; string.split(string, int) [string]", split),
     ("[string].join() string; [string].join(string) string", join),
-    ("strings::quote(string) string", |a| Ok(Val::string(crate::gotext::quote(a.str(0)?)))),
+    ("strings::quote(string) string", |a| Ok(Val::string(quote(a.str(0)?)))),
     ("jsonpatch::escapeKey(string) string", |a| Ok(Val::string(a.str(0)?.replace('~', "~0").replace('/', "~1")))),
 ];
 
@@ -40,7 +40,11 @@ fn offset(text: &str, index: i64) -> Outcome<usize> {
 
 fn index_of<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let (text, part) = (a.str(0)?, a.str(1)?);
-    let start = a.int(2).ok().map(|index| offset(text, index)).transpose()?;
+    let start = match a.int(2).ok() {
+        Some(index) if part.is_empty() => return Ok(Val::Int(index)),
+        Some(index) if index >= text.chars().count() as i64 => return Ok(Val::Int(-1)),
+        index => index.map(|index| offset(text, index)).transpose()?,
+    };
     let found = match (a.name(), start) {
         ("indexOf", None) => text.find(part),
         ("indexOf", Some(start)) => text[start..].find(part).map(|found| start + found),
@@ -48,6 +52,18 @@ fn index_of<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
         (_, Some(start)) => text[..text.floor_char_boundary(start + part.len())].rfind(part),
     };
     Ok(found.map_or(Val::Int(-1), |found| text[..found].chars().count().into()))
+}
+
+/// Unlike Go's `%q`, this keeps unprintable characters that have no short escape sequence.
+fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for character in text.chars() {
+        match "\x07\x08\x0c\n\r\t\x0b\\\"".find(character) {
+            Some(at) => quoted.extend(['\\', char::from(b"abfnrtv\\\""[at])]),
+            None => quoted.push(character),
+        }
+    }
+    quoted + "\""
 }
 
 fn substring<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {

@@ -48,7 +48,11 @@ impl Url {
         };
         let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (name, port) = split_port(host);
+        // Go reads a fragment directly after the host as a part of the host.
+        let has_fragment_in_host =
+            !scheme.is_empty() && !host.is_empty() && path.is_empty() && text.split('?').next()?.contains('#');
         let is_valid = !text.contains(|one: char| one.is_ascii_control())
+            && !has_fragment_in_host
             && consists_of(user, "-._:~!$&'()*+,;=%@")
             && consists_of(name, "-._:~!$&'()*+,;=[]<>\"")
             && name.starts_with('[') == name.ends_with(']')
