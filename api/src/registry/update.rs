@@ -160,9 +160,12 @@ impl Registry {
             admission::update(self, kind, cx, part, &mut new, old).await?;
         }
         if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
-            // Changes of an exact update would not be validated, so they are dropped.
+            // An exact update skips validation, so changes are made to a copy and checked separately.
             let mut copy = (part == Part::Exact).then(|| new.clone());
             request.mutate(copy.as_mut().unwrap_or(&mut new)).await?;
+            if let Some(mutated) = copy.filter(|copy| cx.subresource == Some("finalize") && *copy != new) {
+                new = checked_finalize(kind, name, mutated, old)?;
+            }
             check_revision(kind, name, &mut new, old)?;
             set_scope(kind, cx.namespace, &mut new)?;
         }
@@ -236,6 +239,13 @@ impl Registry {
         warnings.extend(admitted);
         Ok((warnings, charges))
     }
+}
+
+/// Validates a namespace that admission has changed in a write to `finalize`, and restores its status.
+fn checked_finalize(kind: &Kind, name: &str, mut mutated: Value, old: &Value) -> Result<Value, Status> {
+    crate::resources::value::keep(&mut mutated, old, "status");
+    let errors = kind.strategy.validate(&mutated);
+    if errors.is_empty() { Ok(mutated) } else { Err(kind.invalid(name, &errors)) }
 }
 
 /// True if an object that is being deleted has nothing left to wait for after the change.

@@ -45,6 +45,10 @@ async fn backend() -> testing::Server {
             "/count" => add("/metadata/labels", json!({"containers": containers.to_string()})),
             "/sidecar" => add("/spec/containers/-", json!({"name": "sidecar", "image": "i", "unknown": 1})),
             "/replicas" => add("/spec/replicas", json!(7)),
+            "/target" => add("/target/name", json!("chosen")),
+            "/hold" => add("/spec/finalizers/-", json!("example.com/hold")),
+            "/unqualified" => add("/spec/finalizers/-", json!("hold")),
+            "/phase" => add("/status/phase", json!("Terminating")),
             "/note" => add("/note", json!("changed")),
             "/move" => add("/metadata/namespace", json!("kube-system")),
             "/uid" => add("/metadata/uid", json!("chosen")),
@@ -138,6 +142,30 @@ async fn patches_apply_to_the_kind_and_version_that_the_webhook_sees() {
         server.hooks("mutating", &[with(note.clone(), json!({"matchPolicy": policy}))]).await;
         assert_eq!(server.post("/api/v1/namespaces/default/events", &event).await.expect(201)["message"], message);
     }
+}
+
+#[tokio::test]
+async fn a_patch_of_a_binding_chooses_the_node() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.post(PODS, &pod("p")).await.expect(201);
+    server.hooks("mutating", &[hook(&backend, "target", "pods/binding")]).await;
+    let binding = json!({"metadata": {"name": "p"}, "target": {"name": "n"}});
+    server.post(&format!("{PODS}/p/binding"), &binding).await.expect(201);
+    assert_eq!(server.get(&format!("{PODS}/p")).await.expect(200)["spec"]["nodeName"], "chosen");
+}
+
+#[tokio::test]
+async fn a_patch_of_finalize_is_validated_and_cannot_change_the_status() {
+    const FINALIZE: &str = "/api/v1/namespaces/default/finalize";
+    let (server, backend) = (Server::start().await, backend().await);
+    let hooks = |names: [&str; 2]| names.map(|name| hook(&backend, name, "namespaces/finalize"));
+    let namespace = json!({"metadata": {"name": "default"}, "spec": {"finalizers": ["kubernetes"]}});
+    server.hooks("mutating", &hooks(["hold", "phase"])).await;
+    let written = server.put(FINALIZE, &namespace).await.expect(200);
+    assert_eq!(written["spec"]["finalizers"], json!(["kubernetes", "example.com/hold"]));
+    assert_eq!(written["status"]["phase"], "Active");
+    server.hooks("mutating", &hooks(["unqualified", "phase"])).await;
+    server.put(FINALIZE, &namespace).await.expect(422);
 }
 
 #[tokio::test]
