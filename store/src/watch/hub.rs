@@ -12,8 +12,9 @@ use tokio::sync::Notify;
 use super::RevisionChanges;
 use crate::probe::{Bug, planted};
 
-/// Bytes of recent history kept in memory while there are watchers. Watchers further behind read from the backend.
-const HISTORY_BYTES_MAX: usize = 32 << 20;
+/// Bytes of recent history kept in memory while there are watchers. Watchers further behind read from the backend. It equals
+/// the tail of the Raft log, which has the same values.
+const HISTORY_BYTES_MAX: usize = 16 << 20;
 /// Revisions of this history, since small changes take memory beyond their bytes.
 const HISTORY_REVISIONS_MAX: usize = 65_536;
 /// Longest directory whose watchers are found by a lookup. Those of longer ones are compared with every changed key.

@@ -21,8 +21,8 @@ pub const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Maximum payload bytes of recent entries kept in memory for readers; entries that are not durable yet always stay.
-/// Older entries are read from disk.
-pub const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Older entries are read from disk. It is small because the store keeps its own tail of decoded entries, and reads that first.
+pub const TAIL_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2 << 30;
