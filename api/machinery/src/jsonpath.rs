@@ -5,8 +5,11 @@ use serde_json::Value;
 use std::cell::Cell;
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
-/// Values that one search visits before it gives up. Unions and recursive descent can visit a value many times.
+/// Values that searches visit before they give up. Unions and recursive descent can visit a value many times.
 const VISITS_MAX: usize = 100_000;
+
+/// Bytes of a name or literal whose comparison counts as one more visit.
+const VISIT_BYTES: usize = 64;
 
 /// The comparisons of a filter, with the orderings that satisfy them.
 const OPERATORS: [(&str, &[Ordering]); 6] = [
@@ -17,6 +20,18 @@ const OPERATORS: [(&str, &[Ordering]); 6] = [
     ("<", &[Less]),
     (">", &[Greater]),
 ];
+
+/// The visits that some searches have made together. Above a limit they find nothing.
+#[derive(Debug, Default)]
+pub struct Visits(Cell<usize>);
+
+impl Visits {
+    /// Counts a visit that compares this text. Returns false above the limit.
+    fn add(&self, text: &str) -> bool {
+        self.0.set(self.0.get().saturating_add(1 + text.len() / VISIT_BYTES));
+        self.0.get() <= VISITS_MAX
+    }
+}
 
 #[derive(Clone, Debug)]
 pub struct JsonPath(Vec<Step>);
@@ -53,8 +68,8 @@ impl JsonPath {
     }
 
     /// The first value that the path selects.
-    pub fn first<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        first(&self.0, value, &Cell::new(VISITS_MAX))
+    pub fn first<'v>(&self, value: &'v Value, visits: &Visits) -> Option<&'v Value> {
+        first(&self.0, value, visits)
     }
 }
 
@@ -133,19 +148,21 @@ fn filter(condition: &str) -> Option<Step> {
     Some(Step::Filter(JsonPath::parse(path)?, Some((orderings, literal))))
 }
 
-fn first<'v>(steps: &[Step], value: &'v Value, visits_left: &Cell<usize>) -> Option<&'v Value> {
+fn first<'v>(steps: &[Step], value: &'v Value, visits: &Visits) -> Option<&'v Value> {
     let Some((step, rest)) = steps.split_first() else { return Some(value) };
-    select(step, rest, value, visits_left)
+    select(step, rest, value, visits)
 }
 
-fn select<'v>(step: &Step, rest: &[Step], value: &'v Value, visits_left: &Cell<usize>) -> Option<&'v Value> {
-    visits_left.set(visits_left.get().checked_sub(1)?);
-    let next = |value: &'v Value| first(rest, value, visits_left);
-    let descend = |value: &'v Value| select(step, rest, value, visits_left);
+fn select<'v>(step: &Step, rest: &[Step], value: &'v Value, visits: &Visits) -> Option<&'v Value> {
+    if !visits.add(if let Step::Field(name) = step { name.as_str() } else { "" }) {
+        return None;
+    }
+    let next = |value: &'v Value| first(rest, value, visits);
+    let descend = |value: &'v Value| select(step, rest, value, visits);
     match (step, value) {
         (Step::Descendants, Value::Object(fields)) => next(value).or_else(|| fields.values().find_map(descend)),
         (Step::Descendants, Value::Array(items)) => next(value).or_else(|| items.iter().find_map(descend)),
-        (Step::Union(selectors), _) => selectors.iter().find_map(|one| select(one, rest, value, visits_left)),
+        (Step::Union(selectors), _) => selectors.iter().find_map(|one| select(one, rest, value, visits)),
         (Step::Field(name), _) => next(value.get(name)?),
         (Step::All, Value::Object(fields)) => fields.values().find_map(next),
         (Step::All, Value::Array(items)) => items.iter().find_map(next),
@@ -157,10 +174,11 @@ fn select<'v>(step: &Step, rest: &[Step], value: &'v Value, visits_left: &Cell<u
         (Step::Filter(path, comparison), Value::Array(items)) => {
             let satisfies = |found: &Value| {
                 comparison.as_ref().is_none_or(|(wanted, literal)| {
-                    compare(found, literal).is_some_and(|order| wanted.contains(&order))
+                    visits.add(literal.as_str().unwrap_or_default())
+                        && compare(found, literal).is_some_and(|order| wanted.contains(&order))
                 })
             };
-            items.iter().filter(|item| first(&path.0, item, visits_left).is_some_and(satisfies)).find_map(next)
+            items.iter().filter(|item| first(&path.0, item, visits).is_some_and(satisfies)).find_map(next)
         }
         _ => None,
     }
@@ -177,10 +195,15 @@ fn compare(a: &Value, b: &Value) -> Option<Ordering> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
+
+    fn find<'v>(path: &str, value: &'v Value) -> Option<&'v Value> {
+        JsonPath::parse(path).unwrap().first(value, &Visits::default())
+    }
 
     #[test]
     fn a_path_selects_its_first_match() {
-        let object = serde_json::json!({"a.b": 1, "list": [{"type": "A", "n": 2}, {"type": "B", "n": 3, "x": true}]});
+        let object = json!({"a.b": 1, "list": [{"type": "A", "n": 2}, {"type": "B", "n": 3, "x": true}]});
         for (path, expected) in [
             (r".a\.b", Some(1)),
             ("['a.b']", Some(1)),
@@ -198,7 +221,7 @@ mod tests {
             ("..[1].n", Some(3)),
             ("..absent", None),
         ] {
-            assert_eq!(JsonPath::parse(path).unwrap().first(&object).and_then(Value::as_i64), expected, "{path}");
+            assert_eq!(find(path, &object).and_then(Value::as_i64), expected, "{path}");
         }
         for path in ["a", ".a[", ".a[x]", ".a[?(@.b=1)]", "....a", ".a[0,]"] {
             assert!(JsonPath::parse(path).is_none(), "{path}");
@@ -208,7 +231,19 @@ mod tests {
     #[test]
     fn a_search_with_exponentially_many_branches_ends() {
         let nested = (0..60).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
-        let path = JsonPath::parse(&format!("{}.a", "[0,0]".repeat(60))).unwrap();
-        assert_eq!(path.first(&nested), None);
+        assert_eq!(find(&format!("{}.a", "[0,0]".repeat(60)), &nested), None);
+    }
+
+    #[test]
+    fn comparisons_and_long_texts_count_as_visits() {
+        let long = "a".repeat(VISITS_MAX * VISIT_BYTES / 5);
+        for (value, last_step) in [
+            (json!([vec![0; VISITS_MAX / 5], [1]]), "[?(@==1)]".to_owned()),
+            (json!([["b"], [long]]), format!("[?(@=='{long}')]")),
+            (json!([{}, {long.as_str(): 1}]), format!(".{long}")),
+        ] {
+            assert!(find(&format!("[0,1]{last_step}"), &value).is_some());
+            assert!(find(&format!("[0,0,0,0,0,0,1]{last_step}"), &value).is_none());
+        }
     }
 }

@@ -3,7 +3,7 @@
 use super::spec::ColumnSpec;
 use crate::registry::Column;
 use crate::resources::cells;
-use api_machinery::jsonpath::JsonPath;
+use api_machinery::jsonpath::{JsonPath, Visits};
 use api_machinery::{meta, time};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -40,8 +40,10 @@ impl Columns {
 
     pub(super) fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let (mut row, mut bytes) = (vec![meta::name(object).into()], 0);
+        // One limit for all columns, because their number has none.
+        let visits = Visits::default();
         for (kind, path) in &self.cells {
-            let found = path.as_ref().filter(|_| bytes < ROW_BYTES_MAX).and_then(|path| path.first(object));
+            let found = path.as_ref().filter(|_| bytes < ROW_BYTES_MAX).and_then(|path| path.first(object, &visits));
             let cell = found.map_or(Value::Null, |value| cell(kind, value, now));
             bytes += cell.as_str().map_or(0, str::len);
             row.push(cell);
@@ -61,5 +63,21 @@ fn cell(kind: &str, value: &Value, now: Timestamp) -> Value {
         ("date", Value::String(text)) if time::parse(text).is_some() => cells::since(text, now).into(),
         ("date", Value::String(_)) => "<invalid>".into(),
         _ => Value::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_columns_of_a_row_share_one_limit_of_visits() {
+        let column =
+            || ColumnSpec { kind: "integer".into(), json_path: ".list[?(@==1)]".into(), ..ColumnSpec::default() };
+        let columns = Columns::new(&[column(), column()]);
+        let mut list = vec![0; 60_000];
+        list.push(1);
+        let row = columns.row(&json!({"metadata": {"name": "a"}, "list": list}), Timestamp::UNIX_EPOCH);
+        assert_eq!(row, [json!("a"), json!(1), Value::Null]);
     }
 }
