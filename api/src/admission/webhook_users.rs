@@ -11,6 +11,9 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+/// Longest domain with a port that a wildcard can name. The name of a webhook's Service is not validated and can have megabytes.
+const SUFFIX_BYTES_MAX: usize = 260;
+
 #[derive(Debug, Default)]
 pub(super) struct Users {
     by_name: HashMap<String, Credentials>,
@@ -68,7 +71,8 @@ fn names(authority: &str) -> Vec<String> {
     let mut found = Vec::new();
     for target in std::iter::once(format!("{host}:{port}")).chain(without_port) {
         found.push(target.clone());
-        found.extend(target.match_indices('.').map(|(at, _)| format!("*{}", &target[at..])));
+        let suffixes = target.match_indices('.').map(|(at, _)| &target[at..]);
+        found.extend(suffixes.filter(|suffix| suffix.len() <= SUFFIX_BYTES_MAX).map(|suffix| format!("*{suffix}")));
     }
     found.push("*".to_owned());
     found
@@ -88,5 +92,13 @@ mod tests {
         ] {
             assert_eq!(names(authority).join(" "), wanted);
         }
+    }
+
+    #[test]
+    fn the_names_for_a_host_with_many_dots_need_linear_memory() {
+        let authority = format!("{}ns.svc:443", "a.".repeat(5_000));
+        let found = names(&authority);
+        assert!(found.iter().map(String::len).sum::<usize>() < 10 * authority.len());
+        assert!(found.iter().any(|name| name == "*.ns.svc"));
     }
 }
