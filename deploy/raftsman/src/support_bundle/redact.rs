@@ -5,7 +5,7 @@ use regex::{Captures, Regex};
 const REDACTED: &str = "[redacted]";
 
 /// The first group of each pattern is kept, and the rest of the match is removed.
-const PATTERNS: [&str; 7] = [
+const PATTERNS: [&str; 10] = [
     // A private key, also in a JSON string.
     r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----)(?:[A-Za-z0-9+/=\s]|\\+[nr])*",
     // A JSON Web Token, such as that of a service account.
@@ -20,6 +20,12 @@ const PATTERNS: [&str; 7] = [
     r"((?:[Bb]earer|Basic) )[A-Za-z0-9._~+/=-]{8,}",
     // A flag, parameter or JSON field that is named like a credential.
     r#"(?i)((?:token|password|passwd|secret|api[_-]?key)(?: ?= ?\\?"?|\\?": ?\\?"))[^\s"\\&]+"#,
+    // An unquoted key of YAML at the start of a line, a string or an entry. Its value can have spaces.
+    r#"(?im)((?:^|\\n|[{,"])[ \t-]*[a-z0-9_.-]*(?:token|password|passwd|secret|api[_-]?key): +(?:\\?")?)[^\r\n"\\]+"#,
+    // Such a key within a line. `token:` and `secret:` alone are left out, because the cause of an error often follows them.
+    r#"(?i)((?:[a-z_-]token|password|passwd|[a-z_-]secret|api[_-]?key): +(?:\\?")?)[^\s"\\]+"#,
+    // These two keys, if only one word follows in the line.
+    r#"(?im)((?:token|secret): +)(?:"[^"\n]*"|[^\s"\\]+)$"#,
 ];
 /// At least 32 bytes in base64: an encryption key, a key in a kubeconfig, or one line of a PEM file.
 const BASE64: &str = r"[A-Za-z0-9+/]{43,}={0,2}";
@@ -68,6 +74,22 @@ mod tests {
             ("GET /?access_token=abc&page=2", "GET /?access_token=[redacted]&page=2"),
             (r#"{"Password": "abc"}"#, r#"{"Password": "[redacted]"}"#),
             ("key: c2VjcmV0IGlzIHNlY3VyZSwgb3IgaXMgaXQ/IHllcyE=", "key: [redacted]"),
+        ] {
+            assert_eq!(redactor.apply(text), expected);
+        }
+    }
+
+    #[test]
+    fn values_of_unquoted_keys_are_removed() {
+        let redactor = Redactor::new().unwrap();
+        for (text, expected) in [
+            ("user:\n  password: two words\n  name: joe", "user:\n  password: [redacted]\n  name: joe"),
+            ("- token: 'abc' # old", "- token: [redacted]"),
+            (r#""name: joe\nsecret: abc\nage: 3""#, r#""name: joe\nsecret: [redacted]\nage: 3""#),
+            (r#"apiKey: "a b""#, r#"apiKey: "[redacted]""#),
+            ("got clientSecret: abc from joe", "got clientSecret: [redacted] from joe"),
+            ("10:00 raftsman[7]:   token: abc\nnext", "10:00 raftsman[7]:   token: [redacted]\nnext"),
+            ("secretName: web\nsecret:\n  optional: true", "secretName: web\nsecret:\n  optional: true"),
         ] {
             assert_eq!(redactor.apply(text), expected);
         }
