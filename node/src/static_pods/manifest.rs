@@ -85,6 +85,7 @@ fn check(pod: &Pod, spec: &PodSpec) -> Result<(), String> {
         || !payload::references(pod).is_empty()
         || !payload::token_projections(pod).is_empty()
         || claims_of_pod(pod).next().is_some()
+        || spec.resource_claims.iter().flatten().next().is_some()
         || spec.service_account_name.is_some()
         || spec.image_pull_secrets.iter().flatten().next().is_some()
     {
@@ -116,5 +117,15 @@ mod tests {
     fn paths_as_names_and_references_to_objects_are_rejected() {
         assert_eq!(with("name: ../c", "n").unwrap_err(), "\"../c\" is not a valid name");
         assert!(with("name: c, envFrom: [{secretRef: {name: s}}]", "n").unwrap_err().contains("may not refer"));
+    }
+
+    #[test]
+    fn a_static_pod_with_resource_claims_is_rejected() {
+        let with_claims = |claims: &str| {
+            let spec = format!("{{containers: [{{name: c}}], resourceClaims: [{claims}]}}");
+            parse(format!("kind: Pod\nmetadata: {{name: p}}\nspec: {spec}").as_bytes(), "n")
+        };
+        assert_eq!(key(&with_claims("").unwrap()), ("default", "p-n"));
+        assert!(with_claims("{name: gpu, resourceClaimName: gpu}").unwrap_err().contains("may not refer"));
     }
 }
