@@ -116,8 +116,9 @@ impl Samples {
                 let mut next = Disk { images: shared.runtime.image_store().await.ok().flatten(), ..Disk::default() };
                 for pod in shared.roster.active() {
                     next.pods.insert(uid(&pod).to_owned(), setup.measure_pod(&pod, &shared.runtime).await);
+                    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
                     for (claim, path) in setup.claim_paths(&pod) {
-                        let measured = meter.measure(claim.volume, claim.claim, path).await;
+                        let measured = meter.measure(namespace, claim.volume, claim.claim, path).await;
                         next.claims.entry(uid(&pod).to_owned()).or_default().extend(measured);
                     }
                 }

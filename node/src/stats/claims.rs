@@ -12,8 +12,10 @@ use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// No further volume is measured while this many reads hang.
-const HANGING_MAX: usize = 32;
+/// No further volume of a namespace is measured while this many of its reads hang.
+const HANGING_PER_NAMESPACE_MAX: usize = 8;
+/// The same limit for all namespaces together.
+const HANGING_MAX: usize = 128;
 
 pub(super) struct Usage {
     /// Name of the volume in the pod.
@@ -24,7 +26,12 @@ pub(super) struct Usage {
 
 #[derive(Default)]
 pub(super) struct Meter {
-    hanging: HashMap<PathBuf, oneshot::Receiver<Option<FileSystem>>>,
+    hanging: HashMap<PathBuf, Hanging>,
+}
+
+struct Hanging {
+    namespace: String,
+    result: oneshot::Receiver<Option<FileSystem>>,
 }
 
 impl Usage {
@@ -42,25 +49,36 @@ impl Usage {
 
 impl Meter {
     /// `None` for a volume that is not mounted, is a block device, or does not respond.
-    pub(super) async fn measure(&mut self, volume: &str, claim: String, path: PathBuf) -> Option<Usage> {
-        let files = self.read(path, read_mounted).await?;
+    pub(super) async fn measure(
+        &mut self,
+        namespace: &str,
+        volume: &str,
+        claim: String,
+        path: PathBuf,
+    ) -> Option<Usage> {
+        let files = self.read(namespace, path, read_mounted).await?;
         Some(Usage { volume: volume.to_owned(), claim, files })
     }
 
     async fn read(
         &mut self,
+        namespace: &str,
         path: PathBuf,
         read: impl FnOnce(&Path) -> Option<FileSystem> + Send + 'static,
     ) -> Option<FileSystem> {
-        self.hanging.retain(|_, result| matches!(result.try_recv(), Err(TryRecvError::Empty)));
-        if self.hanging.len() >= HANGING_MAX || self.hanging.contains_key(&path) {
+        self.hanging.retain(|_, hanging| matches!(hanging.result.try_recv(), Err(TryRecvError::Empty)));
+        let of_namespace = self.hanging.values().filter(|hanging| hanging.namespace == namespace).count();
+        if of_namespace >= HANGING_PER_NAMESPACE_MAX
+            || self.hanging.len() >= HANGING_MAX
+            || self.hanging.contains_key(&path)
+        {
             return None;
         }
         let ((sender, mut result), own) = (oneshot::channel(), path.clone());
         // Not a blocking task: the runtime would wait for it when the process ends.
         std::thread::Builder::new().spawn(move || sender.send(read(&own)).is_ok()).ok()?;
         let Ok(files) = tokio::time::timeout(READ_TIMEOUT, &mut result).await else {
-            self.hanging.insert(path, result);
+            self.hanging.insert(path, Hanging { namespace: namespace.to_owned(), result });
             return None;
         };
         files.ok().flatten()
@@ -92,9 +110,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_volume_that_hangs_takes_only_one_thread() {
         let (mut meter, (_release, released)) = (Meter::default(), sync_channel(1));
-        assert!(meter.read("/a".into(), move |_| released.recv().ok()).await.is_none());
+        assert!(meter.read("a", "/a".into(), move |_| released.recv().ok()).await.is_none());
         let (started, has_started) = sync_channel(1);
-        assert!(meter.read("/a".into(), move |_| started.send(()).ok().and(None)).await.is_none());
+        assert!(meter.read("a", "/a".into(), move |_| started.send(()).ok().and(None)).await.is_none());
         assert!(has_started.recv().is_err(), "the volume was read again");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_volumes_of_one_namespace_do_not_block_those_of_another() {
+        let (mut meter, mut releases) = (Meter::default(), Vec::new());
+        for number in 0..HANGING_MAX {
+            let (release, released) = sync_channel(1);
+            releases.push(release);
+            assert!(meter.read("a", format!("/a{number}").into(), move |_| released.recv().ok()).await.is_none());
+        }
+        assert_eq!(meter.hanging.len(), HANGING_PER_NAMESPACE_MAX);
+        let (started, has_started) = sync_channel(1);
+        assert!(meter.read("b", "/b".into(), move |_| started.send(()).ok().and(None)).await.is_none());
+        assert!(has_started.recv().is_ok(), "the volume of the other namespace was not read");
+        drop(releases);
     }
 }
