@@ -21,6 +21,8 @@ impl Plugin for GangScheduling {
         Hint::queue_if(match event {
             ClusterEvent::PodGroup(key) => group_of(&pod.pod).as_ref() == Some(key),
             ClusterEvent::Updated | ClusterEvent::Node { old: None, .. } => true,
+            // A member that fitted may now choose another node, and leave its last one to the others.
+            ClusterEvent::Node { old: Some(old), new } => event.changes_node_labels() || old.spec != new.spec,
             _ => false,
         })
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 const SETTLE: Duration = Duration::from_secs(30);
 
 struct Cluster {
+    nodes: Arc<Informer<Node>>,
     pods: Arc<Informer<Pod>>,
     groups: Arc<Informer<PodGroup>>,
     /// Method, path and body of each request.
@@ -43,14 +44,21 @@ impl Cluster {
         let (client, term) = (kube::Client::new(server, "a"), Supervisor::new());
         let informers = InformerFactory::new(client.clone());
         start(client, &informers, Config::default(), &term).await;
-        informers.informer::<Node>(&term).apply(Arc::unwrap_or_clone(node("n cpu=4")));
-        Self { pods: informers.informer(&term), groups: informers.informer(&term), requests }
+        let nodes = informers.informer::<Node>(&term);
+        nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
+        Self { nodes, pods: informers.informer(&term), groups: informers.informer(&term), requests }
     }
 
     fn gang(&self, name: &str, min_count: u32) {
         let metadata = json!({"namespace": "a", "name": name, "uid": name, "resourceVersion": min_count.to_string()});
         let spec = json!({"schedulingPolicy": {"gang": {"minCount": min_count}}});
         self.groups.apply(object(json!({"metadata": metadata, "spec": spec})));
+    }
+
+    fn set_node(&self, text: &str, version: u32) {
+        let mut changed = Arc::unwrap_or_clone(node(text));
+        changed.metadata.resource_version = Some(version.to_string());
+        self.nodes.apply(changed);
     }
 
     fn add(&self, text: &str) {
@@ -142,4 +150,20 @@ async fn a_gang_is_retried_when_a_waiting_member_is_deleted() {
     assert_eq!(cluster.settle().await.0, "");
     cluster.pods.delete(&Key::new("a", "g1"));
     assert_eq!(cluster.settle().await.0, "g2 g3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gang_is_retried_when_labels_or_taints_move_a_member_that_fitted() {
+    for changed in ["n cpu=5 label=b:1", "n cpu=5 label=a:1 label=b:1 taint=t:v:NoSchedule"] {
+        let cluster = Cluster::start().await;
+        cluster.set_node("n cpu=5 label=a:1 label=b:1", 1);
+        cluster.set_node("m label=a:1", 2);
+        cluster.gang("g", 2);
+        // `g1` prefers `n`, the only node that `g2` can use. The change does not concern the filters that reject `g2`.
+        cluster.join("g1", "cpu=3 select=a:1 prefer=b:1");
+        cluster.join("g2", "cpu=3 select=b:1 tolerate=t:NoSchedule");
+        assert_eq!(cluster.settle().await.0, "");
+        cluster.set_node(changed, 3);
+        assert_eq!(cluster.settle().await.0, "g1 g2", "{changed}");
+    }
 }
