@@ -9,8 +9,9 @@ use std::path::Path;
 
 use super::columns::Column;
 
-/// Memory for unflushed writes of one column. When it is full, all columns are flushed together.
-const WRITE_BUFFER_BYTES: usize = 32 << 20;
+/// Memory for unflushed writes of one column. When it is full, all columns are flushed together, while a second buffer takes
+/// new writes.
+const WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Memory for blocks read from disk.
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
 /// Bytes that a scan reads with one system call, instead of one block of 4 KiB.
