@@ -90,10 +90,6 @@ impl Config {
         Self::read(text).map(|config| config.map_err(ConfigError)).boxed()
     }
 
-    pub fn has_extenders(&self) -> bool {
-        !self.extenders.is_empty()
-    }
-
     pub(crate) fn profiles(&self, client: &Client, listers: &Arc<Listers>) -> Vec<Profile> {
         let shared = registry::Shared::new(client, listers);
         let profile = |config: &ProfileConfig| {

@@ -1,8 +1,6 @@
 //! The threads of a server. Requests and consensus have their own, so that a request that computes for long
 //! cannot delay a heartbeat, a vote or the renewal of a lease.
 
-pub(crate) mod batches;
-
 use anyhow::{Context, Result};
 use tokio::runtime::{Builder, Runtime};
 
@@ -52,20 +50,15 @@ pub(crate) struct ClientThreads {
 
 impl ClientThreads {
     pub(crate) fn start() -> Result<Self> {
+        let thread = |name| start(Builder::new_multi_thread().worker_threads(1).thread_name(name));
         Ok(Self {
+            elections: thread("elections")?,
+            informers: thread("informers")?,
+            scheduler: thread("scheduler")?,
             heartbeats: start(Builder::new_multi_thread().worker_threads(HEARTBEAT_THREADS).thread_name("heartbeats"))?,
-            elections: start(&mut one_thread("elections"))?,
-            informers: start(one_thread("informers").on_thread_park(batches::pause_if_busy))?,
-            scheduler: start(one_thread("scheduler").on_thread_park(batches::pause_if_busy))?,
             others: start(Builder::new_multi_thread().thread_name("clients"))?,
         })
     }
-}
-
-fn one_thread(name: &str) -> Builder {
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(1).thread_name(name);
-    builder
 }
 
 fn start(builder: &mut Builder) -> Result<Runtime> {

@@ -67,13 +67,7 @@ pub(super) async fn start(
     elections.with_terms_on(&stages.scheduler).compete(SCHEDULER, "kube-scheduler", move |term, fence| {
         let (client, informers) = (clients::on_own_thread(&handle, &requests, SCHEDULER, &fence), informers.clone());
         let settings = settings.clone();
-        async move {
-            if settings.has_extenders() {
-                // Each decision waits for several responses, and a pause would delay each of them.
-                crate::runtimes::batches::never_pause();
-            }
-            scheduler::start(client, &informers, settings, &term).await;
-        }
+        async move { scheduler::start(client, &informers, settings, &term).await }
     });
     Ok(())
 }
