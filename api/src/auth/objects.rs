@@ -178,6 +178,12 @@ impl Objects for LiveObjects {
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
+        // Starts the cache, without which each guessed token would cause a read of the store.
+        let is_cached = self.secrets.cached_objects().is_some() || self.secrets.catch_up().await.is_ok();
+        let _permit = match is_cached {
+            true => None,
+            false => Some(self.reads.acquire().await.map_err(|error| error.to_string())?),
+        };
         match self.secrets.get(Some("kube-system"), name, ReadRevision::Any).await {
             Ok(secret) => secret.decode().map(Some).map_err(|error| error.to_string()),
             Err(StorageError::NotFound { .. }) => Ok(None),
@@ -206,5 +212,27 @@ impl Objects for LiveObjects {
                 Ok(Change::Write { value, fields })
             });
         update.await.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::{ContinueKey, NewObject, Storage};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn guessed_bootstrap_tokens_are_looked_up_in_the_cache() {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let objects = LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap();
+        let name = "bootstrap-token-abcdef";
+        let secret = json!({"metadata": {"name": name, "namespace": "kube-system", "uid": "1"}});
+        let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+        objects.secrets.create(Some("kube-system"), name, new, None).await.unwrap();
+        assert_eq!(objects.secrets.cached_objects(), None, "no client has listed or watched Secrets");
+
+        assert_eq!(objects.bootstrap_secret("bootstrap-token-000000").await, Ok(None));
+        assert_eq!(objects.secrets.cached_objects(), Some(1));
+        assert_eq!(objects.bootstrap_secret(name).await.unwrap().unwrap()["metadata"]["uid"], "1");
     }
 }
