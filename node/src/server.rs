@@ -26,8 +26,10 @@ use kube::api::ListParams;
 use kube::{Api, Client};
 use node_cri::Runtime;
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
-use std::net::SocketAddr;
+use std::hash::Hash;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -100,8 +102,8 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
     // Oldest first.
     let mut open: VecDeque<(AbortHandle, Arc<Caller>)> = VecDeque::new();
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -114,7 +116,7 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
             let least_needed = least_needed(open.iter().map(|(_, caller)| &**caller));
             least_needed.and_then(|at| open.remove(at)).iter().for_each(|(task, _)| task.abort());
         }
-        let caller = Arc::new(Caller::default());
+        let caller = Arc::new(Caller { address: Some(peer.ip()), ..Caller::default() });
         let served = serve(stream, Arc::clone(&certificates), router.clone(), Arc::clone(&caller));
         open.push_back((connections.spawn(served), caller));
     }
@@ -123,6 +125,7 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
 /// The client of a connection.
 #[derive(Default)]
 pub struct Caller {
+    address: Option<IpAddr>,
     /// Set if it has a valid certificate.
     subject: OnceLock<Subject>,
     /// True once it has proved its access.
@@ -133,16 +136,25 @@ pub struct Caller {
     session: Mutex<Option<BoxFuture<'static, std::io::Result<()>>>>,
 }
 
-/// Selects the connection to close when there are too many: the oldest one without access or, if all have access, the oldest
-/// one of the namespace with the most. The API server has a connection for each `kubectl logs --follow`, so a user of one
-/// namespace could otherwise block the logs of all others.
+/// Selects the connection to close when there are too many. Those without access come first: the oldest one of the address with
+/// the most, so that a flood from a pod does not end the handshakes of the API server.
+///
+/// If all have access, it is the oldest one of the namespace with the most. The API server has a connection for each
+/// `kubectl logs --follow`, so a user of one namespace could otherwise block the logs of all others.
 fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone) -> Option<usize> {
-    let is_allowed = |caller: &Caller| caller.is_allowed.load(Ordering::Relaxed);
-    let mut sizes: HashMap<_, usize> = HashMap::new();
-    callers.clone().for_each(|caller| *sizes.entry(caller.namespace.get()).or_default() += 1);
-    let largest = sizes.values().copied().max();
-    let without_access = callers.clone().position(|caller| !is_allowed(caller));
-    without_access.or_else(|| callers.clone().position(|caller| sizes.get(&caller.namespace.get()).copied() == largest))
+    let without_access = callers.clone().enumerate().filter(|(_, caller)| !caller.is_allowed.load(Ordering::Relaxed));
+    first_of_largest_group(without_access.map(|(at, caller)| (at, caller.address)))
+        .or_else(|| first_of_largest_group(callers.map(|caller| caller.namespace.get()).enumerate()))
+}
+
+/// The first position whose key is the most frequent one. Positions are ascending.
+fn first_of_largest_group<K: Eq + Hash>(items: impl Iterator<Item = (usize, K)>) -> Option<usize> {
+    let mut groups: HashMap<K, (usize, usize)> = HashMap::new();
+    for (at, key) in items {
+        let (_, size) = groups.entry(key).or_insert((at, 0));
+        *size += 1;
+    }
+    groups.into_values().min_by_key(|&(first, size)| (Reverse(size), first)).map(|(first, _)| first)
 }
 
 /// Serves one connection.
@@ -229,6 +241,17 @@ mod tests {
         callers[3] = caller(false, "");
         assert_eq!(least_needed(callers.iter()), Some(3));
         assert_eq!(least_needed([].iter()), None);
+    }
+
+    #[test]
+    fn a_flood_from_one_address_does_not_end_the_handshake_of_another() {
+        let caller = |host: u8, is_allowed: bool| Caller {
+            address: Some(IpAddr::from([192, 0, 2, host])),
+            is_allowed: is_allowed.into(),
+            ..Caller::default()
+        };
+        let callers = [caller(1, true), caller(1, true), caller(1, false), caller(2, false), caller(2, false)];
+        assert_eq!(least_needed(callers.iter()), Some(3));
     }
 
     #[tokio::test]
