@@ -9,6 +9,7 @@ use crate::resources::value::{existing_mut, int, list, name, namespace, set, tex
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
+use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::status::Status;
 use async_trait::async_trait;
 use serde_json::{Value, json};
@@ -64,8 +65,9 @@ impl Hooks for Allocation {
 
 /// Allocates the addresses and ports that `new` has but `old` has not, and releases those no longer used after the write.
 async fn allocate(cx: &Cx<'_>, registry: &Registry, new: &mut Value, old: &Value) -> Result<Reservation, Status> {
-    let own = format!("{}/{}", cx.namespace, name(new));
     let service = name(new).to_owned();
+    // Each claim stores the name, which has not been validated yet. A truncated one is still too long to be that of a service.
+    let own = format!("{}/{}", cx.namespace, &service[..service.floor_char_boundary(SUBDOMAIN_BYTES_MAX)]);
     let Some(spec) = existing_mut(new, "spec") else { return Ok(Reservation::new()) };
     let mut write = Write { cx, registry, own, service, claims: Reservation::new() };
     match write.run(spec, &old["spec"]).await {

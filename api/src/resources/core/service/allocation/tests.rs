@@ -100,6 +100,12 @@ impl Services {
         let kind = self.registry.kinds().find("", "v1", "services").expect("services are served");
         self.registry.delete(kind, &self.cx(false), name, &DeleteOptions::default()).await.expect("deleted");
     }
+
+    async fn read(&self, resource: &str, name: &str) -> Option<Value> {
+        let kind = self.registry.kinds().find("networking.k8s.io", "v1", resource).expect("served");
+        let stored = kind.store().expect("stored").get(kind.scope(""), name, ReadRevision::Consistent).await;
+        Some(stored.ok()?.decode().expect("what was written can be read"))
+    }
 }
 
 fn web(kind: &str) -> Value {
@@ -461,4 +467,17 @@ async fn a_service_whose_first_generated_name_was_taken_releases_what_it_claimed
     assert_eq!(written.object.decode().expect("an object")["metadata"]["name"], "web-1");
     services.delete("web-1").await;
     services.create("next", with_port("10.96.0.7", 30_000)).await;
+}
+
+/// Regression test: a service with a name of 1 MiB wrote that name to the store once for each of its thousands of node ports.
+#[tokio::test]
+async fn claims_do_not_store_all_of_a_name_that_is_too_long() {
+    let services = Services::start("10.96.0.0/24").await;
+    let name = "a".repeat(100_000);
+    let mut service = json!({"metadata": {"name": name}, "spec": web("ClusterIP")});
+    super::allocate(&services.cx(false), &services.registry, &mut service, &Value::Null).await.expect("allocated");
+    let address = service["spec"]["clusterIP"].as_str().expect("an address");
+    let claim = services.read("ipaddresses", address).await.expect("claimed");
+    assert_eq!(claim["spec"]["parentRef"]["name"].as_str().map(str::len), Some(253));
+    assert_eq!(services.rejected(&name, web("NodePort")).await.0, 422);
 }

@@ -11,12 +11,6 @@ impl Services {
         crate::bootstrap::run(&services.registry, None).await.expect("bootstrapped");
         services
     }
-
-    async fn read(&self, resource: &str, name: &str) -> Option<Value> {
-        let kind = self.registry.kinds().find("networking.k8s.io", "v1", resource).expect("served");
-        let stored = kind.store().expect("stored").get(kind.scope(""), name, ReadRevision::Consistent).await;
-        Some(stored.ok()?.decode().expect("what was written can be read"))
-    }
 }
 
 fn with(fields: Value) -> Value {
