@@ -261,6 +261,10 @@ pub fn validate_manager(name: &str, path: &Path) -> ErrorList {
         errors.push(Error::too_long(path, MANAGER_BYTES_MAX));
     }
     for (at, character) in name.char_indices().filter(|(_, character)| !is_printable(*character)) {
+        // Each error repeats the name, which can be as long as the request.
+        if errors.is_full() {
+            break;
+        }
         let detail = format!("invalid character U+{:04X} (at position {at})", u32::from(character));
         errors.push(Error::invalid(path, name, detail));
     }

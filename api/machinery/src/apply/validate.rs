@@ -13,6 +13,9 @@ pub fn validate(object: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let path = Path::of(&["metadata", "managedFields"]);
     for (index, entry) in value::items_at(object, &["metadata", "managedFields"]).iter().enumerate() {
+        if errors.is_full() {
+            break;
+        }
         let path = path.index(index);
         errors.append(validate_manager(value::str_or_empty(entry, &["manager"]), &path.child("manager")));
         if value::str_or_empty(entry, &["subresource"]).len() > SUBRESOURCE_BYTES_MAX {

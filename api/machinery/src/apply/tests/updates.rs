@@ -2,7 +2,7 @@
 
 use super::{Object, map};
 use crate::apply::managers::UPDATE_MANAGERS_MAX;
-use crate::apply::{Author, Kind, keep_times, record};
+use crate::apply::{Author, Kind, keep_times, record, validate};
 use serde_json::{Value, json};
 
 fn deployment(replicas: i64) -> Value {
@@ -146,4 +146,12 @@ fn times_are_restored_if_nothing_else_changes() {
     let before = changed.clone();
     keep_times(&mut changed, &old);
     assert_eq!(changed, before);
+}
+
+/// Regression test: the name was copied for each of its invalid characters, which took many minutes.
+#[test]
+fn a_long_manager_of_invalid_characters_is_reported_once() {
+    let object = json!({"metadata": {"managedFields": [{"manager": "\u{7f}".repeat(3_000_000)}]}});
+    let details: Vec<String> = validate(&object).into_iter().map(|error| error.detail).collect();
+    assert_eq!(details, ["may not be more than 128 bytes", "invalid character U+007F (at position 0)"]);
 }
