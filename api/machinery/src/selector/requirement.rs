@@ -118,6 +118,10 @@ impl Requirement {
             _ => {}
         }
         for (index, value) in values.iter().enumerate() {
+            // Each error repeats the key, which can be as long as the request.
+            if errors.is_full() {
+                break;
+            }
             let problems = is_label_value(value);
             if !problems.is_empty() {
                 errors.push(Error::invalid(&at.index(index).key(key), value.as_str(), problems.join("; ")));

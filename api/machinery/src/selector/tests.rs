@@ -197,3 +197,11 @@ fn very_long_selectors_are_rejected_without_parsing_them() {
     assert_eq!(LabelSelector::parse(&long).unwrap_err(), error);
     assert_eq!(FieldSelector::parse(&long).unwrap_err(), error);
 }
+
+/// Regression test: the key was copied for each invalid value, which took minutes.
+#[test]
+fn a_long_key_is_not_copied_for_each_invalid_value() {
+    let values = vec!["-".to_owned(); 500_000];
+    let error = Requirement::new(&"k".repeat(4_000_000), Operator::In, values).unwrap_err();
+    assert!(error.starts_with("key: Invalid value: ") && !error.contains("values[0]"));
+}
