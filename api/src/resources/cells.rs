@@ -59,8 +59,13 @@ pub(crate) fn or(text: String, otherwise: &str) -> String {
 
 /// The first `shown` items of a list, followed by the number of remaining ones.
 pub(crate) fn first(items: &[String], shown: usize) -> String {
-    let text = items[..items.len().min(shown)].join(",");
-    match items.len().saturating_sub(shown) {
+    first_of(&items[..items.len().min(shown)], items.len())
+}
+
+/// The first items of a list with `count` items, followed by the number of remaining ones.
+pub(crate) fn first_of(shown: &[String], count: usize) -> String {
+    let text = shown.join(",");
+    match count.saturating_sub(shown.len()) {
         0 => text,
         more => format!("{text} + {more} more..."),
     }

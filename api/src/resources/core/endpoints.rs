@@ -116,21 +116,22 @@ fn addresses(object: &Value) -> String {
     if subsets.is_empty() {
         return "<none>".to_owned();
     }
-    let mut shown = Vec::new();
+    let (mut shown, mut count) = (Vec::new(), 0);
     for subset in subsets {
-        let ips = || list(subset, "addresses").iter().map(|address| text(address, "ip"));
-        let ports = list(subset, "ports");
+        let (addresses, ports) = (list(subset, "addresses"), list(subset, "ports"));
+        // There can be hundreds of millions of pairs, so only the first ones are formatted.
+        count += addresses.len() * ports.len().max(1);
+        let ips = || addresses.iter().map(|address| text(address, "ip"));
         if ports.is_empty() {
-            shown.extend(ips().map(str::to_owned));
+            shown.extend(ips().take(SHOWN - shown.len()).map(str::to_owned));
         }
         for port in ports {
             let port = int(port, "port").unwrap_or(0);
-            shown.extend(
-                ips().map(|ip| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }),
-            );
+            let pair = |ip: &str| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
+            shown.extend(ips().take(SHOWN - shown.len()).map(pair));
         }
     }
-    cells::first(&shown, SHOWN)
+    cells::first_of(&shown, count)
 }
 
 #[cfg(test)]

@@ -45,3 +45,12 @@ fn a_row_shows_three_addresses_and_counts_the_rest() {
     let headless = endpoints(json!([{"addresses": [ip(1)]}]));
     assert_eq!(row(&Endpoints, &headless, at), "web | 10.0.0.1 | 9s");
 }
+
+/// Regression test: all pairs were formatted, which took gigabytes.
+#[test]
+fn a_row_counts_pairs_of_addresses_and_ports_without_formatting_them() {
+    let (addresses, ports) = (vec![json!({"ip": "10.0.0.1"}); 10_000], vec![json!({"port": 80}); 10_000]);
+    let many = endpoints(json!([{"addresses": addresses, "ports": ports}]));
+    let wanted = "web | 10.0.0.1:80,10.0.0.1:80,10.0.0.1:80 + 99999997 more... | 9s";
+    assert_eq!(row(&Endpoints, &many, "2026-01-01T00:00:09Z"), wanted);
+}
