@@ -7,6 +7,7 @@ use super::v2::{self, cpu_metric, default_status};
 use crate::registry::form::{Conversion, Form};
 use crate::registry::strategy::{Column, KindInfo, Strategy};
 use crate::resources::value::{child, default_absent, existing_mut, has, int, keep, list, remove, set, size, text};
+use api_machinery::codec;
 use api_machinery::field::ErrorList;
 use api_machinery::schema::Schema;
 use jiff::Timestamp;
@@ -19,6 +20,9 @@ const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
 /// Longer annotations are ignored: decoded, they need much more memory.
 const ANNOTATION_BYTES_MAX: usize = 256 * 1024;
+/// Annotations that need more memory when they are decoded are ignored too, because the memory of a request does not include
+/// them. This is enough for more than 200 usual metrics.
+const DECODED_ANNOTATION_BYTES_MAX: usize = 512 * 1024;
 
 const CPU_TARGET: &str = "targetCPUUtilizationPercentage";
 const CPU_CURRENT: &str = "currentCPUUtilizationPercentage";
@@ -70,7 +74,10 @@ impl Strategy for HorizontalPodAutoscaler {
 fn store(object: &mut Value) {
     let annotation = |key: &str| -> Option<Value> {
         let text = object["metadata"]["annotations"][key].as_str().filter(|text| text.len() <= ANNOTATION_BYTES_MAX)?;
-        serde_json::from_str(text).ok()
+        let decoded = codec::decode_within(text.as_bytes(), DECODED_ANNOTATION_BYTES_MAX).ok()?.value;
+        // All lists contain structs. Other items would be converted to maps, which need far more memory.
+        let has_structs = decoded.as_array().into_iter().flatten().all(|item| item.is_object() || item.is_null());
+        has_structs.then_some(decoded)
     };
     let [others, current, behavior, conditions] = [METRICS, CURRENT_METRICS, BEHAVIOR, CONDITIONS].map(annotation);
     if let Some(spec) = child(object, "spec") {

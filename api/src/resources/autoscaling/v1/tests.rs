@@ -56,3 +56,17 @@ fn annotations_that_are_not_json_have_no_effect() {
         autoscaler(json!({"metadata": {"annotations": {METRICS: "[", BEHAVIOR: "5", CONDITIONS: "{}", "a": "b"}}}));
     assert_eq!(stored(old), autoscaler(json!({"metadata": {"annotations": {"a": "b"}}})));
 }
+
+/// Regression test: an annotation of 256 KiB was converted to 90 MB, which no limit counted.
+#[test]
+fn annotations_that_need_much_memory_have_no_effect() {
+    let converted = |item: Value, count: usize| {
+        let metrics = Value::Array(vec![item; count]).to_string();
+        let object = stored(autoscaler(json!({"metadata": {"annotations": {METRICS: metrics}}})));
+        list(&object["spec"], "metrics").len()
+    };
+    assert_eq!(converted(json!(0), 10_000), 0);
+    assert_eq!(converted(json!({}), 10_000), 0);
+    let usual = json!({"type": "Pods", "pods": {"metricName": "q", "targetAverageValue": "5"}});
+    assert_eq!(converted(usual, 200), 200);
+}
