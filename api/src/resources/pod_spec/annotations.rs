@@ -147,6 +147,10 @@ pub(crate) fn validate_profiles(pod: &Value, path: &Path, errors: &mut ErrorList
         return;
     }
     for (annotation, container, path) in containers(APP_ARMOR) {
+        // Thousands of containers with the same name would each compare a long annotation with the profile of the pod.
+        if errors.is_full() {
+            return;
+        }
         let own = &container["securityContext"]["appArmorProfile"];
         let profile = if own.is_null() { &spec["securityContext"]["appArmorProfile"] } else { own };
         errors.extend(mismatch("apparmor", annotation, profile, &field(&path, "appArmorProfile")));
@@ -322,5 +326,19 @@ mod tests {
         let mut pod = pod(json!({"pod.alpha.kubernetes.io/init-containers": "x", "a": "b"}));
         drop_obsolete(&mut pod);
         assert_eq!(pod["metadata"]["annotations"], json!({"a": "b"}));
+    }
+
+    /// Regression test: each container compared both profiles, which took minutes for these lengths.
+    #[test]
+    fn long_profiles_are_not_compared_when_the_list_of_errors_is_full() {
+        let local = "p".repeat(32 << 20);
+        let mut pod = pod(json!({format!("{APP_ARMOR}c"): format!("{LOCAL}{local}")}));
+        pod["spec"]["securityContext"] = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": local}});
+        pod["spec"]["containers"] = vec![json!({"name": "c"}); 50_000].into();
+        let path = Path::root("spec");
+        let mut errors: ErrorList = (0..50_000).map(|index| Error::duplicate(&path.index(index), "c")).collect();
+        let before = errors.len();
+        validate_profiles(&pod, &path, &mut errors);
+        assert_eq!(errors.len(), before);
     }
 }
