@@ -3,6 +3,7 @@
 use crate::options::Real;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::Dns;
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 /// Longest host name that the kernel accepts.
@@ -43,10 +44,13 @@ pub fn dns(pod: &Pod, settings: &Real, host: &str) -> Dns {
         add(&mut dns.searches, config.searches.iter().flatten().cloned());
         for option in config.options.iter().flatten() {
             let Some(name) = &option.name else { continue };
-            let key = |text: &str| text.split(':').next().unwrap_or_default().to_owned();
-            dns.options.retain(|one| key(one) != *name);
             dns.options.push(option.value.as_ref().map_or_else(|| name.clone(), |value| format!("{name}:{value}")));
         }
+        // The last option of each name applies. The API does not limit their number.
+        let mut names = HashSet::new();
+        dns.options.reverse();
+        dns.options.retain(|one| names.insert(one.split(':').next().unwrap_or_default().to_owned()));
+        dns.options.reverse();
     }
     let mut unique = Vec::new();
     add(&mut unique, std::mem::take(&mut dns.searches).into_iter());
@@ -200,5 +204,14 @@ mod tests {
         let text = hosts(&pod, "p", &["10.1.0.2".to_owned()], &settings(), "");
         assert!(text.contains("10.1.0.2\tp.sub.ns.svc.cluster.local\tp\n"), "{text}");
         assert!(text.ends_with("\n# Entries added by HostAliases.\n9.9.9.9\ta\tb\n"), "{text}");
+    }
+
+    #[test]
+    fn very_many_dns_options_are_merged_in_linear_time() {
+        let mut options: Vec<Value> = (0..100_000).map(|number| json!({"name": number.to_string()})).collect();
+        options.extend([json!({"name": "0", "value": "x"}), json!({"name": "ndots", "value": "2"})]);
+        let merged = dns(&pod(json!({"dnsConfig": {"options": options}})), &settings(), "").options;
+        assert_eq!(merged[0], "1");
+        assert_eq!(merged[99_999..], ["0:x", "ndots:2"]);
     }
 }
