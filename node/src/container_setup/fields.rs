@@ -46,6 +46,12 @@ pub fn field(pod: &Pod, addresses: &Addresses, path: &str) -> Result<String, Str
     })
 }
 
+/// The values of the `fieldRef`s that format a whole map, by their path. Thousands of volumes can refer to them.
+pub fn maps(pod: &Pod) -> BTreeMap<&'static str, String> {
+    let maps = [("metadata.labels", &pod.metadata.labels), ("metadata.annotations", &pod.metadata.annotations)];
+    maps.map(|(path, map)| (path, format_map(map.as_ref()))).into()
+}
+
 /// Returns the value of a `resourceFieldRef` in units of its divisor, rounded up. For a limit that is not set, this is
 /// the pod's limit or the node's allocatable amount.
 ///
@@ -61,14 +67,14 @@ pub fn resource(
     let container = find(pod, name).ok_or_else(|| format!("container {name} not found"))?;
     let unsupported = || format!("unsupported container resource : {}", selector.resource);
     let (kind, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
-    let resources = container.resources.clone().unwrap_or_default();
+    let resources = container.resources.as_ref();
     let list = match kind {
-        "limits" => resources.limits,
-        "requests" => resources.requests,
+        "limits" => resources.and_then(|own| own.limits.as_ref()),
+        "requests" => resources.and_then(|own| own.requests.as_ref()),
         _ => return Err(unsupported()),
     };
     let milli = |amount: &resource::Quantity| amount.0.parse().ok().map(Quantity::milli_value).map(i128::from);
-    let set = list.as_ref().and_then(|list| list.get(resource)).and_then(milli);
+    let set = list.and_then(|list| list.get(resource)).and_then(milli);
     let all = |amount: u64| i128::from(amount) * 1000;
     let whole = match resource {
         "cpu" => i128::from(capacity.milli_cpu),
@@ -153,6 +159,19 @@ mod tests {
             }
             let selector = serde_json::from_value(selector).unwrap();
             assert_eq!(resource(&pod(), "c", &selector, &capacity).unwrap(), want, "{name}");
+        }
+    }
+
+    #[test]
+    fn references_to_a_resource_do_not_copy_the_other_resources() {
+        let mut limits: BTreeMap<_, _> = (0..30_000).map(|number| (format!("a.io/{number}"), "1")).collect();
+        limits.insert("cpu".to_owned(), "3");
+        let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"limits": limits}}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let selector = ResourceFieldSelector { resource: "limits.cpu".to_owned(), ..Default::default() };
+        let capacity = Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 };
+        for _ in 0..30_000 {
+            assert_eq!(resource(&pod, "c", &selector, &capacity).unwrap(), "3");
         }
     }
 }

@@ -7,7 +7,7 @@ mod nested;
 mod remote;
 mod removal;
 
-use super::{API_MAX, ContainerSetup};
+use super::{API_MAX, ContainerSetup, fields};
 use crate::csi;
 use crate::memory::huge_pages;
 use crate::pods::ephemeral;
@@ -130,6 +130,7 @@ impl ContainerSetup {
             pod,
             sources: &sources,
             tokens: &state.tokens.values(),
+            maps: &fields::maps(pod),
             addresses: &addresses,
             capacity: &self.options().allocatable(),
         };

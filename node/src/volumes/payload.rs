@@ -5,6 +5,7 @@ use crate::container_setup::fields::{self, Addresses};
 use crate::container_setup::sources::{Kind, Sources};
 use crate::options::Capacity;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Mode of files for which none is specified. The API server writes the same default.
@@ -35,6 +36,8 @@ pub struct Inputs<'a> {
     pub sources: &'a Sources,
     /// Tokens by volume and path.
     pub tokens: &'a BTreeMap<(String, String), String>,
+    /// The result of [`fields::maps`].
+    pub maps: &'a BTreeMap<&'static str, String>,
     pub addresses: &'a Addresses,
     pub capacity: &'a Capacity,
 }
@@ -175,8 +178,11 @@ fn downward(
 ) -> Result<(), String> {
     for item in items.unwrap_or_default() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(field), _) => fields::field(inputs.pod, inputs.addresses, &field.field_path)?,
-            (None, Some(resource)) => fields::resource(inputs.pod, "", resource, inputs.capacity)?,
+            (Some(field), _) => match inputs.maps.get(field.field_path.as_str()) {
+                Some(text) => Cow::Borrowed(text.as_str()),
+                None => Cow::Owned(fields::field(inputs.pod, inputs.addresses, &field.field_path)?),
+            },
+            (None, Some(resource)) => Cow::Owned(fields::resource(inputs.pod, "", resource, inputs.capacity)?),
             (None, None) => continue,
         };
         let mode = item.mode.map_or(default_mode, |own| mode(Some(own)));
@@ -229,6 +235,7 @@ mod tests {
             pod: &pod,
             sources: &sources,
             tokens: &tokens,
+            maps: &fields::maps(&pod),
             addresses: &Addresses::default(),
             capacity: &capacity,
         };
@@ -303,5 +310,24 @@ mod tests {
     fn small_files_count_with_the_space_that_they_occupy() {
         let items: Vec<_> = (0..20_000).map(|at| json!({"key": "k", "path": at.to_string()})).collect();
         assert!(run(json!({"configMap": {"name": "cm", "items": items}})).is_err());
+    }
+
+    #[test]
+    fn labels_are_not_formatted_again_for_each_volume_that_does_not_fit() {
+        let labels: BTreeMap<_, _> = (0..50_000).map(|number| (number.to_string(), "")).collect();
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": labels}})).unwrap();
+        let items = json!([{"path": "l", "fieldRef": {"fieldPath": "metadata.labels"}}]);
+        let volume: Volume = serde_json::from_value(json!({"name": "v", "downwardAPI": {"items": items}})).unwrap();
+        let inputs = Inputs {
+            pod: &pod,
+            sources: &Sources::default(),
+            tokens: &BTreeMap::new(),
+            maps: &fields::maps(&pod),
+            addresses: &Addresses::default(),
+            capacity: &Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 },
+        };
+        let mut left_bytes = 1 << 20;
+        let fitting = (0..20_000).filter(|_| payload(&inputs, &volume, &mut left_bytes).unwrap().is_ok()).count();
+        assert_eq!(fitting, 2);
     }
 }
