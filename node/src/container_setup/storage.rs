@@ -136,6 +136,7 @@ impl ContainerSetup {
         };
         let ownership = Ownership::of(pod);
         let group = ownership.map(|ownership| ownership.group);
+        let page_sizes = huge_pages::requested_page_sizes(pod);
         let mut jobs = Vec::new();
         // The old files of a volume count until they are replaced, which can fail.
         let mut free_bytes = payload::FILES_BYTES_MAX.saturating_sub(state.bytes.values().sum());
@@ -143,7 +144,7 @@ impl ContainerSetup {
             let allowed_bytes = free_bytes + state.bytes.get(&volume.name).unwrap_or(&0);
             let mut left_bytes = allowed_bytes;
             let files = payload::payload(&inputs, volume, &mut left_bytes).transpose();
-            match files.and_then(|files| huge_pages::with_page_size(pod, volume).map(|copy| (copy, files))) {
+            match files.and_then(|files| huge_pages::with_page_size(&page_sizes, volume).map(|copy| (copy, files))) {
                 Ok((copy, files)) => jobs.push((copy, files, allowed_bytes - left_bytes, bound.remove(&volume.name))),
                 Err(error) => errors.push(of_volume(&volume.name, error)),
             }

@@ -40,28 +40,31 @@ pub(crate) fn medium_page_bytes(medium: &str) -> Option<u64> {
     page_bytes(medium.strip_prefix(MEDIUM)?.strip_prefix('-')?)
 }
 
-/// Returns a copy of the volume. If it is an emptyDir in huge pages, its medium has the page size that the pod requests.
+/// The page sizes that a pod requests, in bytes.
+pub(crate) fn requested_page_sizes(pod: &Pod) -> BTreeSet<u64> {
+    let requests = pod.spec.as_ref().map(resources::requests).unwrap_or_default();
+    requests.keys().filter_map(|name| page_bytes(name.strip_prefix(RESOURCE_PREFIX)?)).collect()
+}
+
+/// Returns a copy of the volume. If it is an emptyDir in huge pages, its medium has one of the `requested` page sizes.
 ///
 /// # Errors
 /// The requests of the pod do not select one page size. The message is the kubelet's.
-pub(crate) fn with_page_size(pod: &Pod, volume: &Volume) -> Result<Volume, String> {
+pub(crate) fn with_page_size(requested: &BTreeSet<u64>, volume: &Volume) -> Result<Volume, String> {
     let mut volume = volume.clone();
     let medium = volume.empty_dir.as_mut().and_then(|source| source.medium.as_mut());
     if let Some(medium) = medium.filter(|medium| is_medium(medium)) {
-        *medium = format!("{MEDIUM}-{}", requested_page_bytes(pod, medium)?);
+        *medium = format!("{MEDIUM}-{}", select_page_bytes(requested, medium)?);
     }
     Ok(volume)
 }
 
-fn requested_page_bytes(pod: &Pod, medium: &str) -> Result<u64, String> {
+fn select_page_bytes(requested: &BTreeSet<u64>, medium: &str) -> Result<u64, String> {
     let named = medium_page_bytes(medium);
-    let requests = pod.spec.as_ref().map(resources::requests).unwrap_or_default();
-    let sizes = requests.keys().filter_map(|name| page_bytes(name.strip_prefix(RESOURCE_PREFIX)?));
-    let sizes: BTreeSet<u64> = sizes.filter(|size| named.is_none_or(|named| named == *size)).collect();
-    if sizes.len() > 1 {
+    if named.is_none() && requested.len() > 1 {
         return Err(format!("medium: {medium} can't be used if container requests multiple huge page sizes"));
     }
-    sizes.first().copied().ok_or_else(|| {
+    named.map_or(requested.first(), |named| requested.get(&named)).copied().ok_or_else(|| {
         format!("medium {medium}: hugePages storage requested, but there is no resource request for huge pages")
     })
 }
@@ -116,7 +119,8 @@ mod tests {
         let (one, both) = (pod(json!({}), std::slice::from_ref(&small)), pod(json!({}), &[small, large]));
         let check = |pod: &Pod, medium: &str| {
             let volume: Volume = serde_json::from_value(json!({"name": "v", "emptyDir": {"medium": medium}})).unwrap();
-            with_page_size(pod, &volume).map(|volume| medium_page_bytes(&volume.empty_dir.unwrap().medium.unwrap()))
+            with_page_size(&requested_page_sizes(pod), &volume)
+                .map(|volume| medium_page_bytes(&volume.empty_dir.unwrap().medium.unwrap()))
         };
         assert_eq!(check(&one, "HugePages"), Ok(Some(2 << 20)));
         assert_eq!(check(&both, "HugePages-1Gi"), Ok(Some(1 << 30)));
@@ -127,5 +131,16 @@ mod tests {
             ["HugePages-2Mi", "HugePages-", "HugePages-0", "HugePagesX"].map(is_medium),
             [true, false, false, false]
         );
+    }
+
+    #[test]
+    fn a_page_size_is_selected_without_reading_all_requests() {
+        let requested: BTreeSet<u64> = (1..=500_000).collect();
+        let volume = json!({"name": "v", "emptyDir": {"medium": "HugePages-1Ki"}});
+        let volume: Volume = serde_json::from_value(volume).unwrap();
+        for _ in 0..20_000 {
+            let source = with_page_size(&requested, &volume).unwrap().empty_dir.unwrap();
+            assert_eq!(source.medium.unwrap(), "HugePages-1024");
+        }
     }
 }
