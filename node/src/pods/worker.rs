@@ -52,6 +52,8 @@ const RETRY: Duration = Duration::from_secs(2);
 const RETRY_WAITING: Duration = Duration::from_secs(10);
 /// Grace period of pods that specify none, as in Kubernetes.
 const GRACE_SECONDS: i64 = 30;
+/// Longest grace period, about 30 years. The API allows periods whose end is beyond the range of the clock.
+const GRACE_MAX: Duration = Duration::from_secs(1_000_000_000);
 
 /// State that all workers of an agent share.
 pub struct Shared {
@@ -491,4 +493,5 @@ pub(crate) fn grace(pod: &Pod, special: Option<i64>) -> Duration {
     let of_deletion = pod.metadata.deletion_grace_period_seconds;
     let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     Duration::from_secs(u64::try_from(special.or(of_deletion).or(own).unwrap_or(GRACE_SECONDS)).unwrap_or(0))
+        .min(GRACE_MAX)
 }

@@ -340,4 +340,22 @@ mod tests {
             Outcome::Failure(String::new())
         );
     }
+
+    #[tokio::test]
+    async fn the_request_of_a_hook_is_sent_with_any_grace_period() {
+        let pod = json!({"spec": {"containers": [], "terminationGracePeriodSeconds": i64::MAX}});
+        let limit = crate::pods::worker::grace(&serde_json::from_value(pod).unwrap(), None);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let get: HTTPGetAction =
+            serde_json::from_value(json!({"port": listener.local_addr().unwrap().port()})).unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = vec![0; 1024];
+            assert!(stream.read(&mut request).await.unwrap() > 0);
+            stream.write_all(b"HTTP/1.1 200 X\r\n\r\n").await.unwrap();
+        };
+        let (target, container) = (target(), Container::default());
+        let (outcome, ()) = tokio::join!(http_get(&target, &container, &get, limit), serve);
+        assert_eq!(outcome, Ok(()));
+    }
 }
