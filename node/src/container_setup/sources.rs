@@ -12,6 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of the objects that a pod's volumes, or the environment of one container, refer to.
 const BYTES_MAX: usize = 64 << 20;
+/// Memory of an entry besides the text of its key and value. An object can have 100,000 tiny entries.
+const ENTRY_BYTES: usize = 64;
 /// Objects that are longer together need a slot, because all pods of a node fetch theirs at the same time after a start.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 /// Pods and containers whose long objects are in memory at the same time.
@@ -155,7 +157,7 @@ impl Sources {
     }
 
     fn insert(&mut self, kind: Kind, name: &str, data: Option<Data>) {
-        self.bytes += data.iter().flatten().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        self.bytes += data.iter().flatten().map(|(key, value)| ENTRY_BYTES + key.len() + value.len()).sum::<usize>();
         self.found.insert((kind, name.to_owned()), data);
     }
 
@@ -266,5 +268,13 @@ mod tests {
         let fetched = Fetcher::new(server.client()).fetch("a", &wanted).await;
         assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/secrets/%3Fwatch%3D1"]);
         assert!(fetched.is_ok());
+    }
+
+    #[test]
+    fn tiny_entries_count_with_the_memory_that_they_occupy() {
+        let data = (0..20_000).map(|number| (number.to_string(), String::new())).collect();
+        let mut sources = Sources::default();
+        sources.insert_config_map("a", Some(ConfigMap { data: Some(data), ..ConfigMap::default() }));
+        assert!(sources.bytes > SMALL_BYTES_MAX);
     }
 }
