@@ -17,6 +17,8 @@ use tokio_rustls::TlsAcceptor;
 
 /// Name of HTTP/2 in the TLS handshake.
 pub(crate) const HTTP2: &[u8] = b"h2";
+/// Longest `tls.crt`. Each handshake holds a copy of the chain until its client has read it.
+const CHAIN_BYTES_MAX: usize = 64 << 10;
 
 /// `None` if the Secret is missing or invalid.
 type Loaded = Option<Arc<CertifiedKey>>;
@@ -65,8 +67,32 @@ fn load(secret: Option<&Secret>) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {
     let part = |name: &str| {
         secret.and_then(|secret| secret.data.as_ref()?.get(name)).ok_or("no such Secret of the type kubernetes.io/tls")
     };
-    let chain = CertificateDer::pem_slice_iter(&part("tls.crt")?.0).collect::<Result<_, _>>()?;
+    let pem = &part("tls.crt")?.0;
+    if pem.len() > CHAIN_BYTES_MAX {
+        return Err(format!("tls.crt is longer than {CHAIN_BYTES_MAX} bytes").into());
+    }
+    let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
     // The parser's message can quote the key.
     let key = PrivateKeyDer::from_pem_slice(&part("tls.key")?.0).map_err(|_| "tls.key is no private key")?;
     Ok(Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::ByteString;
+
+    #[test]
+    fn a_very_long_chain_is_rejected() {
+        let issued = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).unwrap();
+        let load_copies = |copies: usize| {
+            let parts =
+                [("tls.crt", issued.cert.pem().repeat(copies)), ("tls.key", issued.signing_key.serialize_pem())];
+            let data = parts.map(|(name, pem)| (name.to_owned(), ByteString(pem.into_bytes())));
+            let secret = Secret { data: Some(data.into()), ..Secret::default() };
+            load(Some(&secret)).map(|loaded| loaded.cert.len()).map_err(|error| error.to_string())
+        };
+        assert_eq!(load_copies(5), Ok(5));
+        assert_eq!(load_copies(1000), Err("tls.crt is longer than 65536 bytes".to_owned()));
+    }
 }
