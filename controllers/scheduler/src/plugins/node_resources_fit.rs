@@ -15,6 +15,9 @@ use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
 const BUILT_IN: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+/// Reasons against one node; further ones are left out. A pod can request thousands of resources, and the rejections of all nodes
+/// are cached.
+const REASONS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -44,8 +47,12 @@ impl Plugin for NodeResourcesFit {
         for name in BUILT_IN.into_iter().chain(extended) {
             let (wanted, offered) = (pod.requests.get(name), node.info.allocatable.get(name));
             if wanted > 0 && wanted > offered.saturating_sub(node.requested().get(name)) {
-                rejection.reasons.push(format!("Insufficient {name}").into());
                 rejection.is_final |= wanted > offered;
+                if rejection.reasons.len() < REASONS_MAX {
+                    rejection.reasons.push(format!("Insufficient {name}").into());
+                } else if rejection.is_final {
+                    break;
+                }
             }
         }
         if rejection.reasons.is_empty() { Ok(()) } else { Err(rejection) }
@@ -95,4 +102,17 @@ fn offers_more(pod: &PodInfo, old: &NodeInfo, new: &NodeInfo) -> bool {
         || wanted.memory_bytes > 0 && now.memory_bytes > before.memory_bytes
         || wanted.ephemeral_storage_bytes > 0 && now.ephemeral_storage_bytes > before.ephemeral_storage_bytes
         || wanted.extended.keys().any(extended)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::REASONS_MAX;
+    use crate::testing::Bench;
+
+    #[test]
+    fn a_rejection_lists_a_limited_number_of_resources() {
+        let requests: Vec<String> = (0..1000).map(|number| format!("a.io/{number}=1")).collect();
+        let message = Bench::new(&["a"], &[]).schedule(&format!("p {}", requests.join(" ")));
+        assert_eq!(message.matches("Insufficient").count(), REASONS_MAX, "{message}");
+    }
 }
