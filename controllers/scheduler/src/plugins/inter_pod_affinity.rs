@@ -9,6 +9,7 @@ use crate::topology::{Counts, Effect, Pods, Query, Subject, Term};
 use api_client::Key;
 use api_client::selector::{matches_labels, selects_all};
 use serde::Deserialize;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub struct InterPodAffinity {
@@ -33,7 +34,7 @@ impl Default for Args {
 
 #[derive(Debug, Default)]
 pub struct State {
-    /// Pods that match all required terms, by the topology of each term.
+    /// Pods that match all required terms, by each topology of these terms.
     required: Vec<Arc<Counts>>,
     matches_itself: bool,
     forbidden: Vec<Arc<Counts>>,
@@ -55,7 +56,9 @@ impl Plugin for InterPodAffinity {
         let terms = |effect| pod.terms.iter().filter(move |term| term.effect == effect);
         let required: Arc<[Term]> = terms(Effect::Require).map(|term| self.resolve(term)).collect();
         let count = |key: &str, pods| snapshot.counts(Query::new(key, pods));
-        state.required = required.iter().map(|term| count(&term.key, Pods::Matching(Arc::clone(&required)))).collect();
+        // Large queries are not kept, so each repetition of a key would match all terms against all pods again.
+        let keys: BTreeSet<&str> = required.iter().map(|term| term.key.as_str()).collect();
+        state.required = keys.into_iter().map(|key| count(key, Pods::Matching(Arc::clone(&required)))).collect();
         state.matches_itself = required.iter().all(|term| term.matches(&subject));
         state.forbidden = terms(Effect::Forbid).map(|term| self.count(term, snapshot)).collect();
         state.repelling = snapshot.term_keys().map(|key| count(key, Pods::Repelling(Arc::clone(&subject)))).collect();
@@ -157,5 +160,22 @@ impl InterPodAffinity {
         let namespace = self.listers.namespaces.index().get(&Key::new("", pod.namespace()));
         let namespace_labels = namespace.and_then(|namespace| namespace.metadata.labels.clone());
         Arc::new(Subject { namespace: pod.namespace().to_owned(), namespace_labels, labels: pod.labels().cloned() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pod;
+    use serde_json::json;
+
+    #[test]
+    fn required_terms_are_counted_once_for_each_topology() {
+        let terms = ["zone", "host", "zone", "zone"].map(|key| json!({"topologyKey": key, "labelSelector": {}}));
+        let spec = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}});
+        let plugin = InterPodAffinity { listers: Arc::new(Listers::detached()), args: Args::default() };
+        let mut state = CycleState::default();
+        plugin.pre_filter(&mut state, &pod(&format!("p spec={spec}")), &Snapshot::default()).unwrap();
+        assert_eq!(state.affinity.required.len(), 2);
     }
 }
