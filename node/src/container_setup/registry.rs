@@ -29,6 +29,10 @@ impl ContainerSetup {
         let mut seen = HashSet::new();
         // A pod can name thousands of secrets, also the same one again and again. Only one of them is in memory at a time.
         for reference in references.filter(|reference| seen.insert(reference.name.as_str())) {
+            // The API allows empty names, which Helm charts often produce. The kubelet skips them.
+            if reference.name.is_empty() {
+                continue;
+            }
             match api.get_opt(&escape(&reference.name)).await? {
                 Some(secret) => matching.add(&secret),
                 None => missing.push(reference.name.clone()),
@@ -224,6 +228,17 @@ mod tests {
         let config = ByteString(br#"{"registry.test": {"username": "u", "password": "p"}}"#.to_vec());
         let secret = Secret { data: Some([(".dockercfg".to_owned(), config)].into()), ..Secret::default() };
         assert_eq!(matching("registry.test/web", &secret)[0].username, "u");
+    }
+
+    #[tokio::test]
+    async fn a_pull_secret_without_a_name_is_skipped() {
+        let (options, real) = testing::options(Path::new("/r"));
+        let api = testing::api::FakeApi::new([]);
+        let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+        let spec = json!({"imagePullSecrets": [{"name": ""}, {}], "containers": []});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "a"}, "spec": spec})).unwrap();
+        let (credentials, missing) = setup.credentials(&pod, "registry.test/web").await.unwrap();
+        assert_eq!((credentials.len(), missing.len()), (0, 0));
     }
 
     /// Without limits, a pod of a few kilobytes could make the agent keep gigabytes.
