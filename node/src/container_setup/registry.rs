@@ -6,7 +6,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::Api;
 use node_cri::Credentials;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::collections::HashSet;
 
 /// The registry of images whose name has none, and its other names in credentials.
@@ -71,9 +71,8 @@ impl Matching {
         for (key, entry) in entries {
             let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
             let key = key.strip_suffix("/v1").or_else(|| key.strip_suffix("/v2")).unwrap_or(key);
-            if matches_repository(key, &self.repository)
-                && let Some(credentials) = read(key, &entry)
-            {
+            if matches_repository(key, &self.repository) {
+                let credentials = read(key, &entry);
                 let Credentials { username, password, identity_token, server } = &credentials;
                 let texts = [key, username, password, identity_token, server];
                 self.bytes += size_of::<(String, Credentials)>() + texts.iter().map(|text| text.len()).sum::<usize>();
@@ -144,17 +143,23 @@ fn entries(secret: &Secret) -> Vec<(String, Value)> {
     auths.or_else(|| read(".dockercfg")).into_iter().flatten().collect()
 }
 
-fn read(server: &str, entry: &Value) -> Option<Credentials> {
+/// The field `auth` takes precedence, as in the kubelet. An empty entry stands for an anonymous pull.
+fn read(server: &str, entry: &Value) -> Credentials {
     let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
-    let (mut username, mut password) = (text("username"), text("password"));
-    if username.is_empty()
-        && let Ok(ByteString(bytes)) = serde_json::from_value(json!(text("auth")))
-    {
-        let both = String::from_utf8(bytes).ok()?;
-        let (name, secret) = both.split_once(':')?;
-        (username, password) = (name.to_owned(), secret.trim_end_matches('\0').to_owned());
+    let (username, password) = decode_auth(&text("auth")).unwrap_or_else(|| (text("username"), text("password")));
+    Credentials { username, password, identity_token: text("identitytoken"), server: server.to_owned() }
+}
+
+/// Decodes `USERNAME:PASSWORD` from base64. Like the kubelet, it accepts line breaks and missing padding.
+fn decode_auth(encoded: &str) -> Option<(String, String)> {
+    let mut padded = encoded.replace(['\r', '\n'], "");
+    while !padded.len().is_multiple_of(4) {
+        padded.push('=');
     }
-    Some(Credentials { username, password, identity_token: text("identitytoken"), server: server.to_owned() })
+    let ByteString(bytes) = serde_json::from_value::<ByteString>(Value::String(padded)).ok()?;
+    let decoded = String::from_utf8(bytes).ok()?;
+    let (username, password) = decoded.split_once(':')?;
+    Some((username.to_owned(), password.trim_end_matches('\0').to_owned()))
 }
 
 #[cfg(test)]
@@ -163,6 +168,7 @@ mod tests {
     use crate::testing;
     use axum::body::Body;
     use axum::http::{Request, Response};
+    use serde_json::json;
     use std::convert::Infallible;
     use std::path::Path;
     use std::sync::Arc;
@@ -202,6 +208,20 @@ mod tests {
         assert_eq!(names("local.test:5000/web:2", &auths), ["port:4"]);
         assert_eq!(names("local.test/web", &auths), [] as [String; 0]);
         assert!(matches_repository("local.*", "local.test/web") && !matches_repository("local.*", "local.test:1/web"));
+    }
+
+    #[test]
+    fn entries_are_decoded_as_by_the_kubelet() {
+        for (entry, wanted) in [
+            (json!({"auth": "dXNlcjpwdw=="}), "user:pw"),
+            (json!({"auth": "dXNlcjpwdw"}), "user:pw"),
+            (json!({"auth": "dXNlcj\npwdw==\n"}), "user:pw"),
+            (json!({"auth": "dXNlcjpwdw==", "username": "other"}), "user:pw"),
+            (json!({"auth": "", "username": "u", "password": "p"}), "u:p"),
+            (json!({"username": "", "password": ""}), ":"),
+        ] {
+            assert_eq!(names("registry.test/web", &json!({"registry.test": entry})), [wanted], "{entry}");
+        }
     }
 
     #[test]
