@@ -6,8 +6,8 @@
 //! release    after the pod has stopped: removes the record
 //! ```
 //!
-//! The records in the folders of pods are the only state about pods. Everything that no record names is free. A pod that
-//! needs nothing has no record, waits for no other pod and causes no call.
+//! The records in the folders of pods are the only state about admitted pods. Hardware is free unless it is in a record or
+//! reserved by an admission in progress. A pod that needs none has no record, waits for no other pod and causes no call.
 
 mod admission;
 mod assignment;
@@ -30,20 +30,23 @@ mod settings;
 mod tests;
 mod topology;
 
+use crate::locks::Locks;
 use crate::node::state::State;
 use crate::options::Real;
 use crate::pods::observed::uid;
+use admission::Reservations;
 use assignment::{Assignment, Assignments};
 use device_plugins::DevicePlugins;
 use dra::Dra;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::Client;
 use node_cri::{ContainerConfig, Runtime};
+use parking_lot::Mutex;
 use records::Records;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
+use tokio::sync::{Notify, watch};
 
 pub(crate) use admission::Obstacle;
 pub(crate) use dra_claims::has_claims;
@@ -56,8 +59,9 @@ pub(crate) struct Hardware {
     plugins: DevicePlugins,
     pub(crate) dra: Dra,
     records: Records<Assignments>,
-    /// Held while a pod is admitted, so that two pods do not choose the same things.
-    admitting: AsyncMutex<()>,
+    /// By the name of the resource. Held while a pod is admitted, so that two pods do not choose the same devices.
+    device_locks: Locks,
+    reservations: Mutex<Reservations>,
     /// Notified when the records may have changed.
     changed: Notify,
 }
@@ -76,7 +80,8 @@ impl Hardware {
             plugins: DevicePlugins::new(client.clone(), &settings.root, node_name),
             dra: Dra::new(client.clone(), &settings.root, node_name),
             records: Records::load(&settings.root, "hardware.json"),
-            admitting: AsyncMutex::default(),
+            device_locks: Locks::default(),
+            reservations: Mutex::default(),
             changed: Notify::new(),
         }
     }

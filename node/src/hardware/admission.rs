@@ -1,6 +1,9 @@
 //! Chooses the hardware of a pod's containers, or rejects the pod with the kubelet's reason.
 //!
 //! Nothing is stored before all containers are served, so a rejected or interrupted admission leaves nothing behind.
+//!
+//! Calls of a device plugin can hang, so a pod holds only the locks of its own device resources during them. Its CPUs and memory
+//! are reserved in the meantime.
 
 use super::Hardware;
 use super::assignment::{Allocation, Assignment, Assignments, Pool};
@@ -13,7 +16,8 @@ use super::topology::{Mask, mask_of, pool_hints};
 use crate::pods::observed::{containers, uid};
 use crate::pods::roster::Roster;
 use crate::pods::unsupported::Rejection;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason why a pod cannot have its hardware.
@@ -33,6 +37,21 @@ struct Supply {
     memory: Groups,
 }
 
+/// The CPUs and memory of the pods that are being admitted, by UID.
+pub(super) type Reservations = BTreeMap<String, Assignments>;
+
+/// Removes the reservation of a pod when its admission ends or is cancelled.
+struct ReservationGuard<'a> {
+    reservations: &'a Mutex<Reservations>,
+    uid: &'a str,
+}
+
+impl Drop for ReservationGuard<'_> {
+    fn drop(&mut self) {
+        self.reservations.lock().remove(self.uid);
+    }
+}
+
 impl Hardware {
     /// Assigns hardware to a pod that is about to get a sandbox. A pod keeps an earlier assignment.
     pub(crate) async fn admit(&self, pod: &Pod, roster: &Roster) -> Result<(), Obstacle> {
@@ -48,16 +67,27 @@ impl Hardware {
             return Ok(());
         }
         // Boxed, so that the syncs of other pods do not need its memory.
-        Box::pin(self.admit_in_turn(pod, roster)).await
+        Box::pin(self.assign_and_record(pod, roster)).await
     }
 
-    async fn admit_in_turn(&self, pod: &Pod, roster: &Roster) -> Result<(), Obstacle> {
-        let _turn = self.admitting.lock().await;
+    async fn assign_and_record(&self, pod: &Pod, roster: &Roster) -> Result<(), Obstacle> {
+        let needed = Demand::of_pod(&self.settings, &self.plugins.resources(), pod).devices;
+        let mut locks = Vec::new();
+        // All pods lock in the order of the names, which prevents deadlocks.
+        for name in needed.keys() {
+            locks.push(self.device_locks.lock(name.clone()).await);
+        }
+        // The devices may have changed during the wait.
+        let mut resources = self.plugins.resources();
+        resources.retain(|name, _| needed.contains_key(name));
         let (records, active) = (self.records.all(), roster.active());
         // The scheduler no longer counts a pod that has ended or was deleted, but its containers may still be stopping.
         let is_releasing = records.keys().any(|holder| active.iter().all(|other| uid(other) != holder));
         let others: Vec<&Assignment> = records.values().flat_map(|record| record.values()).collect();
-        match self.assign(pod, &others).await {
+        let devices = device_pools(&resources, &others);
+        let supply = Supply { resources, devices, cpus: Pool::default(), memory: Groups::default() };
+        let _reservation = ReservationGuard { reservations: &self.reservations, uid: uid(pod) };
+        match self.assign(pod, supply).await {
             Ok(assignments) => {
                 self.records.set(uid(pod), assignments).map_err(Obstacle::Temporary)?;
                 self.changed.notify_one();
@@ -68,19 +98,67 @@ impl Hardware {
         }
     }
 
-    async fn assign(&self, pod: &Pod, others: &[&Assignment]) -> Result<Assignments, Rejection> {
-        let (mut supply, mut assignments) = (self.supply(others), Assignments::new());
-        let of_pod = match self.settings.aligns_whole_pods {
-            true => self.align(&Demand::of_pod(&self.settings, &supply.resources, pod), &supply)?,
-            false => None,
-        };
-        for (container, is_temporary) in in_order(pod) {
-            let demand = Demand::of_container(&self.settings, &supply.resources, pod, container);
-            let nodes = if self.settings.aligns_whole_pods { of_pod } else { self.align(&demand, &supply)? };
-            let assignment = self.serve(demand, nodes.unwrap_or(0), is_temporary, &mut supply).await?;
-            assignments.insert(container.name.clone(), assignment);
+    async fn assign(&self, pod: &Pod, mut supply: Supply) -> Result<Assignments, Rejection> {
+        let (ordered, mut assignments) = (in_order(pod), Assignments::new());
+        // The containers of a group are aligned to the same NUMA nodes.
+        let group_size = if self.settings.aligns_whole_pods { ordered.len().max(1) } else { 1 };
+        for group in ordered.chunks(group_size) {
+            let nodes = self.reserve(pod, group, &mut supply, &mut assignments)?;
+            for &(container, is_temporary) in group {
+                let counts = Demand::of_container(&self.settings, &supply.resources, pod, container).devices;
+                let devices = allocate_devices(counts, nodes, is_temporary, &mut supply).await?;
+                assignments.entry(container.name.clone()).or_default().devices = devices;
+            }
         }
         Ok(assignments)
+    }
+
+    /// Chooses the NUMA nodes of a group of containers, reserves their CPUs and memory, and adds these to `assignments`.
+    fn reserve(
+        &self,
+        pod: &Pod,
+        group: &[(&Container, bool)],
+        supply: &mut Supply,
+        assignments: &mut Assignments,
+    ) -> Result<Mask, Rejection> {
+        let mut reservations = self.reservations.lock();
+        self.update_supply(supply, &reservations);
+        let of_group = match group {
+            [(container, _)] => Demand::of_container(&self.settings, &supply.resources, pod, container),
+            _ => Demand::of_pod(&self.settings, &supply.resources, pod),
+        };
+        let nodes = self.align(&of_group, supply)?.unwrap_or(0);
+        let reserved = reservations.entry(uid(pod).to_owned()).or_default();
+        for &(container, is_temporary) in group {
+            let demand = Demand::of_container(&self.settings, &supply.resources, pod, container);
+            let mut assignment = Assignment::default();
+            if let Some(policy) = self.settings.cpu.as_ref().filter(|_| demand.cpus > 0) {
+                assignment.cpus = policy.choose(&self.settings.layout, &supply.cpus, demand.cpus, nodes)?;
+                supply.cpus.take(&assignment.cpus, is_temporary);
+            }
+            if let Some(policy) = self.settings.memory.as_ref().filter(|_| demand.memory_bytes > 0) {
+                assignment.memory = Some(policy.take(&mut supply.memory, demand.memory_bytes, nodes, is_temporary)?);
+            }
+            if !assignment.cpus.is_empty() || assignment.memory.is_some() {
+                reserved.insert(container.name.clone(), assignment.clone());
+            }
+            assignments.insert(container.name.clone(), assignment);
+        }
+        Ok(nodes)
+    }
+
+    /// Computes the free CPUs and memory, which other pods can take between two groups of containers.
+    fn update_supply(&self, supply: &mut Supply, reservations: &Reservations) {
+        let mut records = self.records.all();
+        // A pod's record is written before its reservation is removed.
+        records.retain(|holder, _| !reservations.contains_key(holder));
+        let mut taken: Vec<&Assignment> = records.values().flat_map(|record| record.values()).collect();
+        taken.extend(reservations.values().flat_map(|reserved| reserved.values()));
+        if let Some(policy) = &self.settings.cpu {
+            let used: Cpus = taken.iter().flat_map(|one| one.cpus.iter().copied()).collect();
+            supply.cpus.free = policy.free(&self.settings.layout, &used);
+        }
+        supply.memory.set_used(&taken);
     }
 
     /// Chooses the NUMA nodes for a demand; `None` if any will do.
@@ -101,49 +179,6 @@ impl Hardware {
         alignment.merge(layout.nodes, &kinds)
     }
 
-    /// Chooses the hardware of one container, from `nodes` as far as possible, and takes it out of the supply.
-    async fn serve(
-        &self,
-        demand: Demand,
-        nodes: Mask,
-        is_temporary: bool,
-        supply: &mut Supply,
-    ) -> Result<Assignment, Rejection> {
-        let mut assignment = Assignment::default();
-        if let Some(policy) = self.settings.cpu.as_ref().filter(|_| demand.cpus > 0) {
-            assignment.cpus = policy.choose(&self.settings.layout, &supply.cpus, demand.cpus, nodes)?;
-            supply.cpus.take(&assignment.cpus, is_temporary);
-        }
-        if let Some(policy) = self.settings.memory.as_ref().filter(|_| demand.memory_bytes > 0) {
-            assignment.memory = Some(policy.take(&mut supply.memory, demand.memory_bytes, nodes, is_temporary)?);
-        }
-        for (name, count) in demand.devices {
-            let (resource, pool) = (&supply.resources[&name], supply.devices.entry(name.clone()).or_default());
-            let Some(plugin) = resource.plugin.as_ref().filter(|_| resource.healthy().next().is_some()) else {
-                return Err(unexpected(format!(
-                    "no healthy devices present; cannot allocate unhealthy devices {name}"
-                )));
-            };
-            let choice = Choice::new(&name, count, pool).map_err(unexpected)?.near(&resource.places(nodes));
-            let allocation = plugin.allocate(choice).await.map_err(unexpected)?;
-            pool.take(&allocation.ids, is_temporary);
-            assignment.devices.insert(name, allocation);
-        }
-        Ok(assignment)
-    }
-
-    fn supply(&self, others: &[&Assignment]) -> Supply {
-        let resources = self.plugins.resources();
-        let used: Cpus = others.iter().flat_map(|other| other.cpus.iter().copied()).collect();
-        let cpus = self.settings.cpu.as_ref().map(|policy| policy.free(&self.settings.layout, &used));
-        Supply {
-            devices: device_pools(&resources, others),
-            resources,
-            cpus: Pool::new(cpus.unwrap_or_default()),
-            memory: Groups::new(others),
-        }
-    }
-
     /// Rejects a pod whose CPUs have become reserved or gone offline, as can happen with a reboot.
     fn check_cpus(&self, assignments: &Assignments) -> Result<(), Rejection> {
         let Some(policy) = &self.settings.cpu else { return Ok(()) };
@@ -153,6 +188,27 @@ impl Hardware {
             false => Err(unexpected("previously allocated CPUs are no longer available".to_owned())),
         }
     }
+}
+
+/// Takes the devices of one container out of the supply, from `nodes` as far as possible, and calls their plugins.
+async fn allocate_devices(
+    counts: BTreeMap<String, usize>,
+    nodes: Mask,
+    is_temporary: bool,
+    supply: &mut Supply,
+) -> Result<BTreeMap<String, Allocation>, Rejection> {
+    let mut allocations = BTreeMap::new();
+    for (name, count) in counts {
+        let (resource, pool) = (&supply.resources[&name], supply.devices.entry(name.clone()).or_default());
+        let Some(plugin) = resource.plugin.as_ref().filter(|_| resource.healthy().next().is_some()) else {
+            return Err(unexpected(format!("no healthy devices present; cannot allocate unhealthy devices {name}")));
+        };
+        let choice = Choice::new(&name, count, pool).map_err(unexpected)?.near(&resource.places(nodes));
+        let allocation = plugin.allocate(choice).await.map_err(unexpected)?;
+        pool.take(&allocation.ids, is_temporary);
+        allocations.insert(name, allocation);
+    }
+    Ok(allocations)
 }
 
 /// The healthy devices that no other pod has, by resource.

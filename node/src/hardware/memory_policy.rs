@@ -35,12 +35,12 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(others: &[&Assignment]) -> Self {
-        let mut groups = Self::default();
-        for block in others.iter().filter_map(|other| other.memory) {
-            *groups.used.entry(block.nodes).or_default() += block.bytes;
+    /// Replaces the used bytes with those of these containers.
+    pub(super) fn set_used(&mut self, assignments: &[&Assignment]) {
+        self.used.clear();
+        for block in assignments.iter().filter_map(|one| one.memory) {
+            *self.used.entry(block.nodes).or_default() += block.bytes;
         }
-        groups
     }
 }
 

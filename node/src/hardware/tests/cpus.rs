@@ -3,7 +3,7 @@
 use super::*;
 use std::path::Path;
 
-const STATIC: &str = "cpuManagerPolicy: static\nreservedSystemCPUs: '0,4'";
+pub(super) const STATIC: &str = "cpuManagerPolicy: static\nreservedSystemCPUs: '0,4'";
 
 pub(super) fn options_with(root: &Path, fields: &str) -> Options {
     let (mut options, mut real) = options(root);

@@ -1,5 +1,6 @@
 //! Device plugins.
 
+use super::cpus::{STATIC, guaranteed, options_with};
 use super::plugin::{Messages, Server, one};
 use super::*;
 use crate::csi::messages::{PluginInfo, RegistrationStatus};
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 pub(super) const GPU: &str = "example.com/gpu";
 
 /// A plugin that prefers the last devices, and cannot allocate the device `x`. Only `a` and `b` are on NUMA node 0.
+/// `Allocate` of the device `h` hangs until the plugin is dropped, and then fails.
 pub(super) struct Plugin {
     server: Server,
     /// Each letter is a device; capital ones are unhealthy. The stream of lists ends when this is dropped.
@@ -59,6 +61,13 @@ fn respond(path: &str, request: &[u8], mut changes: watch::Receiver<&'static str
         }
         "/v1beta1.DevicePlugin/Allocate" => {
             let ids = IdsByContainer::decode(request).unwrap().containers[0].ids.concat();
+            if ids == "h" {
+                let hang = async move {
+                    while changes.changed().await.is_ok() {}
+                    AllocateResponse::default().encode_to_vec()
+                };
+                return futures::stream::once(hang).boxed();
+            }
             let access = json!({
                 "envs": {"GPUS": ids, "OWN": "plugin"},
                 "mounts": [{"container_path": "/lib/gpu", "host_path": "/opt/gpu", "read_only": true}],
@@ -178,6 +187,23 @@ async fn a_plugin_of_the_plugin_registry_is_used_and_its_failure_rejects_the_pod
     let notifications = || plugin.server.calls::<RegistrationStatus>("NotifyRegistrationStatus");
     until(|| !notifications().is_empty()).await;
     assert!(notifications()[0].plugin_registered);
+}
+
+#[tokio::test]
+async fn a_hanging_plugin_does_not_delay_pods_that_need_other_hardware() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([node(), idle_pod()]));
+    let agent = Node::start(options_with(root.path(), STATIC), api, FaultyRuntime::new()).await;
+    let plugin = Plugin::registered(root.path(), "h").await;
+    reports(&agent, "1", "1").await;
+    agent.api.change("pods", guaranteed("stuck", json!({"cpu": "2", GPU: "1"})));
+    until(|| !plugin.server.calls::<IdsByContainer>("Allocate").is_empty()).await;
+    // The CPUs 1 and 5 are reserved for the first pod until its admission fails.
+    agent.api.change("pods", guaranteed("other", json!({"cpu": "2"})));
+    assert_eq!(agent.container("other", 0).await.resources.cpuset_cpus, "2,6");
+    drop(plugin);
+    agent.status("stuck", "Failed").await;
+    agent.api.change("pods", guaranteed("last", json!({"cpu": "4"})));
+    assert_eq!(agent.container("last", 0).await.resources.cpuset_cpus, "1,3,5,7");
 }
 
 #[tokio::test]
