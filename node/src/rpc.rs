@@ -35,7 +35,7 @@ pub(crate) async fn call_within<R: Message + Default + 'static>(
         let (mut client, _file) = connect(socket).await?;
         let mut request = Request::new(request);
         request.set_timeout(limit);
-        client.unary(request, method, ProstCodec::default()).await.map_err(shown)
+        client.unary(request, method, ProstCodec::default()).await.map_err(error_message)
     };
     let response = tokio::time::timeout(limit, response).await.map_err(|_| "context deadline exceeded")?;
     Ok(response?.into_inner())
@@ -50,8 +50,8 @@ pub(crate) async fn stream<R: Message + Default + 'static>(
     let method = method.parse().expect("the methods are literals");
     let (mut client, _file) = connect(socket).await?;
     let response = client.server_streaming(Request::new(()), method, ProstCodec::<(), R>::default()).await;
-    let mut messages = response.map_err(shown)?.into_inner();
-    while let Some(message) = messages.message().await.map_err(shown)? {
+    let mut messages = response.map_err(error_message)?.into_inner();
+    while let Some(message) = messages.message().await.map_err(error_message)? {
         receive(message);
     }
     Ok(())
@@ -73,6 +73,6 @@ async fn connect(socket: &Path) -> Result<(Grpc<Channel>, OwnedFd), String> {
     Ok((client, file))
 }
 
-fn shown(status: Status) -> String {
+fn error_message(status: Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }

@@ -1,4 +1,4 @@
-//! Records who may use the images on the node without pulling them (kubelet: `KubeletEnsureSecretPulledImages`).
+//! Records which namespaces may use the images on the node without pulling them (kubelet: `KubeletEnsureSecretPulledImages`).
 //!
 //! An image that was pulled with credentials is for the namespaces that have pulled it: users who can create a pod there can use
 //! all of its Secrets. Images that were pulled without credentials, or that the agent has not pulled, are for all.

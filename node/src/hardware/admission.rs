@@ -1,6 +1,6 @@
 //! Chooses the hardware of a pod's containers, or rejects the pod with the kubelet's reason.
 //!
-//! Nothing is stored before all containers are served, so a rejected or interrupted admission leaves nothing behind.
+//! Nothing is stored before all containers have their hardware, so a rejected or interrupted admission leaves nothing behind.
 //!
 //! Calls of a device plugin can hang, so a pod holds only the locks of its own device resources during them. Its CPUs and memory
 //! are reserved in the meantime.
@@ -104,9 +104,9 @@ impl Hardware {
         let group_size = if self.settings.aligns_whole_pods { ordered.len().max(1) } else { 1 };
         for group in ordered.chunks(group_size) {
             let nodes = self.reserve(pod, group, &mut supply, &mut assignments)?;
-            for &(container, is_temporary) in group {
+            for &(container, is_plain_init) in group {
                 let counts = Demand::of_container(&self.settings, &supply.resources, pod, container).devices;
-                let devices = allocate_devices(counts, nodes, is_temporary, &mut supply).await?;
+                let devices = allocate_devices(counts, nodes, is_plain_init, &mut supply).await?;
                 assignments.entry(container.name.clone()).or_default().devices = devices;
             }
         }
@@ -129,15 +129,15 @@ impl Hardware {
         };
         let nodes = self.align(&of_group, supply)?.unwrap_or(0);
         let reserved = reservations.entry(uid(pod).to_owned()).or_default();
-        for &(container, is_temporary) in group {
+        for &(container, is_plain_init) in group {
             let demand = Demand::of_container(&self.settings, &supply.resources, pod, container);
             let mut assignment = Assignment::default();
             if let Some(policy) = self.settings.cpu.as_ref().filter(|_| demand.cpus > 0) {
                 assignment.cpus = policy.choose(&self.settings.layout, &supply.cpus, demand.cpus, nodes)?;
-                supply.cpus.take(&assignment.cpus, is_temporary);
+                supply.cpus.take(&assignment.cpus, is_plain_init);
             }
             if let Some(policy) = self.settings.memory.as_ref().filter(|_| demand.memory_bytes > 0) {
-                assignment.memory = Some(policy.take(&mut supply.memory, demand.memory_bytes, nodes, is_temporary)?);
+                assignment.memory = Some(policy.take(&mut supply.memory, demand.memory_bytes, nodes, is_plain_init)?);
             }
             if !assignment.cpus.is_empty() || assignment.memory.is_some() {
                 reserved.insert(container.name.clone(), assignment.clone());
@@ -161,16 +161,17 @@ impl Hardware {
         supply.memory.set_used(&taken);
     }
 
-    /// Chooses the NUMA nodes for a demand; `None` if any will do.
+    /// Chooses the NUMA nodes for a demand; `None` if it needs no alignment.
     fn align(&self, demand: &Demand, supply: &Supply) -> Result<Option<Mask>, Rejection> {
         let Some(alignment) = self.settings.alignment else { return Ok(None) };
         let (layout, mut kinds) = (&self.settings.layout, Vec::new());
         if demand.cpus > 0 {
-            let places = BTreeMap::from_iter(layout.cpus.iter().map(|(cpu, place)| (*cpu, mask_of(place.node))));
-            kinds.extend(pool_hints(&places, &supply.cpus, demand.cpus));
+            let locations =
+                BTreeMap::from_iter(layout.cpus.iter().map(|(cpu, location)| (*cpu, mask_of(location.node))));
+            kinds.extend(pool_hints(&locations, &supply.cpus, demand.cpus));
         }
         for (name, count) in &demand.devices {
-            kinds.extend(pool_hints(&supply.resources[name].places(layout.nodes), &supply.devices[name], *count));
+            kinds.extend(pool_hints(&supply.resources[name].numa_nodes(layout.nodes), &supply.devices[name], *count));
         }
         if let Some(policy) = self.settings.memory.as_ref().filter(|_| demand.memory_bytes > 0) {
             // Without any hint, the pod is rejected for its memory and not for its topology, as by the kubelet.
@@ -194,7 +195,7 @@ impl Hardware {
 async fn allocate_devices(
     counts: BTreeMap<String, usize>,
     nodes: Mask,
-    is_temporary: bool,
+    is_plain_init: bool,
     supply: &mut Supply,
 ) -> Result<BTreeMap<String, Allocation>, Rejection> {
     let mut allocations = BTreeMap::new();
@@ -203,9 +204,9 @@ async fn allocate_devices(
         let Some(plugin) = resource.plugin.as_ref().filter(|_| resource.healthy().next().is_some()) else {
             return Err(unexpected(format!("no healthy devices present; cannot allocate unhealthy devices {name}")));
         };
-        let choice = Choice::new(&name, count, pool).map_err(unexpected)?.near(&resource.places(nodes));
+        let choice = Choice::new(&name, count, pool).map_err(unexpected)?.prefer_aligned(&resource.numa_nodes(nodes));
         let allocation = plugin.allocate(choice).await.map_err(unexpected)?;
-        pool.take(&allocation.ids, is_temporary);
+        pool.take(&allocation.ids, is_plain_init);
         allocations.insert(name, allocation);
     }
     Ok(allocations)
@@ -238,6 +239,7 @@ fn check_health(name: &str, allocation: &Allocation, resources: &Resources) -> R
     Ok(())
 }
 
+/// The kubelet's rejection for a failed allocation.
 pub(super) fn unexpected(cause: String) -> Rejection {
     Rejection::new("UnexpectedAdmissionError", format!("Allocate failed due to {cause}, which is unexpected"))
 }

@@ -1,4 +1,4 @@
-//! The things that are assigned to a container, and their part of its configuration. Pure.
+//! The devices, CPUs and memory of a container, and how they change its configuration. Pure.
 
 use super::device_api::Access;
 use super::layout::Cpus;
@@ -33,11 +33,11 @@ pub(super) struct Allocation {
     pub(super) needs_pre_start: bool,
 }
 
-/// The devices or CPUs from which the containers of one pod are served, in the order in which they start.
+/// The devices or CPUs that are available to the next container of a pod. Containers take them in the order of their start.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pool<T> {
     pub(super) free: BTreeSet<T>,
-    /// Those of init containers that have ended when the next container starts.
+    /// Assigned to the pod's earlier init containers, which end before the next container starts.
     pub(super) reusable: BTreeSet<T>,
 }
 
@@ -46,10 +46,10 @@ impl<T: Ord + Clone> Pool<T> {
         Self { free, reusable: BTreeSet::new() }
     }
 
-    /// `is_temporary` is true for an init container that is not a sidecar.
-    pub(super) fn take(&mut self, chosen: &BTreeSet<T>, is_temporary: bool) {
+    /// `is_plain_init` is true for an init container that is not a sidecar.
+    pub(super) fn take(&mut self, chosen: &BTreeSet<T>, is_plain_init: bool) {
         self.free = &self.free - chosen;
-        self.reusable = if is_temporary { &self.reusable | chosen } else { &self.reusable - chosen };
+        self.reusable = if is_plain_init { &self.reusable | chosen } else { &self.reusable - chosen };
     }
 }
 

@@ -20,11 +20,11 @@ pub(super) struct CpuPolicy {
 }
 
 impl CpuPolicy {
-    /// The CPUs that can become exclusive, if those in `used` are already.
+    /// The CPUs that can still become exclusive. `used` has those that are exclusive already.
     pub(super) fn free(&self, layout: &Layout, used: &Cpus) -> Cpus {
         let taken = &self.reserved | used;
         let cores: BTreeSet<u32> = taken.iter().filter_map(|cpu| layout.cpus.get(cpu)).map(|one| one.core).collect();
-        &layout.select(|place| !(self.has_only_whole_cores && cores.contains(&place.core))) - &taken
+        &layout.select(|location| !(self.has_only_whole_cores && cores.contains(&location.core))) - &taken
     }
 
     /// The CPUs of all other containers. It is never empty, since that would mean all CPUs to the runtime.
@@ -43,7 +43,7 @@ impl CpuPolicy {
         nodes: Mask,
     ) -> Result<Cpus, Rejection> {
         let available = &pool.free | &pool.reusable;
-        let (free, threads) = (available.len(), layout.cpus.len() / layout.count(|place| place.core).max(1));
+        let (free, threads) = (available.len(), layout.cpus.len() / layout.count(|location| location.core).max(1));
         let misaligned =
             |cause: String| Err(Rejection::new("SMTAlignmentError", format!("SMT Alignment Error: {cause}")));
         if self.has_only_whole_cores && !count.is_multiple_of(threads) {
@@ -58,8 +58,8 @@ impl CpuPolicy {
             let cause = format!("not enough cpus available to satisfy request: requested={count}, available={free}");
             return Err(unexpected(cause));
         }
-        let near = pack(layout, &available & &layout.select(|place| mask_of(place.node) & nodes != 0), count);
-        Ok(&pack(layout, &available - &near, count - near.len()) | &near)
+        let aligned = pack(layout, &available & &layout.select(|location| mask_of(location.node) & nodes != 0), count);
+        Ok(&pack(layout, &available - &aligned, count - aligned.len()) | &aligned)
     }
 }
 
@@ -76,15 +76,16 @@ pub(super) fn exclusive_count(pod: &Pod, container: &Container) -> usize {
     if milli_cpu.is_multiple_of(1000) { usize::try_from(milli_cpu / 1000).unwrap_or(usize::MAX) } else { 0 }
 }
 
-/// Takes up to `count` CPUs: whole NUMA nodes and sockets, then whole cores, then single CPUs. Among equals it takes those whose
-/// surroundings have the fewest free CPUs, which keeps large blocks free.
+/// Takes up to `count` CPUs: whole NUMA nodes and sockets, then whole cores, then single CPUs. It prefers the NUMA nodes,
+/// sockets and cores with the fewest free CPUs, which keeps large blocks free.
 pub(super) fn pack(layout: &Layout, mut free: Cpus, count: usize) -> Cpus {
-    let has_larger_nodes = layout.count(|place| place.node) <= layout.count(|place| place.socket);
+    let has_larger_nodes = layout.count(|location| location.node) <= layout.count(|location| location.socket);
     // The groups that a CPU belongs to, the largest first.
     let groups_of = |cpu: u32| {
-        let place = layout.cpus[&cpu];
-        let (outer, inner) = if has_larger_nodes { (place.node, place.socket) } else { (place.socket, place.node) };
-        [(0, outer), (1, inner), (2, place.core), (3, cpu)]
+        let location = layout.cpus[&cpu];
+        let (outer, inner) =
+            if has_larger_nodes { (location.node, location.socket) } else { (location.socket, location.node) };
+        [(0, outer), (1, inner), (2, location.core), (3, cpu)]
     };
     let mut members: BTreeMap<(usize, u32), Cpus> = BTreeMap::new();
     for cpu in layout.cpus.keys() {

@@ -26,13 +26,13 @@ impl Demand {
         }
     }
 
-    /// The most that the containers need at the same time.
+    /// The peak demand of the containers that run at the same time.
     pub(super) fn of_pod(settings: &Settings, resources: &Resources, pod: &Pod) -> Self {
         let (mut running, mut peak) = (Self::default(), Self::default());
-        for (container, is_temporary) in in_order(pod) {
+        for (container, is_plain_init) in in_order(pod) {
             let now = Self::of_container(settings, resources, pod, container).combine(&running, u64::saturating_add);
             peak = peak.combine(&now, u64::max);
-            if !is_temporary {
+            if !is_plain_init {
                 running = now;
             }
         }
@@ -51,7 +51,7 @@ impl Demand {
     }
 }
 
-/// The containers in the order of their start, each with true if it ends before the next one starts.
+/// The containers in the order of their start, each with true if it is an init container and not a sidecar.
 pub(super) fn in_order(pod: &Pod) -> Vec<(&Container, bool)> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let init = spec.init_containers.iter().flatten().map(|container| (container, !is_sidecar(container)));

@@ -5,7 +5,7 @@ use super::device_api::Candidates;
 use super::topology::Mask;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A choice that the plugin's preference can complete.
+/// A partial choice of devices. The plugin's preferred devices complete it.
 #[derive(Debug)]
 pub(super) struct Choice {
     count: usize,
@@ -25,13 +25,13 @@ impl Choice {
         Ok(Self { count, chosen, candidates: pool.free.clone() })
     }
 
-    /// Puts the devices first that have NUMA nodes in `places`. The plugin chooses among them if there are more than needed.
-    pub(super) fn near(mut self, places: &BTreeMap<String, Mask>) -> Self {
-        let is_near = |id: &String| places.get(id).is_some_and(|nodes| *nodes != 0);
-        if self.candidates.iter().filter(|id| is_near(id)).count() > self.count - self.chosen.len() {
-            self.candidates.retain(is_near);
+    /// Prefers the devices that have NUMA nodes in `locations`. The plugin chooses among them if there are more than needed.
+    pub(super) fn prefer_aligned(mut self, locations: &BTreeMap<String, Mask>) -> Self {
+        let is_aligned = |id: &String| locations.get(id).is_some_and(|nodes| *nodes != 0);
+        if self.candidates.iter().filter(|id| is_aligned(id)).count() > self.count - self.chosen.len() {
+            self.candidates.retain(is_aligned);
         } else {
-            self.chosen.extend(self.candidates.iter().filter(|id| is_near(id)).cloned());
+            self.chosen.extend(self.candidates.iter().filter(|id| is_aligned(id)).cloned());
         }
         self
     }

@@ -91,8 +91,8 @@ impl Resource {
         self.devices.values().filter(|device| self.plugin.is_some() && device.health == "Healthy")
     }
 
-    /// The NUMA nodes of each device, as far as they are in `among`.
-    pub(super) fn places(&self, among: Mask) -> BTreeMap<String, Mask> {
+    /// The NUMA nodes of each device, limited to those in `among`.
+    pub(super) fn numa_nodes(&self, among: Mask) -> BTreeMap<String, Mask> {
         let nodes = |device: &Device| {
             let nodes = device.topology.iter().flat_map(|topology| &topology.nodes);
             nodes.fold(0, |all: Mask, node| all | mask_of(node.id)) & among
@@ -183,8 +183,8 @@ impl DevicePlugins {
         }
     }
 
-    /// Sets the capacity of the resources to 0 whose plugin has been gone for long. A resource is forgotten only when the Node shows
-    /// that, since any other capacity would then count as an administrator's and become allocatable.
+    /// Sets the capacity of a resource to 0 if its plugin has been gone for [`STOPPED_MAX`]. The resource is forgotten only after the
+    /// Node shows this 0. Otherwise the old capacity would look like one that an administrator has set, and become allocatable.
     pub(super) async fn expire(&self, now: Instant) {
         let is_expired = |one: &Resource| one.plugin.is_none() && now.duration_since(one.stopped_at) >= STOPPED_MAX;
         if !self.resources().values().any(is_expired) {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The record of a pod, by the UID of the claim.
 pub(super) type Claims = BTreeMap<String, Claim>;
 
-/// A claim for which drivers may have been called.
+/// The record of a claim. It is written before the first call of a driver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) id: ClaimId,

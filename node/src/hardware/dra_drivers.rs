@@ -91,7 +91,7 @@ impl Drivers {
         let service =
             service.ok_or_else(|| format!("none of the services {services:?} is supported, only {SERVICES:?}"))?;
         let driver = Arc::new(Driver { name: name.to_owned(), socket, service });
-        self.see(name, Instant::now());
+        self.mark_seen(name, Instant::now());
         let mut registered = self.registered.lock();
         registered.retain(|one| one.strong_count() > 0);
         registered.push(Arc::downgrade(&driver));
@@ -115,7 +115,7 @@ impl Drivers {
     pub(super) async fn delete_abandoned_slices(&self, now: Instant) {
         for driver in self.all() {
             if rpc::is_listening(&driver.socket).await {
-                self.see(&driver.name, now);
+                self.mark_seen(&driver.name, now);
             }
         }
         let names: Vec<String> = self.seen_at.lock().keys().cloned().collect();
@@ -147,7 +147,7 @@ impl Drivers {
         self.seen_at.lock().get(name).is_some_and(|at| now.duration_since(*at) >= ABSENCE_MAX)
     }
 
-    fn see(&self, name: &str, now: Instant) {
+    fn mark_seen(&self, name: &str, now: Instant) {
         let mut seen_at = self.seen_at.lock();
         if seen_at.insert(name.to_owned(), now).is_none() {
             self.store(&seen_at);

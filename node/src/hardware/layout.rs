@@ -12,7 +12,7 @@ pub(super) type Cpus = BTreeSet<u32>;
 
 /// The position of a logical CPU.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub(super) node: u32,
     /// The lowest CPU of the socket.
     pub(super) socket: u32,
@@ -23,7 +23,7 @@ pub(super) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layout {
     /// The CPUs that are online.
-    pub(super) cpus: BTreeMap<u32, Place>,
+    pub(super) cpus: BTreeMap<u32, Location>,
     /// The NUMA nodes, also those without CPUs.
     pub(super) nodes: Mask,
 }
@@ -41,25 +41,25 @@ impl Layout {
         for cpu in list("cpu/online".to_owned())? {
             let lowest = |name: &str| list(format!("cpu/cpu{cpu}/topology/{name}")).map(|all| all.first().copied());
             let (socket, core) = (lowest("core_siblings_list")?, lowest("thread_siblings_list")?);
-            cpus.insert(cpu, Place { node: 0, socket: socket.unwrap_or(cpu), core: core.unwrap_or(cpu) });
+            cpus.insert(cpu, Location { node: 0, socket: socket.unwrap_or(cpu), core: core.unwrap_or(cpu) });
         }
         let mut nodes = 0;
         for node in list("node/online".to_owned()).unwrap_or_default() {
             nodes |= mask_of(node);
             for cpu in list(format!("node/node{node}/cpulist"))? {
-                cpus.entry(cpu).and_modify(|place| place.node = node);
+                cpus.entry(cpu).and_modify(|location| location.node = node);
             }
         }
         Ok(Self { cpus, nodes: if nodes == 0 { 1 } else { nodes } })
     }
 
-    /// The CPUs for whose place `is_wanted` returns true.
-    pub(super) fn select(&self, is_wanted: impl Fn(&Place) -> bool) -> Cpus {
-        self.cpus.iter().filter(|(_, place)| is_wanted(place)).map(|(cpu, _)| *cpu).collect()
+    /// The CPUs for whose location `is_wanted` returns true.
+    pub(super) fn select(&self, is_wanted: impl Fn(&Location) -> bool) -> Cpus {
+        self.cpus.iter().filter(|(_, location)| is_wanted(location)).map(|(cpu, _)| *cpu).collect()
     }
 
     /// The number of cores, sockets or NUMA nodes with CPUs.
-    pub(super) fn count(&self, group: impl Fn(&Place) -> u32) -> usize {
+    pub(super) fn count(&self, group: impl Fn(&Location) -> u32) -> usize {
         BTreeSet::from_iter(self.cpus.values().map(group)).len()
     }
 }
@@ -124,6 +124,6 @@ mod tests {
     fn the_layout_of_this_machine_has_the_cpus_of_this_process() {
         let layout = Layout::read(Path::new("/sys/devices/system")).unwrap();
         assert!(layout.cpus.len() >= std::thread::available_parallelism().unwrap().get());
-        assert!(layout.cpus.iter().all(|(cpu, place)| place.socket <= place.core && place.core <= *cpu));
+        assert!(layout.cpus.iter().all(|(cpu, location)| location.socket <= location.core && location.core <= *cpu));
     }
 }

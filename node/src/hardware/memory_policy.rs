@@ -27,7 +27,7 @@ pub(super) struct Block {
     bytes: u64,
 }
 
-/// The use of memory while the containers of one pod are served. Both maps have bytes by group.
+/// The use of memory during the admission of one pod. Both maps have bytes by group of NUMA nodes.
 #[derive(Default)]
 pub(super) struct Groups {
     used: BTreeMap<Mask, u64>,
@@ -67,7 +67,7 @@ impl MemoryPolicy {
         groups: &mut Groups,
         bytes: u64,
         nodes: Mask,
-        is_temporary: bool,
+        is_plain_init: bool,
     ) -> Result<Block, Rejection> {
         let possible = self.hints(groups, bytes).into_iter().map(|hint| hint.nodes).filter(|all| all & nodes == nodes);
         let Some(group) = possible.min_by_key(|group| (group.count_ones(), *group)) else {
@@ -79,7 +79,7 @@ impl MemoryPolicy {
         };
         let reusable = groups.reusable.entry(group).or_default();
         let block = Block { nodes: group, bytes: bytes.saturating_sub(*reusable) };
-        *reusable = if is_temporary { bytes.max(*reusable) } else { reusable.saturating_sub(bytes) };
+        *reusable = if is_plain_init { bytes.max(*reusable) } else { reusable.saturating_sub(bytes) };
         *groups.used.entry(group).or_default() += block.bytes;
         Ok(block)
     }
@@ -109,8 +109,8 @@ mod tests {
             vec![(7, 0, true, Some((1, 7))), (5, 0, false, Some((1, 0))), (3, 0, false, Some((1, 1)))],
         ] {
             let mut groups = Groups::default();
-            for &(bytes, nodes, is_temporary, wanted) in &steps {
-                let block = policy.take(&mut groups, bytes, nodes, is_temporary).ok();
+            for &(bytes, nodes, is_plain_init, wanted) in &steps {
+                let block = policy.take(&mut groups, bytes, nodes, is_plain_init).ok();
                 assert_eq!(block.map(|block| (block.nodes, block.bytes)), wanted, "{steps:?}");
             }
         }

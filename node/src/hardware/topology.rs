@@ -38,7 +38,7 @@ impl Alignment {
         });
         match preferred.min_by_key(|nodes| (nodes.count_ones(), *nodes)) {
             Some(nodes) => Ok(Some(nodes)),
-            None if self == Self::BestEffort => Ok(Some(compromise(all, kinds))),
+            None if self == Self::BestEffort => Ok(Some(best_effort_nodes(all, kinds))),
             None => {
                 Err(Rejection::new("TopologyAffinityError", "Resources cannot be allocated with Topology locality"))
             }
@@ -58,12 +58,12 @@ pub(super) fn hints(all: Mask, fits_idle: impl Fn(Mask) -> bool, fits: impl Fn(M
     subsets(all).filter(|nodes| fits(*nodes)).map(hint).collect()
 }
 
-/// The hints for `count` devices or CPUs. `places` has the nodes of all that exist. Returns `None` if none is on a known node.
+/// The hints for `count` devices or CPUs. `locations` has the nodes of all that exist. Returns `None` if none is on a known node.
 /// Each hint includes the nodes of the reusable ones.
-pub(super) fn pool_hints<T: Ord>(places: &BTreeMap<T, Mask>, pool: &Pool<T>, count: usize) -> Option<Vec<Hint>> {
-    let all = Some(places.values().fold(0, |all, nodes| all | nodes)).filter(|all| *all != 0)?;
+pub(super) fn pool_hints<T: Ord>(locations: &BTreeMap<T, Mask>, pool: &Pool<T>, count: usize) -> Option<Vec<Hint>> {
+    let all = Some(locations.values().fold(0, |all, nodes| all | nodes)).filter(|all| *all != 0)?;
     let (mut existing, mut usable, mut reusable) = (Counts::new(), Counts::new(), BTreeSet::new());
-    for (item, nodes) in places.iter().filter(|(_, nodes)| **nodes != 0) {
+    for (item, nodes) in locations.iter().filter(|(_, nodes)| **nodes != 0) {
         *existing.entry(*nodes).or_default() += 1;
         if pool.reusable.contains(item) {
             reusable.insert(*nodes);
@@ -84,7 +84,7 @@ type Counts = BTreeMap<Mask, usize>;
 
 /// Chooses among the intersections of one hint of each kind. The best size is the smallest with which every kind could be served
 /// on its own; then come smaller ones, then larger ones.
-fn compromise(all: Mask, kinds: &[Vec<Hint>]) -> Mask {
+fn best_effort_nodes(all: Mask, kinds: &[Vec<Hint>]) -> Mask {
     let (mut common, mut size) = (BTreeSet::from([all]), 0);
     for hints in kinds.iter().filter(|hints| !hints.is_empty()) {
         common = common.iter().flat_map(|nodes| hints.iter().map(move |hint| hint.nodes & nodes)).collect();
@@ -132,9 +132,9 @@ mod tests {
 
     #[test]
     fn a_hint_is_preferred_only_if_an_idle_machine_needs_as_many_nodes() {
-        let places = BTreeMap::from([('a', 1), ('b', 1), ('c', 4), ('d', 4), ('e', 0)]);
+        let locations = BTreeMap::from([('a', 1), ('b', 1), ('c', 4), ('d', 4), ('e', 0)]);
         let check = |free: &str, reusable: &str, count| {
-            pool_hints(&places, &Pool { free: free.chars().collect(), reusable: reusable.chars().collect() }, count)
+            pool_hints(&locations, &Pool { free: free.chars().collect(), reusable: reusable.chars().collect() }, count)
         };
         assert_eq!(check("abcd", "", 2).unwrap(), [possible(5), preferred(4), preferred(1)]);
         assert_eq!(check("ace", "", 2).unwrap(), [possible(5)]);
