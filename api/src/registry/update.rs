@@ -241,7 +241,8 @@ impl Registry {
     }
 }
 
-/// Validates a namespace that admission has changed in a write to `finalize`, and restores its status.
+/// Validates the spec of a namespace that admission has changed in a write to `finalize`, and restores its status.
+/// [`Registry::finish`] validates the metadata, as for every update.
 fn checked_finalize(kind: &Kind, name: &str, mut mutated: Value, old: &Value) -> Result<Value, Status> {
     crate::resources::value::keep(&mut mutated, old, "status");
     let errors = kind.strategy.validate(&mutated);

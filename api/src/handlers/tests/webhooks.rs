@@ -48,6 +48,8 @@ async fn backend() -> testing::Server {
             "/target" => add("/target/name", json!("chosen")),
             "/hold" => add("/spec/finalizers/-", json!("example.com/hold")),
             "/unqualified" => add("/spec/finalizers/-", json!("hold")),
+            "/label" => add("/metadata/labels", json!({"a": "no spaces"})),
+            "/annotation" => add("/metadata/annotations", json!({"no spaces": "a"})),
             "/phase" => add("/status/phase", json!("Terminating")),
             "/note" => add("/note", json!("changed")),
             "/move" => add("/metadata/namespace", json!("kube-system")),
@@ -164,8 +166,12 @@ async fn a_patch_of_finalize_is_validated_and_cannot_change_the_status() {
     let written = server.put(FINALIZE, &namespace).await.expect(200);
     assert_eq!(written["spec"]["finalizers"], json!(["kubernetes", "example.com/hold"]));
     assert_eq!(written["status"]["phase"], "Active");
-    server.hooks("mutating", &hooks(["unqualified", "phase"])).await;
-    server.put(FINALIZE, &namespace).await.expect(422);
+    for (name, field) in
+        [("unqualified", "spec.finalizers"), ("label", "metadata.labels"), ("annotation", "metadata.annotations")]
+    {
+        server.hooks("mutating", &hooks([name, "phase"])).await;
+        assert_eq!(server.put(FINALIZE, &namespace).await.expect(422)["details"]["causes"][0]["field"], field);
+    }
 }
 
 #[tokio::test]
