@@ -31,6 +31,9 @@ pub(crate) struct VersionSpec {
     pub(super) subresources: Subresources,
     pub(super) additional_printer_columns: Vec<ColumnSpec>,
     pub(crate) selectable_fields: Vec<SelectableField>,
+    /// Rejects a definition whose schema cannot be parsed. Without its schema, all fields of its objects would be pruned.
+    #[serde(rename = "schema")]
+    _schema: Parsable,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -84,7 +87,7 @@ impl Spec {
         let (json, position) = (self.json.lock().clone(), position.to_string());
         let path = ["spec", "versions", position.as_str(), "schema"];
         let mut deserializer = serde_json::Deserializer::from_slice(&json);
-        Part(&path).deserialize(&mut deserializer).unwrap_or_default()
+        Part(&path).deserialize(&mut deserializer).expect("the schemas were checked when the definition was read")
     }
 }
 
@@ -92,6 +95,58 @@ impl SelectableField {
     /// The name in field selectors, such as `spec.color`.
     pub(crate) fn label(&self) -> &str {
         self.json_path.trim_start_matches('.')
+    }
+}
+
+/// Accepts the same JSON as [`Value`], and keeps nothing. [`IgnoredAny`] checks neither the depth, nor numbers, nor strings.
+#[derive(Debug, Default)]
+struct Parsable;
+
+impl<'de> Deserialize<'de> for Parsable {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self)
+    }
+}
+
+impl<'de> Visitor<'de> for Parsable {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("any value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self, A::Error> {
+        while fields.next_entry::<Self, Self>()?.is_some() {}
+        Ok(self)
     }
 }
 
@@ -150,5 +205,18 @@ mod tests {
         let spec = Spec { json: Mutex::new(definition.to_string().into()), ..Spec::default() };
         let found = [0, 1, 2, 3].map(|position| spec.openapi(position));
         assert_eq!(found, [json!({"title": "a"}), Value::Null, json!({"title": "c"}), Value::Null]);
+    }
+
+    #[test]
+    fn a_definition_whose_schema_cannot_be_parsed_is_rejected() {
+        let read = |default: &str| {
+            let schema = format!(r#"{{"openAPIV3Schema": {{"default": {default}}}}}"#);
+            serde_json::from_str::<Spec>(&format!(r#"{{"versions": [{{"schema": {schema}}}]}}"#))
+        };
+        read(r#"[null, true, -1, 1, 0.5, "a\n", {"b": {}}]"#).unwrap();
+        let deep = "[".repeat(200) + &"]".repeat(200);
+        for default in [deep.as_str(), "1e999", r#""\ud800""#] {
+            assert!(read(default).is_err(), "{default}");
+        }
     }
 }
