@@ -12,12 +12,12 @@ mod dump;
 mod estimate;
 mod feed;
 mod flow;
-mod lending;
 mod level;
 mod metrics;
 mod seat;
 mod timer;
 mod watches;
+mod webhook_wait;
 
 use crate::filters::in_flight::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::filters::request_info::RequestInfo;
@@ -32,9 +32,9 @@ use timer::Timer;
 use watches::Watches;
 
 pub(crate) use flow::Flow;
-pub(crate) use lending::{Lendable, wait_for_webhook};
 pub(crate) use seat::Seat;
 pub(crate) use watches::Watching;
+pub(crate) use webhook_wait::{ReleasableSeats, wait_for_webhook};
 
 /// Seats of all priority levels together: kube-apiserver's sum of the limits for reads and writes.
 pub const SEATS: u32 = (READS_IN_FLIGHT_MAX + WRITES_IN_FLIGHT_MAX) as u32;
@@ -82,7 +82,12 @@ impl Fairness {
         deadline: Option<Duration>,
     ) -> Result<Seat, Rejection> {
         let wait_max = deadline.map_or(WATCH_WAIT_MAX, |deadline| deadline / WAIT_PART);
-        Seat::take(flow, cx, self.estimate(flow, &cx.info), wait_max).await
+        let seat = Seat::take(flow, cx, self.estimate(flow, &cx.info), wait_max).await?;
+        // A write that is already running when the first webhook is added keeps its seats.
+        if !cx.info.verb().is_read() && self.registry.dynamic_admission().has_webhooks() {
+            cx.seats.get_or_init(|| seat.releasable());
+        }
+        Ok(seat)
     }
 
     /// Counts a watch among those that get the events of writes, until the returned value is dropped.

@@ -1,8 +1,8 @@
 //! A priority level: the shared seats of its requests, behind a lock that is never held for longer than one operation.
 
 use super::flow::Flow;
-use super::lending::WAITING_BYTES_MAX;
 use super::timer::Timer;
+use super::webhook_wait::WAITING_BYTES_MAX;
 use crate::http::RequestContext;
 use api_machinery::flowcontrol::shares::{self, Limits, Share};
 use api_machinery::flowcontrol::work::{self, SEATS_MAX};

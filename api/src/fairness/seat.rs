@@ -1,7 +1,7 @@
 //! The seats of one request.
 
 use super::flow::Flow;
-use super::lending::Lendable;
+use super::webhook_wait::ReleasableSeats;
 use crate::filters::request_info::Verb;
 use crate::http::RequestContext;
 use crate::metrics;
@@ -53,12 +53,14 @@ impl Seat {
             }
             None => flow.metrics.skip_queue(),
         }
-        if !verb.is_read() {
-            cx.seats.get_or_init(|| Lendable::new(Arc::clone(flow.level()), key));
-        }
         flow.metrics.run(width);
         metrics::in_flight(!verb.is_read()).inc();
         Ok(seat)
+    }
+
+    /// A handle that frees the seats before the request ends.
+    pub(super) fn releasable(&self) -> ReleasableSeats {
+        ReleasableSeats::new(Arc::clone(self.flow.level()), self.key)
     }
 
     /// The time for which the request has waited.

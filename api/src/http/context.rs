@@ -2,7 +2,7 @@
 
 use crate::audit::Record;
 use crate::auth::UserInfo;
-use crate::fairness::Lendable;
+use crate::fairness::ReleasableSeats;
 use crate::filters::request_info::RequestInfo;
 use crate::registry::{Kind, Registry};
 use crate::snapshot::Snapshot;
@@ -23,8 +23,8 @@ pub struct RequestContext {
     pub(crate) address: Option<std::net::IpAddr>,
     /// `None` if the request is not audited.
     pub(crate) audit: Option<Arc<Record>>,
-    /// The seats of a write, if priority and fairness are on.
-    pub(crate) seats: OnceLock<Lendable>,
+    /// The seats of a write, if priority and fairness are on and an admission webhook exists.
+    pub(crate) seats: OnceLock<ReleasableSeats>,
     warnings: Mutex<Vec<String>>,
     snapshot: OnceLock<Arc<Snapshot>>,
     renewed: OnceLock<Arc<Snapshot>>,

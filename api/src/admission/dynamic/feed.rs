@@ -11,12 +11,15 @@ use futures::future::join_all;
 use parking_lot::RwLock;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Default)]
 pub(crate) struct Dynamic {
     config: RwLock<Option<Arc<Config>>>,
+    /// Separate from `config`, so that each write can read it without a lock.
+    has_webhooks: AtomicBool,
     /// Locked during a whole load, so that an older configuration never replaces a newer one.
     compiler: Mutex<Compiler>,
     /// Limits the connections of a user that are being admitted.
@@ -26,6 +29,10 @@ pub(crate) struct Dynamic {
 impl Dynamic {
     pub(super) fn config(&self) -> Option<Arc<Config>> {
         self.config.read().clone()
+    }
+
+    pub(crate) fn has_webhooks(&self) -> bool {
+        self.has_webhooks.load(Relaxed)
     }
 
     /// Reads the current objects. A server does so before it accepts requests, so that none evades admission.
@@ -44,6 +51,8 @@ impl Dynamic {
             *objects = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?.items;
         }
         let config = compiler.compile(&objects, registry.plugins()).map_err(Status::internal_error)?;
+        let has_webhooks = |config: &Config| config.mutating_webhooks.len() + config.validating_webhooks.len() > 0;
+        this.has_webhooks.store(config.as_ref().is_some_and(has_webhooks), Relaxed);
         *this.config.write() = config.map(Arc::new);
         Ok(())
     }

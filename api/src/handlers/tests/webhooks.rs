@@ -1,6 +1,7 @@
 //! Admission webhooks, with a real HTTPS server.
 
 use super::*;
+use crate::fairness::Fairness;
 use crate::outbound::testing;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -171,6 +172,24 @@ async fn a_patch_of_finalize_is_validated_and_cannot_change_the_status() {
     {
         server.hooks("mutating", &hooks([name, "phase"])).await;
         assert_eq!(server.put(FINALIZE, &namespace).await.expect(422)["details"]["causes"][0]["field"], field);
+    }
+}
+
+#[tokio::test]
+async fn a_write_records_its_seats_only_while_a_webhook_exists() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let fairness = Fairness::new(Arc::clone(server.handlers.registry()));
+    let records_seats = async || {
+        let info = RequestInfo::from_parts(&Method::POST, MAPS, "").unwrap();
+        let cx = Arc::new(RequestContext::new(info, Arc::clone(&server.user)));
+        let _seat = fairness.enter(&fairness.classify(&cx), &cx, None).await.unwrap();
+        cx.seats.get().is_some()
+    };
+    for phase in ["mutating", "validating"] {
+        assert!(!records_seats().await, "{phase}");
+        server.hooks(phase, &[hook(&backend, "deny", "pods")]).await;
+        assert!(records_seats().await, "{phase}");
+        server.delete(&format!("{ADMISSION}/{phase}webhookconfigurations/test")).await.expect(200);
     }
 }
 

@@ -19,18 +19,18 @@ const REVIEW_BYTES_MIN: usize = 16 << 10;
 const SEATED_TIME: Duration = Duration::from_millis(100);
 
 /// The seats of a running write.
-pub(crate) struct Lendable {
+pub(crate) struct ReleasableSeats {
     level: Arc<Level>,
     key: Key,
     waiting: OnceLock<OwnedSemaphorePermit>,
 }
 
-impl Lendable {
+impl ReleasableSeats {
     pub(super) fn new(level: Arc<Level>, key: Key) -> Self {
         Self { level, key, waiting: OnceLock::new() }
     }
 
-    fn lend(&self, review_bytes: usize) {
+    fn release(&self, review_bytes: usize) {
         let bytes = u32::try_from(review_bytes.max(REVIEW_BYTES_MIN)).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(self.level.waiting_bytes()).try_acquire_many_owned(bytes)
             && self.waiting.set(permit).is_ok()
@@ -40,9 +40,9 @@ impl Lendable {
     }
 }
 
-impl std::fmt::Debug for Lendable {
+impl std::fmt::Debug for ReleasableSeats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Lendable({})", self.level.name())
+        write!(f, "ReleasableSeats({})", self.level.name())
     }
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn wait_for_webhook<T>(
             return response;
         }
         if !is_overloaded() {
-            seats.lend(review_bytes);
+            seats.release(review_bytes);
             break;
         }
     }
@@ -83,12 +83,12 @@ mod tests {
     }
 
     /// A function that starts a write in a level with one seat.
-    fn one_seat() -> impl Fn() -> Result<Lendable, Rejection> {
+    fn one_seat() -> impl Fn() -> Result<ReleasableSeats, Rejection> {
         let level = Arc::new(Level::new("level", &Arc::default()));
         level.set_seats(1);
         let flow = Arc::new(Flow::new("flow", "", None, Arc::clone(&level), ""));
         let (cx, work) = (Arc::new(context()), Work { seats: 1, final_seats: 0, final_time: Duration::ZERO });
-        move || level.start(0, work, &flow, &cx).map(|started| Lendable::new(Arc::clone(&level), started.key))
+        move || level.start(0, work, &flow, &cx).map(|started| ReleasableSeats::new(Arc::clone(&level), started.key))
     }
 
     #[tokio::test(start_paused = true)]
@@ -106,7 +106,7 @@ mod tests {
     fn only_some_hundred_writes_with_small_reviews_wait_without_seats() {
         let (start, mut running) = (one_seat(), Vec::new());
         while let Ok(write) = start() {
-            write.lend(1);
+            write.release(1);
             running.push(write);
         }
         assert_eq!(running.len(), 512 + 1);
@@ -117,12 +117,12 @@ mod tests {
         let start = one_seat();
         let first = start().unwrap();
         assert!(start().is_err());
-        first.lend(WAITING_BYTES_MAX);
+        first.release(WAITING_BYTES_MAX);
         let second = start().unwrap();
-        second.lend(1);
+        second.release(1);
         assert!(start().is_err());
         drop(first);
-        second.lend(1);
+        second.release(1);
         assert!(start().is_ok());
     }
 }
