@@ -10,12 +10,16 @@ use serde_json::{Value, json};
 
 /// Length of the text in one row, after which cells are empty. Many columns could repeat a large field.
 const ROW_BYTES_MAX: usize = 1024 * 1024;
+/// Columns that together take about as long as parsing the object, if each reads all of it.
+const COLUMNS_PER_PARSE: usize = 4;
 
 pub(super) struct Columns {
     /// The `columnDefinitions` of a Table.
     pub(super) definitions: Value,
     /// Type and path of each column after the name. A column with an unsupported path is empty.
     cells: Vec<(String, Option<JsonPath>)>,
+    /// The time that a row can take, as a multiple of the time for parsing its object. At least 1.
+    pub(super) weight: usize,
 }
 
 impl Columns {
@@ -32,7 +36,11 @@ impl Columns {
             let description = description.clone().unwrap_or_else(default);
             json!({"name": name, "type": kind, "format": format, "description": description, "priority": priority})
         });
+        // With unions and recursive descent, even a small object can use all visits of a row.
+        let repeats_visits =
+            columns.iter().any(|column| column.json_path.contains(',') || column.json_path.contains(".."));
         Self {
+            weight: if repeats_visits { usize::MAX } else { columns.len().div_ceil(COLUMNS_PER_PARSE) },
             definitions: std::iter::once(Column::NAME.definition()).chain(definitions).collect(),
             cells: columns.iter().map(|column| (column.kind.clone(), JsonPath::parse(&column.json_path))).collect(),
         }
@@ -79,5 +87,17 @@ mod tests {
         list.push(1);
         let row = columns.row(&json!({"metadata": {"name": "a"}, "list": list}), Timestamp::UNIX_EPOCH);
         assert_eq!(row, [json!("a"), json!(1), Value::Null]);
+    }
+
+    #[test]
+    fn the_weight_grows_with_the_columns_and_has_no_limit_if_a_path_repeats_visits() {
+        let filter = r#".status.conditions[?(@.type=="Ready")].status"#;
+        for (count, path, want) in
+            [(0, "", 1), (4, filter, 1), (400, ".a", 100), (1, ".a..b", usize::MAX), (1, ".a[0,0]", usize::MAX)]
+        {
+            let columns: Vec<_> =
+                (0..count).map(|_| ColumnSpec { json_path: path.into(), ..ColumnSpec::default() }).collect();
+            assert_eq!(Columns::new(&columns).weight, want, "{count} of {path}");
+        }
     }
 }

@@ -54,6 +54,11 @@ impl Custom {
         &self.version.columns().definitions
     }
 
+    /// The time that a row of a table can take, as a multiple of the time for parsing its object.
+    pub(crate) fn row_weight(&self) -> usize {
+        self.version.columns().weight
+    }
+
     /// The name of a selectable field in the objects that [`Registry::show`] returns.
     pub(crate) fn field_key(&self, label: &str) -> Option<&'static str> {
         let position = self.version.spec().selectable_fields.iter().position(|field| field.label() == label)?;

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::task::coop::consume_budget;
 
-/// A list yields to other tasks when it has parsed objects of this length.
+/// A list yields to other tasks when it has parsed objects of this length, or less with expensive columns.
 const YIELD_BYTES: usize = 256 * 1024;
 
 const SCALE_COLUMNS: &[Column] =
@@ -54,6 +54,11 @@ pub(super) const fn event_key(version: MetaVersion, include: IncludeObject) -> E
     })
 }
 
+/// The length of the objects whose rows can take as long as parsing `bytes`.
+pub(super) fn row_budget_bytes(kind: &Kind, bytes: usize) -> usize {
+    kind.custom().map_or(bytes, |custom| bytes / custom.row_weight())
+}
+
 impl Rows<'_> {
     /// A table of one object; its resourceVersion is the object's.
     pub(super) fn one(&self, object: &Object) -> Result<BytesMut, StorageError> {
@@ -74,13 +79,14 @@ impl Rows<'_> {
         let mut out = BytesMut::with_capacity(2048 + page.items.len() * 1024);
         table::write_head_with(self.version, &self.columns(), &list_body::meta(page), &mut out);
         let (default, mut parsed_bytes) = (self.default_of(page)?, 0);
+        let yield_bytes = row_budget_bytes(self.kind, YIELD_BYTES);
         for (at, item) in page.items.iter().enumerate() {
             if at > 0 {
                 out.put_u8(b',');
             }
             self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out)?;
             parsed_bytes += item.json_bytes_max();
-            if parsed_bytes >= YIELD_BYTES {
+            if parsed_bytes >= yield_bytes {
                 parsed_bytes = 0;
                 tokio::task::yield_now().await;
             }

@@ -1,6 +1,7 @@
 //! Encodes the events of a watch as tables. Each row parses an object, and an open watch has no seat. So the watches of a user
 //! take turns, and large objects are parsed in the slow lane.
 
+use super::table::row_budget_bytes;
 use super::watch_body::Encoder;
 use crate::auth::UserInfo;
 use crate::registry::Registry;
@@ -29,8 +30,9 @@ impl TableFrames {
     /// Takes the events for one turn from `events`, at least one, and begins to encode them as a frame.
     pub(super) fn begin(&mut self, mut encoder: Encoder, events: &mut std::vec::IntoIter<Arc<WatchItem>>) {
         let (mut items, mut bytes) = (Vec::new(), 0);
+        let bytes_max = row_budget_bytes(&encoder.kind, TURN_BYTES_MAX);
         while let Some(next_bytes) = events.as_slice().first().map(|item| item.wire_bytes_max())
-            && (items.is_empty() || bytes + next_bytes <= TURN_BYTES_MAX)
+            && (items.is_empty() || bytes + next_bytes <= bytes_max)
         {
             bytes += next_bytes;
             items.extend(events.next());

@@ -5,8 +5,11 @@ use super::webhooks::rules;
 use super::{Reply, Server};
 use crate::auth::UserInfo;
 use crate::custom::controller;
+use crate::handlers::table::Rows;
 use crate::outbound::testing;
 use ::http::Method;
+use api_machinery::partial::MetaVersion;
+use api_machinery::table::IncludeObject;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -357,6 +360,23 @@ async fn a_policy_for_a_version_that_is_not_served_applies_to_the_other_versions
     let denied = server.post(HATS, &hat("a", json!({}))).await.expect(422);
     assert!(denied["message"].as_str().unwrap().ends_with("denied request: example.com/v2"), "{denied}");
     server.get(HATS_V2).await.expect(404);
+}
+
+#[tokio::test]
+async fn a_table_with_expensive_columns_yields_after_a_small_object() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for (path, yields) in [(".spec.size", false), (".spec..size", true)] {
+        let columns = json!([{"name": "Size", "type": "integer", "jsonPath": path}]);
+        server.redefine("/spec/versions/0/additionalPrinterColumns", columns).await.expect(200);
+        let snapshot = server.handlers.registry().snapshot();
+        let kind = snapshot.kinds().find("example.com", "v1", "hats").unwrap();
+        let page = kind.store().unwrap().list(api_storage::ListOptions::default()).await.unwrap();
+        let (version, include) = (MetaVersion::V1, IncludeObject::None);
+        let rows = Rows { kind, version, of_scales: false, include, now: jiff::Timestamp::UNIX_EPOCH };
+        let is_pending = futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page)))).is_pending();
+        assert_eq!(is_pending, yields, "{path}");
+    }
 }
 
 /// Checks that a write of the hat `a` waits for the slow lane only if its size is large.
