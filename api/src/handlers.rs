@@ -160,6 +160,11 @@ impl Handlers {
         {
             cx.warn(text.to_owned());
         }
+        if let Some(custom) = kind.custom()
+            && matches!(info.verb(), Verb::Create | Verb::Update | Verb::Patch)
+        {
+            custom.prepare_schema(&self.registry).await;
+        }
         let outcome = call.dispatch(body).await;
         if !info.verb().is_read() && outcome.is_ok() {
             // These changes apply to the next request of this client. After an error, the watch of the kind loads them.

@@ -76,6 +76,9 @@ impl Custom {
             let converted = Box::pin(webhook.convert(registry, &mut others, api_version)).await;
             converted.map_err(|error| failure(format!("{source} {error}")))?;
         }
+        if !others.is_empty() {
+            target.prepare_schema(registry.lane()).await;
+        }
         others.into_iter().try_for_each(|object| target.conform(object)).map_err(failure)
     }
 }
@@ -150,7 +153,7 @@ impl Registry {
         for (at, item) in items.iter_mut().enumerate() {
             match custom.shown(item) {
                 Some(shown) => *item = shown,
-                None => self.add_to(&mut batch, kind, custom, item)?,
+                None => self.add_to(&mut batch, kind, custom, item).await?,
             }
             let is_full = batch.bytes >= BATCH_BYTES || batch.decoded_bytes >= BATCH_DECODED_BYTES;
             if is_full || at + 1 == count && !batch.items.is_empty() {
@@ -161,7 +164,7 @@ impl Registry {
         Ok(())
     }
 
-    fn add_to<'a>(
+    async fn add_to<'a>(
         &self,
         batch: &mut Batch<'a>,
         kind: &Kind,
@@ -171,6 +174,7 @@ impl Registry {
         let (mut object, decoded_bytes, reserved) = self.decode_measured(kind, stored)?;
         let own = meta::api_version(&object);
         let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
+        version.prepare_schema(self.lane()).await;
         // A newer schema may see an embedded resource in other data. The object must remain readable, so that it can be repaired.
         let _ = version.conform(&mut object);
         version.with_structure(|structure| structure.set_defaults(&mut object));
@@ -202,6 +206,7 @@ impl Registry {
             if meta::api_version(&object) != storage.api_version {
                 custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
             }
+            storage.prepare_schema(self.lane()).await;
             // Reads of this version set no defaults, such as that of a status which the create has dropped.
             if !storage.with_structure(|root| root.has_defaults(&object) || root.set_defaults(object.to_mut())) {
                 return Err(Status::request_entity_too_large("the object is too large with its defaults"));

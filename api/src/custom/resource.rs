@@ -8,6 +8,7 @@ use super::strategy::TEMPLATE;
 use super::webhook::Webhook;
 use crate::discovery::preference;
 use crate::outbound::turns::WatchTurns;
+use crate::registry::lane::{BRIEF_OBJECT_BYTES_MAX, Lane};
 use crate::registry::strategy::{SelectableFields, Subresource};
 use crate::registry::{Info, Kind};
 use crate::resources::value::{text, texts};
@@ -67,6 +68,8 @@ pub(super) struct Version {
     pub(super) revision_turns: WatchTurns,
     schemas: Arc<Schemas>,
     schema: Arc<Slot>,
+    /// True if the definition is so long that the schema is compiled in the slow lane.
+    is_large: bool,
     fingerprint: OnceLock<String>,
     columns: OnceLock<Columns>,
 }
@@ -154,6 +157,7 @@ impl Version {
             revision_turns: WatchTurns::default(),
             schemas: Arc::clone(schemas),
             schema: Arc::default(),
+            is_large: spec.json.lock().len() > BRIEF_OBJECT_BYTES_MAX,
             fingerprint: OnceLock::new(),
             columns: OnceLock::new(),
         }
@@ -165,7 +169,19 @@ impl Version {
 
     /// The schema. It is compiled unless it was used recently.
     pub(super) fn schema(&self) -> Arc<Schema> {
-        self.schemas.get(&self.schema, || structural::schema(self.gvk.clone(), &self.definition.openapi(self.position)))
+        self.schemas.get(&self.schema, || self.compile())
+    }
+
+    /// Compiles a large schema in the slow lane, so that [`Self::schema`] does not do so on the thread of a request.
+    pub(super) async fn prepare_schema(&self, lane: &Lane) {
+        if self.is_large && self.schema.is_empty() {
+            // Boxed, because it would enlarge the futures of all requests.
+            Box::pin(self.schemas.fill_in_lane(&self.schema, lane, || self.compile())).await;
+        }
+    }
+
+    fn compile(&self) -> Schema {
+        structural::schema(self.gvk.clone(), &self.definition.openapi(self.position))
     }
 
     pub(super) fn with_structure<T>(&self, work: impl FnOnce(&Node) -> T) -> T {

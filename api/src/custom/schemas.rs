@@ -1,6 +1,7 @@
 //! Keeps the compiled schemas that were used last. A compiled schema takes several times the memory of its definition, and in a
 //! cluster with many definitions most are rarely written to. Reads of objects in their stored version need none.
 
+use crate::registry::lane::Lane;
 use api_machinery::schema::Schema;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -24,24 +25,50 @@ pub(super) struct Slot {
     schema: Mutex<Option<Arc<Schema>>>,
     /// [`Schemas::compilations`] at the last use.
     used: AtomicU64,
+    /// Locked during a compilation. `schema` is not, so that checking or emptying the slot never waits for one.
+    compiling: Mutex<()>,
+    /// Held by the one request that waits for the slow lane or compiles there.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Slot {
+    pub(super) fn is_empty(&self) -> bool {
+        self.schema.lock().is_none()
+    }
 }
 
 impl Schemas {
     /// The schema of a slot. If it is empty, one caller compiles it while the others wait.
     pub(super) fn get(&self, slot: &Arc<Slot>, compile: impl FnOnce() -> Schema) -> Arc<Schema> {
-        let mut kept = slot.schema.lock();
-        if let Some(schema) = &*kept {
-            slot.used.store(self.compilations.load(Relaxed), Relaxed);
-            return Arc::clone(schema);
+        if let Some(schema) = self.kept(slot) {
+            return schema;
+        }
+        let compiling = slot.compiling.lock();
+        if let Some(schema) = self.kept(slot) {
+            return schema;
         }
         let schema = Arc::new(compile());
-        *kept = Some(Arc::clone(&schema));
+        *slot.schema.lock() = Some(Arc::clone(&schema));
         slot.used.store(self.compilations.fetch_add(1, Relaxed) + 1, Relaxed);
-        drop(kept);
+        drop(compiling);
         if let Some(replaced) = self.add(slot) {
             *replaced.schema.lock() = None;
         }
         schema
+    }
+
+    /// Fills an empty slot in the slow lane. Concurrent callers share one compilation, and wait without blocking their threads.
+    pub(super) async fn fill_in_lane(&self, slot: &Arc<Slot>, lane: &Lane, compile: impl FnOnce() -> Schema) {
+        let _turn = slot.turn.lock().await;
+        if slot.is_empty() {
+            lane.run(|| self.get(slot, compile)).await;
+        }
+    }
+
+    fn kept(&self, slot: &Slot) -> Option<Arc<Schema>> {
+        let schema = slot.schema.lock().clone()?;
+        slot.used.store(self.compilations.load(Relaxed), Relaxed);
+        Some(schema)
     }
 
     /// Records a filled slot. Returns the one that must be emptied for it.
@@ -92,5 +119,19 @@ mod tests {
             assert!(compiles(&schemas, &Arc::default()));
         }
         assert!(!compiles(&schemas, &quiet));
+    }
+
+    #[tokio::test]
+    async fn concurrent_callers_share_one_compilation_in_the_lane() {
+        let (schemas, slot, lane) = (Schemas::default(), Arc::<Slot>::default(), Lane::default());
+        let fill = || Box::pin(schemas.fill_in_lane(&slot, &lane, || Schema::new(Vec::new())));
+        let (slots, mut first, mut second) = (lane.fill(), fill(), fill());
+        assert!(futures::poll!(&mut first).is_pending());
+        assert!(futures::poll!(&mut second).is_pending());
+        drop(slots);
+        first.await;
+        let _slots = lane.fill();
+        assert!(futures::poll!(&mut second).is_ready());
+        assert_eq!(schemas.compilations.load(Relaxed), 1);
     }
 }

@@ -40,6 +40,11 @@ impl Custom {
         self.version.schema()
     }
 
+    /// Compiles the schema in the slow lane if it is large.
+    pub(crate) async fn prepare_schema(&self, registry: &Registry) {
+        self.version.prepare_schema(registry.lane()).await;
+    }
+
     pub(crate) fn is_served(&self) -> bool {
         self.version.spec().served
     }

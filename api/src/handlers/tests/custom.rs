@@ -398,6 +398,28 @@ async fn expect_slow_lane(server: &Server, method: Method, path: &str) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_compilation_of_a_large_schema_waits_for_the_slow_lane() {
+    let server = Server::with_hats().await;
+    let lane = server.handlers.registry().lane();
+    let slots = lane.fill();
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    drop(slots);
+    let description = json!("x".repeat(40_000));
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/description", description).await.expect(200);
+    let (slots, second) = (lane.fill(), hat("b", json!({})));
+    // The read prunes the object by the new schema.
+    let (mut write, mut read) = (Box::pin(server.post(HATS, &second)), Box::pin(server.get(HAT)));
+    // The paused clock advances only when the request cannot go on.
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut write).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut read).await.is_err());
+    drop(slots);
+    write.await.expect(201);
+    let _slots = lane.fill();
+    read.await.expect(200);
+    server.post(HATS, &hat("c", json!({}))).await.expect(201);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_long_rules_wait_for_the_slow_lane() {
     let server = Server::with_hats().await;
     server.post(HATS, &hat("a", json!({}))).await.expect(201);
