@@ -49,7 +49,7 @@ impl Settings {
     fn config(&self) -> Result<ClientConfig, BoxError> {
         let trust = match &*self.ca_bundle {
             _ if self.is_insecure => None,
-            "" => Some(Arc::clone(&SYSTEM_TRUST)),
+            "" => Some(Trust::system()),
             bundle => Some(Arc::new(Trust::new(&STANDARD.decode(bundle)?))),
         };
         if trust.as_ref().is_some_and(|trust| trust.roots.is_empty()) {
@@ -78,6 +78,11 @@ pub struct Trust {
 }
 
 impl Trust {
+    /// The CAs of the machine: those in `SSL_CERT_FILE`, or in the bundle of its distribution.
+    pub fn system() -> Arc<Self> {
+        Arc::clone(&SYSTEM_TRUST)
+    }
+
     fn new(pem: &[u8]) -> Self {
         let (certificates, mut roots) = (certificates(pem), RootCertStore::empty());
         roots.add_parsable_certificates(certificates.iter().cloned());

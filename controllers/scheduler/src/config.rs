@@ -74,6 +74,9 @@ struct FileProfile {
     plugin_config: Vec<PluginConfig>,
 }
 
+/// Creates the HTTP client of an extender. The program provides it, with its limits for the certificates of servers.
+pub type Connect = fn(kube::Config) -> kube::Result<Client>;
+
 impl Default for Config {
     fn default() -> Self {
         let profile = FileProfile::default().check(&File::default()).expect("the default profile is valid");
@@ -86,8 +89,8 @@ impl Config {
     ///
     /// # Errors
     /// The text has an unknown field or an invalid value.
-    pub fn parse(text: &str) -> BoxFuture<'_, Result<Self, ConfigError>> {
-        Self::read(text).map(|config| config.map_err(ConfigError)).boxed()
+    pub fn parse(text: &str, connect: Connect) -> BoxFuture<'_, Result<Self, ConfigError>> {
+        Self::read(text, connect).map(|config| config.map_err(ConfigError)).boxed()
     }
 
     pub(crate) fn profiles(&self, client: &Client, listers: &Arc<Listers>) -> Vec<Profile> {
@@ -109,7 +112,7 @@ impl Config {
         self.profiles.iter().map(profile).collect()
     }
 
-    async fn read(text: &str) -> Result<Self, String> {
+    async fn read(text: &str, connect: Connect) -> Result<Self, String> {
         let document = codec::decode(Format::Yaml, text.as_bytes()).map_err(|error| error.to_string())?;
         let mut file: File =
             decode(serde_json::to_value(document.value).map_err(|error| error.to_string())?, &IGNORED)?;
@@ -142,7 +145,8 @@ impl Config {
             config.profiles.push(profile);
         }
         for (index, settings) in file.extenders.into_iter().enumerate() {
-            let extender = Extender::new(settings).await.map_err(|error| format!("extenders[{index}]: {error}"))?;
+            let extender =
+                Extender::new(settings, connect).await.map_err(|error| format!("extenders[{index}]: {error}"))?;
             config.extenders.push(Arc::new(extender));
         }
         Ok(config)

@@ -5,6 +5,7 @@ mod settings;
 pub(crate) use settings::Settings;
 
 use crate::algorithm::Filtered;
+use crate::config::Connect;
 use crate::framework::{Failure, Plugin, Rejection, SCORE_MAX, Step};
 use crate::plugins::default_preemption::Candidate;
 use crate::pod_info::PodInfo;
@@ -29,13 +30,13 @@ pub(crate) struct Extender {
 }
 
 impl Extender {
-    pub(crate) async fn new(settings: Settings) -> Result<Self, String> {
+    pub(crate) async fn new(settings: Settings, connect: Connect) -> Result<Self, String> {
         if !settings.prioritize_verb.is_empty() && settings.weight == 0 {
             return Err("prioritizeVerb needs a positive weight".to_owned());
         }
         let timeout = settings.http_timeout.as_deref().map_or(Some(Duration::ZERO), api_machinery::duration::parse);
         let timeout = timeout.ok_or("httpTimeout is not a duration")?;
-        let client = settings.client().await.map_err(|error| error.to_string())?;
+        let client = settings.client(connect).await.map_err(|error| error.to_string())?;
         Ok(Self { settings, client, timeout: if timeout.is_zero() { DEFAULT_TIMEOUT } else { timeout } })
     }
 

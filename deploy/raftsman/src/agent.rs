@@ -11,7 +11,6 @@
 //! ```
 
 mod certificates;
-mod https;
 mod join;
 mod kubeadm;
 mod link;

@@ -1,13 +1,13 @@
 //! `raftsman demo`: runs a small Deployment and prints a page from one of its pods. The image is that of the pods' sandboxes, which
 //! every node has, so nothing is downloaded.
 
-use crate::{kubeconfig, status};
+use crate::{https, kubeconfig, status};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, ResourceExt};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 async fn demonstrate(arguments: &Arguments) -> Result<()> {
     let deadline = Instant::now() + DEMO_TIMEOUT;
     let (data_dir, _) = status::find(arguments.data_dir.as_deref())?;
-    let client = Client::try_from(kubeconfig::read(&kubeconfig::path(&data_dir)).await?)?;
+    let client = https::client(kubeconfig::read(&kubeconfig::path(&data_dir)).await?)?;
     let nodes: Api<Node> = Api::all(client.clone());
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client);

@@ -3,6 +3,7 @@
 mod config;
 mod data_dir;
 mod files;
+mod https;
 mod join;
 mod kubeconfig;
 mod local_socket;

@@ -1,15 +1,15 @@
 //! `raftsman token`: the tokens with which agents join. They are bootstrap tokens of Kubernetes, stored as Secrets.
 
 use crate::join::{hash, hex, unhex};
-use crate::{config, data_dir, kubeconfig, runtimes};
+use crate::{config, data_dir, https, kubeconfig, runtimes};
 use anyhow::{Context, Result};
 use api_machinery::machines::TOKEN_GROUP;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
-use kube::{Api, Client};
 use serde_json::json;
 use std::fmt;
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 async fn execute(arguments: &Arguments) -> Result<()> {
     let data_dir = arguments.data_dir.clone().unwrap_or_else(data_dir::existing);
     let cluster = kubeconfig::read(&kubeconfig::path(&data_dir)).await?;
-    let client = Client::try_from(cluster.clone())?;
+    let client = https::client(cluster.clone())?;
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let ca_hash = cluster.root_cert.iter().flatten().next().map(|ca| hash(ca)).context("the kubeconfig has no CA");
     match &arguments.command {

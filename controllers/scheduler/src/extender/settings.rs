@@ -1,5 +1,6 @@
 //! An entry of `extenders` in the configuration file.
 
+use crate::config::Connect;
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::Deserialize;
@@ -57,7 +58,7 @@ impl Settings {
     }
 
     /// Creates a client for paths below `urlPrefix`.
-    pub(super) async fn client(&self) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
+    pub(super) async fn client(&self, connect: Connect) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
         if !self.url_prefix.starts_with("http://") && !self.url_prefix.starts_with("https://") {
             return Err("urlPrefix must begin with http:// or https://".into());
         }
@@ -82,6 +83,6 @@ impl Settings {
         let kubeconfig = Kubeconfig::from_yaml(&kubeconfig.to_string())?;
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
         config.proxy_url = None;
-        Ok(Client::try_from(config)?)
+        Ok(connect(config)?)
     }
 }

@@ -1,14 +1,19 @@
 //! Tests of the configuration file and of extenders.
 
 use crate::Config;
+use crate::config::Connect;
 use crate::testing::{Bench, pod};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
 async fn parse(fields: &str) -> Result<Config, String> {
+    parse_with(fields, kube::Client::try_from).await
+}
+
+async fn parse_with(fields: &str, connect: Connect) -> Result<Config, String> {
     let text = format!("apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n{fields}");
-    Config::parse(&text).await.map_err(|error| error.to_string())
+    Config::parse(&text, connect).await.map_err(|error| error.to_string())
 }
 
 // proves: SC-16
@@ -63,6 +68,13 @@ async fn errors_in_the_file_name_the_field() {
         let error = parse(fields).await.err().unwrap_or_default();
         assert!(error.contains(expected), "{fields}: {error}");
     }
+}
+
+#[tokio::test]
+async fn the_program_creates_the_clients_of_extenders() {
+    let parsed = parse_with("extenders: [{urlPrefix: 'https://x'}]", |_| Err(kube::Error::TlsRequired)).await;
+    let error = parsed.err().unwrap_or_default();
+    assert!(error.contains("extenders[0]: TLS required"), "{error}");
 }
 
 /// An extender that rejects node a, prefers c, allows preemption only on b, and fails for the pod `bad`.

@@ -85,7 +85,7 @@ async fn cluster_info(server: &Uri, authorities: Vec<Vec<u8>>) -> Result<ConfigM
     let mut config = kube::Config::new(server.clone());
     // Without a list the CAs of the machine are loaded, which fails if it has none.
     (config.accept_invalid_certs, config.root_cert) = (authorities.is_empty(), Some(authorities));
-    let response = super::https::client(config)?.send(Request::get(CLUSTER_INFO).body(Body::empty())?).await?;
+    let response = crate::https::client(config)?.send(Request::get(CLUSTER_INFO).body(Body::empty())?).await?;
     ensure!(response.status().is_success(), "the response is {}", response.status());
     let body = Limited::new(response.into_body(), CLUSTER_INFO_BYTES_MAX).collect().await;
     Ok(serde_json::from_slice(&body.map_err(|error| anyhow!(error))?.to_bytes())?)

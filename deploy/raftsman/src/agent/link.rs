@@ -119,7 +119,7 @@ impl State {
         if let Some(certificate) = self.certificates.get(&identity) {
             config.auth_info = certificate.clone();
         }
-        let client = super::https::client(config)?;
+        let client = crate::https::client(config)?;
         self.clients.insert(key, client.clone());
         Ok(client)
     }

@@ -91,7 +91,8 @@ fn sign(pki: &Pki, order: &Order) -> Result<String> {
 async fn scheduler_config(config: &Config) -> Result<scheduler::Config> {
     let Some(path) = &config.scheduler_config else { return Ok(scheduler::Config::default()) };
     let flag = || format!("--scheduler-config {}", path.display());
-    scheduler::Config::parse(&std::fs::read_to_string(path).with_context(flag)?).await.with_context(flag)
+    let text = std::fs::read_to_string(path).with_context(flag)?;
+    scheduler::Config::parse(&text, crate::https::client).await.with_context(flag)
 }
 
 async fn run_controllers(

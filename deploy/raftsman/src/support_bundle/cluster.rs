@@ -1,7 +1,7 @@
 //! The parts of a support bundle that come from the API server. They are read with the administrator's kubeconfig.
 
 use super::SOURCE_BYTES_MAX;
-use crate::{kubeconfig, runtimes};
+use crate::{https, kubeconfig, runtimes};
 use anyhow::{Context, Result};
 use futures::AsyncReadExt;
 use kube::Client;
@@ -51,7 +51,7 @@ async fn connect(data_dir: &Path) -> Result<Client> {
     let path = kubeconfig::path(data_dir);
     // The error of the parser can quote the file, which contains a key.
     let config = kubeconfig::read(&path).await.ok().with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(Client::try_from(config)?)
+    Ok(https::client(config)?)
 }
 
 async fn fetch(client: &Client, request: http::Request<Vec<u8>>) -> Result<String> {

@@ -1,4 +1,5 @@
-//! Clients of API servers with the limit for certificate chains. kube's own client does not accept another verifier.
+//! Clients of API servers and scheduler extenders, with the limit for certificate chains.
+//! The client of kube does not accept another verifier.
 
 use api::outbound::Trust;
 use api_streams::tls::Verifier;
@@ -6,23 +7,34 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
+use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt, RustlsTlsError};
 use kube::{Client, Config};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
+use tower::retry::RetryLayer;
 use tower::{BoxError, ServiceBuilder};
 
-/// A client that repeats no request. Without a CA or a verification, or with a proxy, it is the client of kube instead.
-pub(super) fn client(config: Config) -> kube::Result<Client> {
-    let is_verified_directly = !config.accept_invalid_certs && config.proxy_url.is_none();
-    let Some(authorities) = config.root_cert.clone().filter(|_| is_verified_directly) else {
+/// A client that trusts the CAs of the configuration, or those of the machine if it has none. Without a verification, or with a
+/// proxy, it is the client of kube instead.
+pub(crate) fn client(config: Config) -> kube::Result<Client> {
+    client_with(config, Trust::system)
+}
+
+fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -> kube::Result<Client> {
+    if config.accept_invalid_certs || config.proxy_url.is_some() {
         return Client::try_from(config);
-    };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities.into_iter().map(CertificateDer::from));
+    }
+    let trust = config.root_cert.clone().map_or_else(default_trust, |authorities| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.into_iter().map(CertificateDer::from));
+        Arc::new(Trust::from(roots))
+    });
+    // Without a list, kube would load the CAs of the machine for a verifier that is replaced.
+    config.root_cert.get_or_insert_default();
     let mut tls = config.rustls_client_config()?;
-    let verifier = Verifier { provider: Arc::clone(tls.crypto_provider()), check: Some(Arc::new(Trust::from(roots))) };
+    let verifier = Verifier { provider: Arc::clone(tls.crypto_provider()), check: Some(trust) };
     tls.dangerous().set_certificate_verifier(Arc::new(verifier));
 
     let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
@@ -40,6 +52,7 @@ pub(super) fn client(config: Config) -> kube::Result<Client> {
     let connections: legacy::Client<_, Body> = legacy::Builder::new(TokioExecutor::new()).build(connector);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
+        .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
         .map_err(BoxError::from)
@@ -58,7 +71,7 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     #[tokio::test]
-    async fn an_agent_uses_only_the_first_intermediates_of_an_api_server() {
+    async fn a_client_uses_only_the_first_intermediates_of_an_api_server() {
         let key = KeyPair::generate().unwrap();
         let [root, issuer] = ["root", "issuer"].map(|name| {
             let mut params = CertificateParams::default();
@@ -69,22 +82,24 @@ mod tests {
         let leaf = CertificateParams::new(["server".to_owned()]).unwrap();
         let [root, issuer, leaf] = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
             .map(|(own, signer)| own.signed_by(&key, &Issuer::from_params(signer, &key)).unwrap().der().clone());
-        for (before, name, want) in
-            [(INTERMEDIATES_MAX - 1, "server", true), (INTERMEDIATES_MAX, "server", false), (0, "other", false)]
-        {
+        let cases =
+            [(INTERMEDIATES_MAX - 1, "server", true), (INTERMEDIATES_MAX, "server", false), (0, "other", false)];
+        for ((before, name, want), has_ca) in cases.into_iter().flat_map(|case| [(case, true), (case, false)]) {
             let chain = [vec![leaf.clone()], vec![root.clone(); before], vec![issuer.clone()]].concat();
             let server = ServerConfig::builder().with_no_client_auth();
             let server = server.with_single_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut config = Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());
-            (config.root_cert, config.tls_server_name) = (Some(vec![root.to_vec()]), Some(name.to_owned()));
-            let client = client(config).unwrap();
+            (config.root_cert, config.tls_server_name) = (has_ca.then(|| vec![root.to_vec()]), Some(name.to_owned()));
+            let mut of_machine = RootCertStore::empty();
+            of_machine.add_parsable_certificates((!has_ca).then(|| root.clone()));
+            let client = client_with(config, || Arc::new(Trust::from(of_machine))).unwrap();
             let accepting = async move {
                 let (connection, _) = listener.accept().await.unwrap();
                 TlsAcceptor::from(Arc::new(server)).accept(connection).await.map(drop)
             };
             let (_version, accepted) = tokio::join!(client.apiserver_version(), accepting);
-            assert_eq!(accepted.is_ok(), want, "{before}, {name}: {accepted:?}");
+            assert_eq!(accepted.is_ok(), want, "{before}, {name}, {has_ca}: {accepted:?}");
         }
     }
 }
