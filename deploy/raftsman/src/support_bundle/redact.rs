@@ -1,13 +1,21 @@
 //! Removes credentials from texts. Logs and events can quote them, for example in the error of a webhook or of a probe.
 
+mod continuation;
+
+use continuation::Continuations;
 use regex::{Captures, Regex};
 
 const REDACTED: &str = "[redacted]";
 
 /// The first group of each pattern is kept, and the rest of the match is removed.
-const PATTERNS: [&str; 10] = [
-    // A private key, also in a JSON string.
-    r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----)(?:[A-Za-z0-9+/=\s]|\\+[nr])*",
+const PATTERNS: [&str; 11] = [
+    // A private key up to its end, also with headers or with a prefix in each line. Of one that is cut off, the base64 that follows.
+    concat!(
+        r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----)",
+        r"(?:(?:-{0,4}[^-])*-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|(?:[A-Za-z0-9+/=\s]|\\+[nr])*)"
+    ),
+    // A string of several lines in TOML.
+    r#"(?is)((?:token|password|passwd|secret|api[_-]?key) ?= ?)(?:""".*?"""|'{3}.*?'{3})"#,
     // A JSON Web Token, such as that of a service account.
     r"()eyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_.-]+",
     // A bootstrap token. Its id is public.
@@ -31,6 +39,7 @@ const PATTERNS: [&str; 10] = [
 const BASE64: &str = r"[A-Za-z0-9+/]{43,}={0,2}";
 
 pub(super) struct Redactor {
+    continuations: Continuations,
     patterns: Vec<Regex>,
     base64: Regex,
 }
@@ -38,11 +47,11 @@ pub(super) struct Redactor {
 impl Redactor {
     pub(super) fn new() -> Result<Self, regex::Error> {
         let patterns = PATTERNS.into_iter().map(Regex::new).collect::<Result<_, _>>()?;
-        Ok(Self { patterns, base64: Regex::new(BASE64)? })
+        Ok(Self { continuations: Continuations::new()?, patterns, base64: Regex::new(BASE64)? })
     }
 
     pub(super) fn apply(&self, text: &str) -> String {
-        let mut text = text.to_owned();
+        let mut text = self.continuations.remove(text);
         for pattern in &self.patterns {
             text = pattern.replace_all(&text, |found: &Captures| format!("{}{REDACTED}", &found[1])).into_owned();
         }
@@ -90,6 +99,35 @@ mod tests {
             ("got clientSecret: abc from joe", "got clientSecret: [redacted] from joe"),
             ("10:00 raftsman[7]:   token: abc\nnext", "10:00 raftsman[7]:   token: [redacted]\nnext"),
             ("secretName: web\nsecret:\n  optional: true", "secretName: web\nsecret:\n  optional: true"),
+        ] {
+            assert_eq!(redactor.apply(text), expected);
+        }
+    }
+
+    #[test]
+    fn values_of_several_lines_are_removed() {
+        let redactor = Redactor::new().unwrap();
+        for (text, expected) in [
+            (
+                "- password: |\n    one\n\n    a: two\n  name: joe",
+                "- password: [redacted]\n    [redacted]\n\n    [redacted]\n  name: joe",
+            ),
+            ("token: one\n  two\nnext", "token: [redacted]\n  [redacted]\nnext"),
+            ("password:\n  one\nnext", "password:\n  [redacted]\nnext"),
+            (
+                "t r[7]: secret: >-\nt r[7]:   one\nt r[7]: next",
+                "t r[7]: secret: [redacted]\nt r[7]:   [redacted]\nt r[7]: next",
+            ),
+            (
+                r#"{"note":"password: |\n  one\n  \"two\"","count":1}"#,
+                r#"{"note":"password: [redacted]\n  [redacted]\n  [redacted]","count":1}"#,
+            ),
+            ("password = \"\"\"\none\n\"\"\"\nnext", "password = [redacted]\nnext"),
+            (
+                "-----BEGIN RSA PRIVATE KEY-----\nt r[7]: Proc-Type: 4\nt r[7]: AQ==\nt r[7]: -----END RSA PRIVATE KEY-----\nnext",
+                "-----BEGIN RSA PRIVATE KEY-----[redacted]\nnext",
+            ),
+            ("failed to get the token: no route\n  retrying", "failed to get the token: no route\n  retrying"),
         ] {
             assert_eq!(redactor.apply(text), expected);
         }
