@@ -8,13 +8,14 @@ use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON, PROTOBUF};
 use crate::objects::{self, GROUP, name};
 use crate::phase::{NAME, Outcome, Phase, Request};
 use crate::report::compared_with_goal;
+use crate::served::until_success;
 use crate::server::{NAMESPACE, Server, ServerArguments};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Goal for the CPU time of a GET, in microseconds.
@@ -25,9 +26,6 @@ const CREATE_GOAL: f64 = 200.0;
 const LISTED_OBJECT_GOAL: f64 = 5.0;
 /// Goal for the growth of resident memory per created pod, in kilobytes.
 const POD_KILOBYTES_GOAL: f64 = 25.0;
-/// Maximum time until a custom resource is served after the creation of its definition.
-const SERVED_WITHIN: Duration = Duration::from_secs(30);
-const SERVED_POLL: Duration = Duration::from_millis(100);
 /// The components that kube-apiserver does not have, and that run on a server without a node.
 const CONTROLLERS: [&str; 5] = ["controllers", "scheduler", "load-balancer", "ingress", "network-policy"];
 /// Resources that admission reads, and that controllers usually watch.
@@ -203,16 +201,9 @@ impl Subject {
             connection.count(Method::POST, objects::DEFINITIONS, JSON, definition).await?;
         }
         // The lists also start the watch caches of Raftsman; those of kube-apiserver always run.
-        let deadline = Instant::now() + SERVED_WITHIN;
         for path in collections().into_iter().chain(ADMISSION_PATHS.map(String::from)) {
-            while let Err(error) =
-                connection.count(Method::GET, &format!("{path}?resourceVersion=0"), JSON, Bytes::new()).await
-            {
-                if Instant::now() > deadline {
-                    return Err(error);
-                }
-                tokio::time::sleep(SERVED_POLL).await;
-            }
+            let path = format!("{path}?resourceVersion=0");
+            until_success(async || connection.count(Method::GET, &path, JSON, Bytes::new()).await).await?;
         }
         let [config_maps, plain, ..] = collections();
         connection.count(Method::POST, &config_maps, JSON, objects::config_map("one", arguments.value_bytes)).await?;

@@ -10,6 +10,7 @@ use crate::lines::Lines;
 use crate::objects::DEFINITIONS;
 use crate::phase::{Phase, Request};
 use crate::report::compared_with_goal;
+use crate::served::{SERVED_WITHIN, until_success};
 use crate::server::{Server, ServerArguments};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -30,9 +31,6 @@ const WATCHED_EVERY: usize = 10;
 const CLIENTS: usize = 4;
 /// Time in which the controllers of a new server start, before its memory is read.
 const IDLE: Duration = Duration::from_secs(5);
-/// Maximum time until a path is served.
-const SERVED_WITHIN: Duration = Duration::from_secs(120);
-const SERVED_POLL: Duration = Duration::from_millis(10);
 
 /// Flags of `load definitions`.
 #[derive(Args)]
@@ -120,14 +118,4 @@ async fn seconds_until(server: &Server, path: &str, started: Instant) -> Result<
     })
     .await?;
     Ok(started.elapsed().as_secs_f64())
-}
-
-/// Repeats a request until it succeeds. Returns its last error after [`SERVED_WITHIN`].
-async fn until_success(mut request: impl AsyncFnMut() -> Result<u64>) -> Result<()> {
-    let started = Instant::now();
-    while let Err(error) = timeout(SERVED_WITHIN, request()).await? {
-        ensure!(started.elapsed() < SERVED_WITHIN, "{error:#}");
-        sleep(SERVED_POLL).await;
-    }
-    Ok(())
 }

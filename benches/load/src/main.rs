@@ -22,6 +22,7 @@ mod report;
 mod restart;
 mod scale;
 mod schedule;
+mod served;
 mod server;
 mod services;
 mod sync;
