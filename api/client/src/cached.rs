@@ -2,8 +2,10 @@
 //!
 //! An object that was trimmed must never be written back as a whole: patch it.
 
-mod prune;
+mod in_place;
+mod pod_fields;
 
+use crate::informer::map_event;
 use crate::volumes::inline_disk;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -31,36 +33,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use kube::api::{DynamicObject, WatchEvent};
 use kube::core::PartialObjectMeta;
-use prune::Rule::{Skip, Within};
-use prune::Rules;
+use pod_fields::PartialPod;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
+use std::sync::Arc;
 
 /// Types of the pod conditions that controllers and scheduler read.
 const POD_CONDITIONS: [&str; 4] = ["DisruptionTarget", "PodResizePending", "PodScheduled", "Ready"];
-
-/// The larger ones of the fields that [`Cached::trim`] removes from a pod. They are not decoded.
-const POD_FIELDS: Rules = &[
-    ("metadata", Within(&[("managedFields", Skip)])),
-    (
-        "spec",
-        Within(&[
-            ("containers", Within(CONTAINER_FIELDS)),
-            ("initContainers", Within(CONTAINER_FIELDS)),
-            ("volumes", Within(&[("configMap", Skip), ("downwardAPI", Skip), ("projected", Skip), ("secret", Skip)])),
-        ]),
-    ),
-];
-const CONTAINER_FIELDS: Rules = &[
-    ("args", Skip),
-    ("command", Skip),
-    ("env", Skip),
-    ("livenessProbe", Skip),
-    ("readinessProbe", Skip),
-    ("securityContext", Skip),
-    ("startupProbe", Skip),
-    ("volumeMounts", Skip),
-];
 
 /// A kind that informers keep.
 pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static {
@@ -71,8 +50,8 @@ pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 's
     ///
     /// # Errors
     /// The line is not an event of this kind.
-    fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Self>> {
-        serde_json::from_str(line)
+    fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Arc<Self>>> {
+        serde_json::from_str(line).map(|event| map_event(event, Arc::new))
     }
 
     /// Removes the fields that no controller reads. An update without `managedFields` keeps the stored ones.
@@ -148,8 +127,8 @@ impl Cached for EndpointSlice {
 impl Cached for Pod {
     const HAS_LABEL_INDEX: bool = true;
 
-    fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Self>> {
-        prune::from_str(line, &[("object", Within(POD_FIELDS))])
+    fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Arc<Self>>> {
+        serde_json::from_str(line).map(|event| map_event(event, |PartialPod(pod)| pod))
     }
 
     /// Keeps what scheduling, counting and addressing of pods need. A typed pod with two containers takes about 17 KB, and
@@ -333,25 +312,14 @@ mod tests {
 
     #[test]
     fn the_fields_of_a_pod_that_are_not_decoded_would_be_trimmed() {
-        let container = json!({
-            "name": "c", "image": "i", "args": ["a"], "command": ["c"], "env": [{ "name": "A" }], "livenessProbe": {},
-            "readinessProbe": {}, "startupProbe": {}, "securityContext": {}, "volumeMounts": [{ "name": "x", "mountPath": "/" }],
-            "ports": [{ "containerPort": 80 }], "resources": { "requests": { "cpu": "1" } }, "restartPolicy": "Always",
-        });
-        let sources = ["configMap", "downwardAPI", "projected", "secret", "ephemeral"];
-        let object = json!({
-            "metadata": { "name": "a", "labels": { "managedFields": "b" }, "managedFields": [{ "manager": "kubectl" }] },
-            "spec": {
-                "containers": [container], "initContainers": [container], "securityContext": { "runAsUser": 1 },
-                "volumes": sources.map(|source| json!({ "name": source, source: {} })),
-            },
-        });
+        let object: Value = serde_json::from_str(include_str!("cached/pod_with_all_fields.json")).unwrap();
         let mut whole: Pod = serde_json::from_value(object.clone()).unwrap();
         whole.trim();
         for line in
             [format!(r#"{{"type":"ADDED","object":{object}}}"#), format!(r#"{{"object":{object},"type":"ADDED"}}"#)]
         {
-            let WatchEvent::Added(mut pod) = Pod::decode_event(&line).unwrap() else { panic!("{line}") };
+            let WatchEvent::Added(pod) = Pod::decode_event(&line).unwrap() else { panic!("{line}") };
+            let mut pod = Arc::unwrap_or_clone(pod);
             assert_eq!(pod.metadata.managed_fields, None);
             pod.trim();
             assert_eq!(pod, whole);

@@ -4,7 +4,6 @@ use crate::informer::Delta;
 use crate::{Cached, Key};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::RwLock;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -17,12 +16,18 @@ pub struct Index<K> {
 
 #[derive(Debug)]
 struct Inner<K> {
-    objects: BTreeMap<Arc<Key>, Arc<K>>,
-    /// Keys of the objects with each [`Property`], by its hash. This saves copies of the strings. In case of equal hashes, a
+    slots: Vec<Option<Arc<K>>>,
+    free_slots: Vec<Slot>,
+    /// Slots by namespace and name.
+    namespaces: BTreeMap<Box<str>, BTreeMap<Box<str>, Slot>>,
+    /// Slots of the objects with each [`Property`], by its hash. This saves copies of the strings. In case of equal hashes, a
     /// lookup leaves out the objects without the property.
-    by_property: HashMap<u64, BTreeSet<Arc<Key>>>,
+    by_property: HashMap<u64, BTreeSet<Slot>>,
     hasher: RandomState,
 }
+
+/// Position of an object in [`Inner::slots`]. Sets of positions are changed without comparing names.
+type Slot = usize;
 
 /// A property by which objects are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -60,26 +65,34 @@ fn owner_uid(meta: &ObjectMeta) -> Option<&str> {
 
 impl<K> Default for Index<K> {
     fn default() -> Self {
-        let inner = Inner { objects: BTreeMap::new(), by_property: HashMap::new(), hasher: RandomState::new() };
+        let inner = Inner {
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            namespaces: BTreeMap::new(),
+            by_property: HashMap::new(),
+            hasher: RandomState::new(),
+        };
         Self { inner: RwLock::new(inner) }
     }
 }
 
 impl<K: Cached> Index<K> {
     pub fn get(&self, key: &Key) -> Option<Arc<K>> {
-        self.inner.read().objects.get(key).cloned()
+        let inner = self.inner.read();
+        inner.slot(&key.namespace, &key.name).map(|slot| Arc::clone(inner.object(slot)))
     }
 
     /// All objects, in key order.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.inner.read().objects.values().cloned().collect()
+        let inner = self.inner.read();
+        inner.namespaces.values().flat_map(BTreeMap::values).map(|slot| Arc::clone(inner.object(*slot))).collect()
     }
 
     /// The objects of a namespace, in name order.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
         let inner = self.inner.read();
-        let range = inner.objects.range::<Key, _>(Key::new(namespace, "")..);
-        range.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| Arc::clone(object)).collect()
+        let slots = inner.namespaces.get(namespace).into_iter().flat_map(BTreeMap::values);
+        slots.map(|slot| Arc::clone(inner.object(*slot))).collect()
     }
 
     /// The objects whose controller reference has this uid.
@@ -105,21 +118,21 @@ impl<K: Cached> Index<K> {
     }
 
     pub fn len(&self) -> usize {
-        self.inner.read().objects.len()
+        let inner = self.inner.read();
+        inner.slots.len() - inner.free_slots.len()
     }
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Stores `object` and returns the change, or `None` if uid and resourceVersion are the same as before.
-    pub(crate) fn apply(&self, object: K) -> Option<Delta<K>> {
-        let new = Arc::new(object);
-        let old = self.inner.write().put(Arc::clone(&new));
+    /// Stores an object and returns the change, or `None` if uid and resourceVersion are the same as before.
+    pub(crate) fn apply(&self, new: &Arc<K>) -> Option<Delta<K>> {
+        let old = self.inner.write().put(new);
         let is_same = old.as_ref().is_some_and(|old| {
             old.meta().resource_version == new.meta().resource_version && old.meta().uid == new.meta().uid
         });
-        (!is_same).then_some(Delta::Applied { old, new })
+        (!is_same).then(|| Delta::Applied { old, new: Arc::clone(new) })
     }
 
     pub(crate) fn delete(&self, key: &Key) -> Option<Delta<K>> {
@@ -127,60 +140,86 @@ impl<K: Cached> Index<K> {
     }
 
     /// The keys that are not in `listed`, the keys of a new list.
-    pub(crate) fn missing_from(&self, listed: &BTreeSet<Key>) -> Vec<Arc<Key>> {
-        self.inner.read().objects.keys().filter(|key| !listed.contains(key.as_ref())).cloned().collect()
+    pub(crate) fn missing_from(&self, listed: &BTreeSet<Key>) -> Vec<Key> {
+        self.list().iter().map(|object| Key::of(object.as_ref())).filter(|key| !listed.contains(key)).collect()
     }
 }
 
 impl<K: Cached> Inner<K> {
-    /// The objects with all of these properties. Searches those with the rarest one.
-    fn find(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
-        let found = wanted.iter().map(|property| self.by_property.get(&self.hasher.hash_one(property)));
-        let Some(Some(keys)) = found.min_by_key(|keys| keys.map_or(0, BTreeSet::len)) else { return Vec::new() };
-        let has_all = |object: &&Arc<K>| wanted.iter().all(|one| has_property(object.as_ref(), *one));
-        keys.iter().filter_map(|key| self.objects.get(key)).filter(has_all).cloned().collect()
+    fn object(&self, slot: Slot) -> &Arc<K> {
+        self.slots[slot].as_ref().expect("only used slots are referred to")
     }
 
-    fn put(&mut self, new: Arc<K>) -> Option<Arc<K>> {
-        let key = Key::of(new.as_ref());
-        let after = self.hashes(&new);
-        let entry = self.objects.entry(Arc::new(key));
-        let key = Arc::clone(entry.key());
-        let old = match entry {
-            Entry::Occupied(mut known) => Some(known.insert(new)),
-            Entry::Vacant(free) => {
-                free.insert(new);
-                None
-            }
-        };
-        let before = old.as_ref().map(|old| self.hashes(old)).unwrap_or_default();
-        self.unlink(&key, before.difference(&after));
-        for hash in after.difference(&before) {
-            self.by_property.entry(*hash).or_default().insert(Arc::clone(&key));
+    /// The objects with all of these properties, in key order. Searches those with the rarest one.
+    fn find(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
+        let found = wanted.iter().map(|property| self.by_property.get(&self.hasher.hash_one(property)));
+        let Some(Some(slots)) = found.min_by_key(|slots| slots.map_or(0, BTreeSet::len)) else { return Vec::new() };
+        let has_all = |object: &&Arc<K>| wanted.iter().all(|one| has_property(object.as_ref(), *one));
+        let objects = slots.iter().map(|slot| self.object(*slot)).filter(has_all);
+        let mut objects: Vec<_> = objects.map(|object| (namespace_and_name(object.as_ref()), object)).collect();
+        objects.sort_unstable_by_key(|(key, _)| *key);
+        objects.into_iter().map(|(_, object)| Arc::clone(object)).collect()
+    }
+
+    fn slot(&self, namespace: &str, name: &str) -> Option<Slot> {
+        self.namespaces.get(namespace)?.get(name).copied()
+    }
+
+    fn put(&mut self, new: &Arc<K>) -> Option<Arc<K>> {
+        let (namespace, name) = namespace_and_name(new.as_ref());
+        let slot = self.slot(namespace, name).unwrap_or_else(|| self.add_slot(namespace, name));
+        let old = self.slots[slot].replace(Arc::clone(new));
+        let (before, after) = (old.as_ref().map(|old| self.hashes(old)).unwrap_or_default(), self.hashes(new));
+        self.unlink(slot, before.iter().filter(|hash| after.binary_search(hash).is_err()));
+        for hash in after.iter().filter(|hash| before.binary_search(hash).is_err()) {
+            self.by_property.entry(*hash).or_default().insert(slot);
         }
         old
     }
 
+    fn add_slot(&mut self, namespace: &str, name: &str) -> Slot {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        self.namespaces.entry(namespace.into()).or_default().insert(name.into(), slot);
+        slot
+    }
+
     fn remove(&mut self, key: &Key) -> Option<Arc<K>> {
-        let old = self.objects.remove(key)?;
-        self.unlink(key, self.hashes(&old).iter());
+        let names = self.namespaces.get_mut(key.namespace.as_str())?;
+        let slot = names.remove(key.name.as_str())?;
+        if names.is_empty() {
+            self.namespaces.remove(key.namespace.as_str());
+        }
+        let old = self.slots[slot].take()?;
+        self.free_slots.push(slot);
+        self.unlink(slot, self.hashes(&old).iter());
         Some(old)
     }
 
-    fn hashes(&self, object: &K) -> BTreeSet<u64> {
-        properties(object).map(|property| self.hasher.hash_one(property)).collect()
+    /// The sorted hashes of an object's properties.
+    fn hashes(&self, object: &K) -> Vec<u64> {
+        let mut hashes: Vec<u64> = properties(object).map(|property| self.hasher.hash_one(property)).collect();
+        hashes.sort_unstable();
+        hashes
     }
 
-    fn unlink<'a>(&mut self, key: &Key, hashes: impl Iterator<Item = &'a u64>) {
+    fn unlink<'a>(&mut self, slot: Slot, hashes: impl Iterator<Item = &'a u64>) {
         for hash in hashes {
-            if let Some(keys) = self.by_property.get_mut(hash) {
-                keys.remove(key);
-                if keys.is_empty() {
+            if let Some(slots) = self.by_property.get_mut(hash) {
+                slots.remove(&slot);
+                if slots.is_empty() {
                     self.by_property.remove(hash);
                 }
             }
         }
     }
+}
+
+fn namespace_and_name<K: Cached>(object: &K) -> (&str, &str) {
+    let meta = object.meta();
+    (meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -189,7 +228,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::{Value, json};
 
-    fn pod(namespace: &str, name: &str, version: &str, more: Value) -> Pod {
+    fn pod(namespace: &str, name: &str, version: &str, more: Value) -> Arc<Pod> {
         let mut object = json!({"metadata": {"namespace": namespace, "name": name, "resourceVersion": version}});
         for (key, value) in more.as_object().into_iter().flatten() {
             match key.as_str() {
@@ -201,7 +240,7 @@ mod tests {
                 label => object["metadata"]["labels"][label] = value.clone(),
             }
         }
-        serde_json::from_value(object).unwrap()
+        Arc::new(serde_json::from_value(object).unwrap())
     }
 
     fn keys(objects: &[Arc<Pod>]) -> Vec<String> {
@@ -212,7 +251,7 @@ mod tests {
     fn a_namespace_lists_its_own_objects_only() {
         let index = Index::default();
         for (namespace, name) in [("a", "x"), ("a", "y"), ("aa", "x"), ("b", "x")] {
-            index.apply(pod(namespace, name, "1", json!({})));
+            index.apply(&pod(namespace, name, "1", json!({})));
         }
         assert_eq!(keys(&index.in_namespace("a")), ["a/x", "a/y"]);
         assert_eq!(keys(&index.orphans_in("a")), ["a/x", "a/y"]);
@@ -221,12 +260,12 @@ mod tests {
     #[test]
     fn an_adopted_object_moves_between_owners() {
         let index = Index::default();
-        index.apply(pod("a", "x", "0", json!({})));
-        index.apply(pod("b", "y", "0", json!({})));
+        index.apply(&pod("a", "x", "0", json!({})));
+        index.apply(&pod("b", "y", "0", json!({})));
         assert_eq!(keys(&index.orphans_in("a")), ["a/x"]);
-        index.apply(pod("a", "x", "1", json!({"owner": "u1"})));
+        index.apply(&pod("a", "x", "1", json!({"owner": "u1"})));
         assert_eq!((index.orphans_in("a").len(), index.orphans_in("b").len()), (0, 1));
-        index.apply(pod("a", "x", "2", json!({"owner": "u2"})));
+        index.apply(&pod("a", "x", "2", json!({"owner": "u2"})));
         assert_eq!((index.owned_by("u1").len(), index.owned_by("u2").len()), (0, 1));
         index.delete(&Key::new("a", "x"));
         assert!(index.owned_by("u2").is_empty());
@@ -235,9 +274,9 @@ mod tests {
     #[test]
     fn objects_are_found_by_their_current_node_and_labels() {
         let index = Index::default();
-        index.apply(pod("a", "x", "1", json!({"app": "web", "tier": "1"})));
-        index.apply(pod("a", "y", "1", json!({"app": "web", "tier": "2", "node": "n"})));
-        index.apply(pod("b", "z", "1", json!({"app": "web", "tier": "1", "node": "n"})));
+        index.apply(&pod("a", "x", "1", json!({"app": "web", "tier": "1"})));
+        index.apply(&pod("a", "y", "1", json!({"app": "web", "tier": "2", "node": "n"})));
+        index.apply(&pod("b", "z", "1", json!({"app": "web", "tier": "1", "node": "n"})));
         let labelled = |labels: &[(&str, &str)]| {
             let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
             keys(&index.labelled("a", &labels))
@@ -246,26 +285,40 @@ mod tests {
         assert_eq!(labelled(&[("app", "web"), ("tier", "2")]), ["a/y"]);
         assert_eq!(labelled(&[("app", "web"), ("tier", "3")]), [""; 0]);
         assert_eq!(keys(&index.on_node("n")), ["a/y", "b/z"]);
-        index.apply(pod("a", "x", "2", json!({"app": "db", "node": "n"})));
-        index.apply(pod("b", "z", "2", json!({"app": "web"})));
+        index.apply(&pod("a", "x", "2", json!({"app": "db", "node": "n"})));
+        index.apply(&pod("b", "z", "2", json!({"app": "web"})));
         assert_eq!((labelled(&[("app", "web")]), labelled(&[("app", "db")])), (vec!["a/y".into()], vec!["a/x".into()]));
         assert_eq!(keys(&index.on_node("n")), ["a/x", "a/y"]);
         index.list().iter().for_each(|object| drop(index.delete(&Key::of(object.as_ref()))));
-        assert!(index.inner.read().by_property.is_empty(), "nothing is kept for deleted objects");
+        let inner = index.inner.read();
+        assert!(inner.by_property.is_empty() && inner.namespaces.is_empty(), "nothing is kept for deleted objects");
+    }
+
+    #[test]
+    fn objects_are_found_in_key_order_after_slots_were_reused() {
+        let index = Index::default();
+        for (namespace, name) in [("b", "x"), ("a", "z"), ("a", "gone"), ("a", "y")] {
+            index.apply(&pod(namespace, name, "1", json!({"node": "n"})));
+        }
+        index.delete(&Key::new("a", "gone"));
+        index.apply(&pod("a", "new", "2", json!({})));
+        assert_eq!(keys(&index.on_node("n")), ["a/y", "a/z", "b/x"]);
+        assert_eq!(keys(&index.list()), ["a/new", "a/y", "a/z", "b/x"]);
+        assert_eq!((index.len(), index.inner.read().slots.len()), (4, 4));
     }
 
     #[test]
     fn the_same_version_again_is_no_change() {
         let index = Index::default();
-        assert!(index.apply(pod("a", "x", "1", json!({}))).is_some());
-        assert!(index.apply(pod("a", "x", "1", json!({}))).is_none());
+        assert!(index.apply(&pod("a", "x", "1", json!({}))).is_some());
+        assert!(index.apply(&pod("a", "x", "1", json!({}))).is_none());
     }
 
     #[test]
     fn a_selector_with_many_labels_takes_linear_time() {
         let labels: BTreeMap<String, String> = (0..100_000).map(|key| (key.to_string(), String::new())).collect();
         let index = Index::default();
-        index.apply(pod("a", "x", "1", json!(labels)));
+        index.apply(&pod("a", "x", "1", json!(labels)));
         assert_eq!(keys(&index.labelled("a", &labels)), ["a/x"]);
     }
 }

@@ -11,6 +11,7 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use decode::map_event;
 pub use factory::InformerFactory;
 pub use writes::Writes;
 
@@ -135,7 +136,7 @@ impl<K: Cached> Informer<K> {
     /// Applies an object as if the watch had reported it, for tests.
     pub fn apply(&self, object: K) {
         let version = version(&object);
-        self.shared.apply(object, version);
+        self.shared.apply(&Arc::new(object), version);
     }
 
     /// Deletes an object as if the watch had reported it, for tests.
@@ -163,7 +164,7 @@ impl<K: Cached> Shared<K> {
     /// Applies an added or changed object. If it has the name of another object, which was deleted while the watch was
     /// interrupted, handlers see the deletion of the old one and the addition of the new one. `seen` is the version that the
     /// index shows completely with this change.
-    fn apply(&self, object: K, seen: Option<u64>) {
+    fn apply(&self, object: &Arc<K>, seen: Option<u64>) {
         let handlers = self.handlers.lock();
         let applied = self.index.apply(object);
         self.advance(seen);
@@ -193,7 +194,11 @@ impl<K: Cached> Shared<K> {
     /// that wait for this version.
     fn advance(&self, seen: Option<u64>) {
         if seen.is_some() {
-            self.seen.send_replace(seen);
+            // After the first list no task waits. A task that begins to wait later reads the new value first.
+            self.seen.send_if_modified(|own| {
+                *own = seen;
+                self.seen.receiver_count() > 0
+            });
         }
     }
 }

@@ -7,9 +7,10 @@ use kube::Error;
 use kube::api::WatchEvent;
 use kube::core::Status;
 use serde::Deserialize;
+use std::sync::Arc;
 
 /// An object, or its identity if it cannot be decoded.
-pub(super) type Decoded<K> = Result<K, Identity>;
+pub(super) type Decoded<K> = Result<Arc<K>, Identity>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -33,7 +34,7 @@ impl Identity {
 
 /// Decodes an item of a list.
 pub(super) fn object<K: Cached>(json: &str) -> Result<Decoded<K>, Error> {
-    serde_json::from_str(json).map(Ok).or_else(|error| match serde_json::from_str(json) {
+    serde_json::from_str(json).map(|object| Ok(Arc::new(object))).or_else(|error| match serde_json::from_str(json) {
         Ok(object) => Ok(reported(object, &error)),
         Err(_) => Err(Error::SerdeError(error)),
     })
@@ -42,11 +43,11 @@ pub(super) fn object<K: Cached>(json: &str) -> Result<Decoded<K>, Error> {
 /// Decodes a line of a watch.
 pub(super) fn event<K: Cached>(line: &str) -> Result<WatchEvent<Decoded<K>>, Error> {
     let error = match K::decode_event(line) {
-        Ok(event) => return Ok(map(event, Ok)),
+        Ok(event) => return Ok(map_event(event, Ok)),
         Err(error) => error,
     };
     if let Ok(event) = serde_json::from_str(line) {
-        return Ok(map(event, |object| reported(object, &error)));
+        return Ok(map_event(event, |object| reported(object, &error)));
     }
     match serde_json::from_str::<Status>(line) {
         Ok(status) if status.code != 0 => Err(Error::Api(Box::new(status))),
@@ -60,7 +61,7 @@ fn reported<K>(Object { metadata }: Object, error: &serde_json::Error) -> Decode
     Err(metadata)
 }
 
-fn map<A, B>(event: WatchEvent<A>, convert: impl FnOnce(A) -> B) -> WatchEvent<B> {
+pub(crate) fn map_event<A, B>(event: WatchEvent<A>, convert: impl FnOnce(A) -> B) -> WatchEvent<B> {
     match event {
         WatchEvent::Added(object) => WatchEvent::Added(convert(object)),
         WatchEvent::Modified(object) => WatchEvent::Modified(convert(object)),

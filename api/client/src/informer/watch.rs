@@ -169,8 +169,8 @@ impl<K: Cached> Watch<K> {
     fn apply(&self, object: Decoded<K>, seen: Option<u64>) {
         match object {
             Ok(mut object) => {
-                object.trim();
-                self.shared.apply(object, seen);
+                Arc::make_mut(&mut object).trim();
+                self.shared.apply(&object, seen);
             }
             Err(identity) => match self.shared.index.get(&identity.key()) {
                 Some(replaced) if replaced.meta().uid != identity.uid => self.shared.delete(&identity.key(), seen),
@@ -181,9 +181,9 @@ impl<K: Cached> Watch<K> {
 }
 
 fn key_of<K: Cached>(object: &Decoded<K>) -> Key {
-    object.as_ref().map_or_else(decode::Identity::key, Key::of)
+    object.as_deref().map_or_else(decode::Identity::key, Key::of)
 }
 
 fn version_of<K: Cached>(object: &Decoded<K>) -> Option<u64> {
-    object.as_ref().map_or_else(|identity| identity.resource_version.parse().ok(), version)
+    object.as_deref().map_or_else(|identity| identity.resource_version.parse().ok(), version)
 }
