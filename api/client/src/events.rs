@@ -3,11 +3,11 @@
 
 mod correlate;
 
-use crate::metrics;
+use crate::{Poster, metrics};
 use correlate::{Correlator, Decision};
 use daemon::{OnError, Supervisor, TaskKind};
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSeries, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time};
@@ -64,12 +64,17 @@ struct Note {
 impl Recorder {
     /// Starts the task that posts events. `component` becomes their source.
     pub fn start(client: Client, component: &'static str, supervisor: &Supervisor) -> Self {
+        Self::start_with(client.into(), component, supervisor)
+    }
+
+    /// Like [`Self::start`], for a component that posts many events.
+    pub fn start_with(poster: Poster, component: &'static str, supervisor: &Supervisor) -> Self {
         let (queue, notes) = mpsc::channel(QUEUE_EVENTS_MAX);
         let token = supervisor.token().clone();
         supervisor.spawn(RECORDER, async move {
             tokio::select! {
                 () = token.cancelled() => {}
-                () = post_all(client, notes) => {}
+                () = post_all(poster, notes) => {}
             }
             Ok::<(), Infallible>(())
         });
@@ -158,7 +163,7 @@ fn cut(mut message: String, bytes_max: usize) -> String {
     message
 }
 
-async fn post_all(client: Client, notes: mpsc::Receiver<Note>) {
+async fn post_all(poster: Poster, notes: mpsc::Receiver<Note>) {
     let host = tokio::fs::read_to_string(HOST_NAME).await.unwrap_or_default();
     let mut correlator = Correlator::default();
     let begin = |mut note: Note| {
@@ -166,14 +171,15 @@ async fn post_all(client: Client, notes: mpsc::Receiver<Note>) {
         // Names are made as in client-go, from the object's name and the time in hexadecimal nanoseconds.
         let name = format!("{}.{:x}", note.object.name.as_deref().unwrap_or_default(), now.as_nanosecond());
         let decision = correlator.decide(&mut note, &name, now);
-        let order = match decision {
-            Decision::Create => Order::Any,
+        let event = render(note, name, host.trim_end(), now);
+        match decision {
+            Decision::Create => Some((Order::Any, create(&poster, &event).left_future())),
             // The event whose count is raised must exist first.
-            Decision::Repeat(..) => Order::AfterAll,
-            Decision::Drop => return None,
-        };
-        let event = render(&note, name, host.trim_end(), now);
-        Some((order, post(&client, event, decision, now)))
+            Decision::Repeat(name, count) => {
+                Some((Order::AfterAll, Box::pin(repeat(&poster, event, name, count, now)).right_future()))
+            }
+            Decision::Drop => None,
+        }
     };
     carry_out(notes, begin).await;
 }
@@ -208,36 +214,42 @@ async fn carry_out<T, P: Future<Output = ()>>(
     while posts.next().await.is_some() {}
 }
 
-async fn post(client: &Client, mut event: Event, decision: Decision, now: Timestamp) {
-    let events: Api<Event> = Api::namespaced(client.clone(), event.metadata.namespace.as_deref().unwrap_or_default());
-    if let Decision::Repeat(name, count) = decision {
-        let patch = if event.event_time.is_some() {
-            event.series = Some(EventSeries { count: Some(count), last_observed_time: Some(MicroTime(now)) });
-            json!({ "series": event.series })
-        } else {
-            event.count = Some(count);
-            json!({ "count": count, "lastTimestamp": Time(now), "message": event.message })
-        };
-        match events.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Ok(_) => return,
-            // The event has expired: create it again.
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            Err(error) => return tracing::debug!(%error, "failed to update the count of an event"),
+fn create<'a>(poster: &'a Poster, event: &Event) -> impl Future<Output = ()> + use<'a> {
+    let namespace = event.metadata.namespace.as_deref().unwrap_or_default();
+    poster.post(["/api/v1/namespaces/", namespace, "/events"].concat(), event).map(|outcome| {
+        if let Err(error) = outcome {
+            tracing::debug!(%error, "failed to create an event");
         }
-    }
-    if let Err(error) = crate::post(client, events.resource_url(), &event).await {
-        tracing::debug!(%error, "failed to create an event");
+    })
+}
+
+/// Raises the count of the event with this name.
+async fn repeat(poster: &Poster, mut event: Event, name: String, count: i32, now: Timestamp) {
+    let namespace = event.metadata.namespace.as_deref().unwrap_or_default();
+    let events: Api<Event> = Api::namespaced(poster.client().clone(), namespace);
+    let patch = if event.event_time.is_some() {
+        event.series = Some(EventSeries { count: Some(count), last_observed_time: Some(MicroTime(now)) });
+        json!({ "series": event.series })
+    } else {
+        event.count = Some(count);
+        json!({ "count": count, "lastTimestamp": Time(now), "message": event.message })
+    };
+    match events.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
+        Ok(_) => {}
+        // The event has expired.
+        Err(kube::Error::Api(status)) if status.code == 404 => create(poster, &event).await,
+        Err(error) => tracing::debug!(%error, "failed to update the count of an event"),
     }
 }
 
-fn render(note: &Note, name: String, host: &str, now: Timestamp) -> Event {
+fn render(note: Note, name: String, host: &str, now: Timestamp) -> Event {
     // Events of cluster-scoped objects are in the namespace `default`.
     let namespace = note.object.namespace.clone().unwrap_or_else(|| "default".to_owned());
-    let event = Event {
+    let mut event = Event {
         metadata: ObjectMeta { name: Some(name), namespace: Some(namespace), ..ObjectMeta::default() },
-        involved_object: note.object.clone(),
-        reason: Some(note.reason.clone()),
-        message: Some(note.message.clone()),
+        involved_object: note.object,
+        reason: Some(note.reason),
+        message: Some(note.message),
         type_: Some(match note.level {
             Level::Normal => "Normal".to_owned(),
             Level::Warning => "Warning".to_owned(),
@@ -245,23 +257,17 @@ fn render(note: &Note, name: String, host: &str, now: Timestamp) -> Event {
         reporting_component: (!note.is_combined).then(|| note.component.to_owned()),
         ..Event::default()
     };
-    let own_host = note.host.as_deref().map(str::to_owned);
-    match note.action {
-        Some(action) => Event {
-            action: Some(action.to_owned()),
-            event_time: Some(MicroTime(now)),
-            reporting_instance: Some(format!("{}-{host}", note.component)),
-            ..event
-        },
-        None => Event {
-            source: Some(EventSource { component: Some(note.component.to_owned()), host: own_host.clone() }),
-            reporting_instance: own_host.filter(|_| !note.is_combined),
-            first_timestamp: Some(Time(now)),
-            last_timestamp: Some(Time(now)),
-            count: Some(1),
-            ..event
-        },
+    if let Some(action) = note.action {
+        event.action = Some(action.to_owned());
+        event.event_time = Some(MicroTime(now));
+        event.reporting_instance = Some([note.component, "-", host].concat());
+    } else {
+        let own_host = note.host.as_deref().map(str::to_owned);
+        event.source = Some(EventSource { component: Some(note.component.to_owned()), host: own_host.clone() });
+        event.reporting_instance = own_host.filter(|_| !note.is_combined);
+        (event.first_timestamp, event.last_timestamp, event.count) = (Some(Time(now)), Some(Time(now)), Some(1));
     }
+    event
 }
 
 #[cfg(test)]
@@ -283,7 +289,7 @@ mod tests {
 
     #[test]
     fn an_event_names_its_object_and_its_source() {
-        let event = render(&note(None), "web.0".to_owned(), "host", Timestamp::UNIX_EPOCH);
+        let event = render(note(None), "web.0".to_owned(), "host", Timestamp::UNIX_EPOCH);
         assert_eq!((event.metadata.namespace.as_deref(), &event.involved_object), (Some("a"), &note(None).object));
         assert_eq!(event.source.unwrap().component.as_deref(), Some("deployment-controller"));
         assert_eq!((event.type_.as_deref(), event.count), (Some("Normal"), Some(1)));
@@ -293,7 +299,7 @@ mod tests {
     fn an_event_of_an_agent_names_its_host_unless_it_is_combined() {
         let mut note = Note { host: Some("n1".into()), ..note(None) };
         let reporter = |note: &Note| {
-            let event = render(note, "web.0".to_owned(), "host", Timestamp::UNIX_EPOCH);
+            let event = render(note.clone(), "web.0".to_owned(), "host", Timestamp::UNIX_EPOCH);
             (event.source.and_then(|source| source.host), event.reporting_instance)
         };
         let host = || Some("n1".to_owned());
@@ -355,7 +361,7 @@ mod tests {
 
     #[test]
     fn an_event_with_an_action_has_the_newer_form() {
-        let event = render(&note(Some("Binding")), "web.0".to_owned(), "host", Timestamp::UNIX_EPOCH);
+        let event = render(note(Some("Binding")), "web.0".to_owned(), "host", Timestamp::UNIX_EPOCH);
         assert_eq!(event.action.as_deref(), Some("Binding"));
         assert_eq!(event.reporting_instance.as_deref(), Some("deployment-controller-host"));
         assert_eq!((event.source, event.count, event.first_timestamp), (None, None, None));

@@ -44,7 +44,7 @@ impl Algorithm {
             found.rejected.plugins.insert(plugin);
             return found;
         }
-        let point = Point::start(cycle.profile.name, "Filter");
+        let point = Point::start(cycle.profile, ExtensionPoint::Filter);
         let filter = |position| cycle.filter(&mut cycle.snapshot.view(position));
         if let Some(position) = preferred.filter(|position| filter(*position).is_ok()) {
             found.feasible.push(position);
@@ -64,12 +64,12 @@ impl Algorithm {
     pub fn score(&mut self, cycle: &mut Cycle, nodes: &[usize]) -> Vec<i64> {
         let (mut totals, mut own) = (vec![0; nodes.len()], vec![0; nodes.len()]);
         let (profile, snapshot, pod) = (cycle.profile, cycle.snapshot, cycle.pod);
-        let point = Point::start(profile.name, "PreScore");
+        let point = Point::start(profile, ExtensionPoint::PreScore);
         let scoring = profile.weighted(ExtensionPoint::Score).iter().zip(&mut self.classes.of(cycle).scores);
         let scoring: Vec<_> =
             scoring.filter(|(one, _)| one.plugin.pre_score(&mut cycle.state, pod, snapshot, nodes)).collect();
         point.end("Success");
-        let point = Point::start(profile.name, "Score");
+        let point = Point::start(profile, ExtensionPoint::Score);
         for (weighted, known) in scoring {
             let is_shared = weighted.plugin.is_shared();
             for (score, position) in own.iter_mut().zip(nodes) {
@@ -107,6 +107,7 @@ impl Algorithm {
         let plugins = plugins.filter(|plugin| plugin.needs_filter(&cycle.state, cycle.pod));
         let (shared, own): (Vec<_>, Vec<_>) = plugins.partition(|plugin| plugin.is_shared());
         let known = &mut self.classes.of(cycle).rejections;
+        found.feasible.reserve(wanted.min(nodes));
         let start = self.next_start % nodes;
         for position in (start..nodes).chain(0..start) {
             let mut node = snapshot.view(position);

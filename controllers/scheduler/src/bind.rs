@@ -2,35 +2,53 @@
 
 use crate::plugins::default_preemption::PREEMPTION_REASON;
 use crate::pod_info::{PodInfo, nominated_node};
+use api_client::Poster;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, Client};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Binds a pod to a node (`POST pods/NAME/binding`).
 ///
 /// # Errors
 /// The server rejected the request or could not be reached. The pod may still have been bound.
-pub async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(), kube::Error> {
-    let meta = &pod.pod.metadata;
+pub async fn bind(poster: &Poster, pod: &PodInfo, node: &str) -> Result<(), kube::Error> {
+    let (namespace, name) = (pod.namespace(), pod.name());
     let binding = Binding {
-        metadata: ObjectMeta {
-            name: meta.name.clone(),
-            namespace: meta.namespace.clone(),
-            uid: meta.uid.clone(),
-            ..ObjectMeta::default()
-        },
-        target: ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("Node".to_owned()),
-            name: Some(node.to_owned()),
-            ..ObjectReference::default()
-        },
+        api_version: "v1",
+        kind: "Binding",
+        metadata: Identity { name, namespace, uid: pod.uid() },
+        target: Target { api_version: "v1", kind: "Node", name: node },
     };
-    let path = format!("/api/v1/namespaces/{}/pods/{}/binding", pod.namespace(), pod.name());
-    api_client::post(client, &path, &binding).await
+    poster.post(["/api/v1/namespaces/", namespace, "/pods/", name, "/binding"].concat(), &binding).await
+}
+
+/// A Binding that borrows its strings.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Binding<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+    metadata: Identity<'a>,
+    target: Target<'a>,
+}
+
+#[derive(Serialize)]
+struct Identity<'a> {
+    name: &'a str,
+    namespace: &'a str,
+    uid: &'a str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Target<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+    name: &'a str,
 }
 
 /// Sets the condition `PodScheduled` of a pod that has scheduling gates.

@@ -1,93 +1,88 @@
-//! Nodes and their pods, including decisions that the API server does not show yet (kube-scheduler: assume and forget).
+//! The node of each pod, including decisions that the API server does not show yet (kube-scheduler: assume and forget).
 //!
 //! A pod is *assumed* on a node as soon as the scheduler selects the node, so that the next decision counts the pod. The
 //! watch then confirms it; if binding fails, it is forgotten. Assumed pods do not expire, since every binding ends in one of
 //! the two.
+//!
+//! Watches change the cache at any time. It remembers what has changed, and [`Cache::refresh`] applies that to the snapshot between
+//! two cycles. Only the snapshot has the sums per node, so no node is ever copied.
 
-use crate::node_info::NodeInfo;
+mod placements;
+
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::Node;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use placements::Placements;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// The state from which snapshots are made.
+/// The state from which one snapshot is kept up to date.
 #[derive(Debug, Default)]
 pub struct Cache {
-    nodes: HashMap<String, Arc<NodeInfo>>,
-    /// Name of the node of each pod, by uid of the pod.
-    node_by_pod: HashMap<String, String>,
-    assumed: BTreeSet<String>,
-    /// Name of the nominated node, by uid of the pod.
-    nominations: HashMap<String, String>,
-    /// Nodes that differ from the snapshot. The value is true if their cached filter results, scores and counts are outdated; it is
-    /// false if only pods have changed, in fields that [`PodInfo::counts_like`] ignores.
-    dirty: BTreeMap<String, bool>,
+    node_names: HashSet<String>,
+    /// Nodes that differ from the snapshot; `None` if the node was deleted.
+    changed_nodes: BTreeMap<String, Option<Arc<Node>>>,
+    /// Bound and assumed pods.
+    pods: Placements,
+    /// Uids of the assumed pods.
+    assumed: BTreeSet<Arc<str>>,
+    /// Waiting pods with their nominated nodes.
+    nominations: Placements,
 }
 
 impl Cache {
     pub fn set_node(&mut self, node: Arc<Node>) {
         let Some(name) = node.metadata.name.clone() else { return };
-        self.change(&name, |info| info.set_node(node));
+        self.node_names.insert(name.clone());
+        self.changed_nodes.insert(name, Some(node));
     }
 
     /// Removes a node. Its pods stay counted in case it comes back.
     pub fn remove_node(&mut self, name: &str) {
-        self.change(name, |info| info.node = None);
+        self.node_names.remove(name);
+        self.changed_nodes.insert(name.to_owned(), None);
     }
 
     /// Counts a pod on a node before the API server shows it there.
     pub fn assume(&mut self, pod: Arc<PodInfo>, node: &str) {
-        self.assumed.insert(pod.uid().to_owned());
-        self.put_on_node(pod, node);
+        self.assumed.insert(Arc::clone(pod.shared_uid()));
+        self.pods.put(pod, node);
     }
 
     /// Removes an assumed pod, unless it was confirmed meanwhile.
     pub fn forget(&mut self, uid: &str) {
         if self.assumed.remove(uid) {
-            self.remove_from_node(uid);
+            self.pods.remove(uid);
         }
     }
 
     /// Records a pod on the node that the API server shows. Returns its previous state.
-    pub fn confirm(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
+    pub fn confirm(&mut self, pod: &Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         self.assumed.remove(pod.uid());
-        let node = pod.node_name().to_owned();
-        if let Some(info) = self.nodes.get_mut(&node)
-            && info.pods.get(pod.uid()).is_some_and(|old| old.counts_like(&pod))
-        {
-            self.dirty.entry(node).or_insert(false);
-            let old = Arc::make_mut(info).pods.get_mut(pod.uid())?;
-            return Some(std::mem::replace(old, pod));
-        }
-        self.put_on_node(pod, &node)
+        self.pods.put(Arc::clone(pod), pod.node_name()).map(|old| old.pod)
     }
 
     /// Removes a pod that is gone or finished.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.assumed.remove(uid);
-        self.remove_from_node(uid)
+        self.pods.remove(uid).map(|old| old.pod)
     }
 
     /// Sets or removes the nominated node of a waiting pod. Returns the previous one.
-    pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) -> Option<String> {
-        let old = self.nominations.remove(pod.uid());
-        if let Some(old) = &old {
-            self.change(old, |info| info.set_nominated(pod.uid(), None));
-        }
-        if let Some(node) = node {
-            self.nominations.insert(pod.uid().to_owned(), node.to_owned());
-            self.change(node, |info| info.set_nominated(pod.uid(), Some(pod)));
-        }
-        old
+    pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) -> Option<Arc<str>> {
+        let old = match node {
+            Some(node) => self.nominations.put(Arc::clone(pod), node),
+            None => self.nominations.remove(pod.uid()),
+        };
+        old.map(|old| old.node)
     }
 
     pub fn nomination(&self, uid: &str) -> Option<&str> {
-        self.nominations.get(uid).map(String::as_str)
+        self.nominations.node_of(uid)
     }
 
     pub fn nominated_for(&self, node: &str) -> Vec<Arc<PodInfo>> {
-        self.nodes.get(node).into_iter().flat_map(|info| info.nominated.values().cloned()).collect()
+        self.nominations.on_node(node).cloned().collect()
     }
 
     /// True if the pod is assumed on a node and not confirmed.
@@ -97,45 +92,37 @@ impl Cache {
 
     /// Numbers of nodes, pods and assumed pods.
     pub fn lengths(&self) -> (usize, usize, usize) {
-        (self.nodes.len(), self.node_by_pod.len(), self.assumed.len())
+        (self.node_names.len(), self.pods.len(), self.assumed.len())
     }
 
-    /// Number of nodes that have changed since the last [`Self::refresh`].
-    pub fn changed_nodes(&self) -> usize {
-        self.dirty.len()
+    /// Number of nodes and pods that have changed since the last [`Self::refresh`].
+    pub fn changes(&self) -> usize {
+        self.changed_nodes.len() + self.pods.changes() + self.nominations.changes()
     }
 
-    /// Updates a snapshot with the changes since the last call.
+    /// Updates the snapshot with the changes since the last call.
     pub fn refresh(&mut self, snapshot: &mut Snapshot) {
-        for (name, affects_results) in std::mem::take(&mut self.dirty) {
-            match self.nodes.get(&name).filter(|info| info.node.is_some()) {
-                Some(info) if affects_results => snapshot.put(&name, info),
-                Some(info) => snapshot.put_equivalent(&name, info),
-                None => snapshot.remove(&name),
+        for (name, node) in std::mem::take(&mut self.changed_nodes) {
+            match node {
+                Some(node) => snapshot.set_node(&name, node),
+                None => snapshot.remove_node(&name),
             }
         }
-    }
-
-    fn put_on_node(&mut self, pod: Arc<PodInfo>, node: &str) -> Option<Arc<PodInfo>> {
-        let old = self.remove_from_node(pod.uid());
-        self.node_by_pod.insert(pod.uid().to_owned(), node.to_owned());
-        self.change(node, |info| info.add_pod(pod));
-        old
-    }
-
-    fn remove_from_node(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
-        let node = self.node_by_pod.remove(uid)?;
-        self.change(&node, |info| info.remove_pod(uid))
-    }
-
-    /// Changes a node. A node that does not exist is kept only while pods name it, since any user can create such pods.
-    fn change<T>(&mut self, node: &str, change: impl FnOnce(&mut NodeInfo) -> T) -> T {
-        let info = Arc::make_mut(self.nodes.entry(node.to_owned()).or_default());
-        let result = change(info);
-        if info.node.is_none() && info.pods.is_empty() && info.nominated.is_empty() {
-            self.nodes.remove(node);
+        for (uid, left, now) in self.pods.take_changes() {
+            if let Some(node) = left {
+                snapshot.change_pods(&node, |info| info.remove_pod(&uid));
+            }
+            if let Some(now) = now {
+                snapshot.put_pod(&now.node, &now.pod);
+            }
         }
-        self.dirty.insert(node.to_owned(), true);
-        result
+        for (uid, left, now) in self.nominations.take_changes() {
+            if let Some(node) = left {
+                snapshot.change_pods(&node, |info| info.set_nominated(&uid, None));
+            }
+            if let Some(now) = now {
+                snapshot.change_pods(&now.node, |info| info.set_nominated(&uid, Some(&now.pod)));
+            }
+        }
     }
 }

@@ -9,6 +9,7 @@ use crate::framework::profile::Weighted;
 use crate::framework::{DEFAULT_PROFILE, ExtensionPoint, Profile};
 use crate::listers::Listers;
 use crate::queue::Backoff;
+use api_client::Poster;
 use api_machinery::codec::{self, Format};
 use args::{Args, PluginConfig};
 use futures::FutureExt;
@@ -93,8 +94,8 @@ impl Config {
         Self::read(text, connect).map(|config| config.map_err(ConfigError)).boxed()
     }
 
-    pub(crate) fn profiles(&self, client: &Client, listers: &Arc<Listers>) -> Vec<Profile> {
-        let shared = registry::Shared::new(client, listers);
+    pub(crate) fn profiles(&self, poster: &Poster, listers: &Arc<Listers>) -> Vec<Profile> {
+        let shared = registry::Shared::new(poster, listers);
         let profile = |config: &ProfileConfig| {
             let plugins = registry::PLUGINS.iter().map(|entry| (entry.name, (entry.create)(&config.args, &shared)));
             let plugins: BTreeMap<_, _> = plugins.collect();

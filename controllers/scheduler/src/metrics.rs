@@ -1,6 +1,6 @@
 //! Metrics with the names, labels and buckets of kube-scheduler.
 
-use crate::framework::rejection::PluginRejection;
+use crate::framework::{ExtensionPoint, PluginRejection, Profile};
 use prometheus::core::Collector;
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, exponential_buckets,
@@ -57,21 +57,37 @@ impl Default for Lengths {
     }
 }
 
+/// The histograms of a profile for the status `Success`, by extension point. Each is looked up at its first use.
+#[derive(Debug, Default)]
+pub(crate) struct Successes([OnceLock<Histogram>; ExtensionPoint::ALL.len()]);
+
 /// Measures one run of all plugins at an extension point.
-pub(crate) struct Point {
-    profile: &'static str,
-    name: &'static str,
+pub(crate) struct Point<'a> {
+    profile: &'a Profile,
+    /// `None` for `Unreserve`, which has the plugins of `Reserve`.
+    point: Option<ExtensionPoint>,
     since: Instant,
 }
 
-impl Point {
-    pub(crate) fn start(profile: &'static str, name: &'static str) -> Self {
-        Self { profile, name, since: Instant::now() }
+impl<'a> Point<'a> {
+    pub(crate) fn start(profile: &'a Profile, point: ExtensionPoint) -> Self {
+        Self { profile, point: Some(point), since: Instant::now() }
+    }
+
+    pub(crate) fn unreserve(profile: &'a Profile) -> Self {
+        Self { profile, point: None, since: Instant::now() }
     }
 
     pub(crate) fn end(self, status: &str) {
         let seconds = self.since.elapsed().as_secs_f64();
-        metrics().point_seconds.with_label_values(&[self.name, self.profile, status]).observe(seconds);
+        let look_up = || {
+            let name = self.point.map_or_else(|| "Unreserve".to_owned(), |point| format!("{point:?}"));
+            metrics().point_seconds.with_label_values(&[&name, self.profile.name, status])
+        };
+        match self.point.filter(|_| status == "Success") {
+            Some(point) => self.profile.successes().0[point as usize].get_or_init(look_up).observe(seconds),
+            None => look_up().observe(seconds),
+        }
     }
 
     /// Ends the measurement with the status of `outcome`, which is returned.

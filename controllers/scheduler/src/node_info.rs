@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// State of a node, including assumed pods.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct NodeInfo {
     /// The node as last seen; `None` while only its pods are known.
     pub node: Option<Arc<Node>>,
@@ -27,7 +27,7 @@ pub struct NodeInfo {
     /// Pods that wait for the end of their victims on this node, by uid. They are not part of the sums.
     pub nominated: BTreeMap<String, Arc<PodInfo>>,
     /// Sizes in bytes by name.
-    pub images: Arc<HashMap<String, i64>>,
+    pub images: HashMap<String, i64>,
     /// Number of affinity terms by topology key, including those of nominated pods.
     terms: BTreeMap<String, i64>,
 }
@@ -49,8 +49,13 @@ impl NodeInfo {
     /// Topology keys of the pods' affinity terms. Terms with a key that the node lacks have no effect.
     pub fn term_keys(&self) -> impl Iterator<Item = &str> {
         // Users choose the number of terms, but not that of labels.
-        let labels = self.labels().filter(|_| !self.terms.is_empty()).into_iter().flatten();
+        let labels = self.labels().filter(|_| self.has_terms()).into_iter().flatten();
         labels.map(|(key, _)| key.as_str()).filter(|key| self.terms.contains_key(*key))
+    }
+
+    /// True if a pod has affinity terms.
+    pub fn has_terms(&self) -> bool {
+        !self.terms.is_empty()
     }
 
     pub fn taints(&self) -> &[Taint] {
@@ -62,14 +67,14 @@ impl NodeInfo {
         self.node.as_ref().and_then(|node| node.spec.as_ref()?.unschedulable).unwrap_or(false)
     }
 
-    /// Replaces the node object and reads its resources and images.
-    pub fn set_node(&mut self, node: Arc<Node>) {
+    /// Replaces the node object and reads its resources and images. Returns the previous object and images, without pods.
+    pub fn set_node(&mut self, node: Arc<Node>) -> Self {
         let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
         let sizes = images
             .flat_map(|image| image.names.iter().flatten().map(|name| (name.clone(), image.size_bytes.unwrap_or(0))));
-        self.images = Arc::new(sizes.collect());
+        let images = std::mem::replace(&mut self.images, sizes.collect());
         self.set_resources(&node);
-        self.node = Some(node);
+        Self { node: self.node.replace(node), images, ..Self::default() }
     }
 
     pub(crate) fn set_resources(&mut self, node: &Node) {
@@ -80,6 +85,11 @@ impl NodeInfo {
             .map_or(0, |amount| amount.0.parse().map_or(0, Quantity::value));
     }
 
+    /// True if a pod is on the node or nominated for it.
+    pub fn has_pods(&self) -> bool {
+        !self.pods.is_empty() || !self.nominated.is_empty()
+    }
+
     /// Adds a pod; one with the same uid is replaced.
     pub fn add_pod(&mut self, pod: Arc<PodInfo>) {
         self.remove_pod(pod.uid());
@@ -87,16 +97,15 @@ impl NodeInfo {
         self.scored.add(&pod.scored, 1);
         pod.host_ports.iter().for_each(|port| self.host_ports.add(port));
         self.count_terms(&pod, 1);
-        self.pods.insert(pod.uid().into(), pod);
+        self.pods.insert(Arc::clone(pod.shared_uid()), pod);
     }
 
-    pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
-        let pod = self.pods.remove(uid)?;
+    pub fn remove_pod(&mut self, uid: &str) {
+        let Some(pod) = self.pods.remove(uid) else { return };
         self.requested.add(&pod.requests, -1);
         self.scored.add(&pod.scored, -1);
         pod.host_ports.iter().for_each(|port| self.host_ports.remove(port));
         self.count_terms(&pod, -1);
-        Some(pod)
     }
 
     /// Adds, replaces or removes a nominated pod.
@@ -117,8 +126,9 @@ impl NodeInfo {
 
 /// Changes a counter, and removes it at 0.
 pub(crate) fn count(counters: &mut BTreeMap<String, i64>, key: &str, change: i64) {
-    let (key, value) = counters.remove_entry(key).unwrap_or_else(|| (key.to_owned(), 0));
-    if value + change != 0 {
-        counters.insert(key, value + change);
+    match counters.get_mut(key) {
+        Some(value) if *value + change != 0 => *value += change,
+        Some(_) => drop(counters.remove(key)),
+        None => drop(counters.insert(key.to_owned(), change)),
     }
 }

@@ -5,7 +5,8 @@
 
 use crate::node_info::NodeInfo;
 use crate::pod_info::{PodInfo, Resources};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
 
 #[derive(Debug)]
 pub struct NodeView<'a> {
@@ -22,6 +23,8 @@ struct Trial<'a> {
     differences: BTreeMap<&'a str, (&'a PodInfo, i64)>,
     requested: Resources,
     pod_count: i64,
+    /// Weights by the id of a query and the uid of a pod. Preemption asks for them again after each change of the trial.
+    weights: RefCell<HashMap<(usize, &'a str), i64>>,
 }
 
 impl<'a> NodeView<'a> {
@@ -42,6 +45,14 @@ impl<'a> NodeView<'a> {
     /// Added (1) and removed (-1) pods.
     pub fn differences(&self) -> impl Iterator<Item = (&'a PodInfo, i64)> {
         self.trial.iter().flat_map(|trial| trial.differences.values().copied())
+    }
+
+    /// The weights of the added pods minus those of the removed ones. `weigh` is called once for each pod and `query`.
+    pub fn weigh_differences(&self, query: usize, weigh: impl Fn(&PodInfo) -> i64) -> i64 {
+        let Some(trial) = &self.trial else { return 0 };
+        let mut weights = trial.weights.borrow_mut();
+        let signed = trial.differences.values();
+        signed.map(|&(pod, sign)| sign * *weights.entry((query, pod.uid())).or_insert_with(|| weigh(pod))).sum()
     }
 
     pub fn is_trial(&self) -> bool {
@@ -67,12 +78,36 @@ impl<'a> NodeView<'a> {
     fn change(&mut self, pod: &'a PodInfo, sign: i64) {
         let pod_count = self.pod_count();
         let trial = self.trial.get_or_insert_with(|| {
-            Box::new(Trial { differences: BTreeMap::new(), requested: self.info.requested.clone(), pod_count })
+            Box::new(Trial {
+                differences: BTreeMap::new(),
+                requested: self.info.requested.clone(),
+                pod_count,
+                weights: RefCell::default(),
+            })
         });
         trial.requested.add(&pod.requests, sign);
         trial.pod_count += sign;
         if trial.differences.remove(pod.uid()).is_none() {
             trial.differences.insert(pod.uid(), (pod, sign));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pod;
+    use std::cell::Cell;
+
+    #[test]
+    fn each_pod_of_a_trial_is_weighed_once_for_each_query() {
+        let (info, pods, calls) = (NodeInfo::default(), ["p", "q", "r"].map(pod), Cell::new(0));
+        let weigh = |_: &PodInfo| calls.replace(calls.get() + 1) + 1;
+        let mut view = NodeView::new(&info, 0);
+        pods.iter().for_each(|pod| view.remove(pod));
+        assert_eq!(view.weigh_differences(1, weigh), -6);
+        view.add(&pods[0]);
+        assert_eq!((view.weigh_differences(1, weigh), calls.get()), (-5, 3));
+        assert_eq!((view.weigh_differences(2, weigh), calls.get()), (-9, 5));
     }
 }

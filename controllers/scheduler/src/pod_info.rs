@@ -1,13 +1,13 @@
 //! Requests, host ports and other requirements of a pod, computed once for the scheduler.
 
-use crate::topology::Term;
+use crate::topology::{LabelBits, Term};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{
     Container, NodeAffinity, Pod, PodCondition, PodSpec, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// CPU that scores assume for a container without a request, in thousandths (kube-scheduler: `DefaultMilliCPURequest`).
 const DEFAULT_MILLI_CPU: i64 = 100;
@@ -113,31 +113,37 @@ pub struct PodInfo {
     pub host_ports: Vec<HostPort>,
     /// Terms of inter-pod affinity and anti-affinity.
     pub terms: Vec<Term>,
+    pub label_bits: LabelBits,
+    /// The labels that every term demands of other pods.
+    pub term_bits: LabelBits,
+    uid: Arc<str>,
 }
+
+static EMPTY_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 
 impl PodInfo {
     pub fn new(pod: Arc<Pod>) -> Self {
-        let empty = PodSpec::default();
-        let spec = pod.spec.as_ref().unwrap_or(&empty);
-        let requests = during_resize(&pod, total(spec, container_requests));
-        let scored = total(spec, |container| {
-            let mut requests = container_requests(container);
-            if !has_request(container, "cpu") {
-                requests.milli_cpu = DEFAULT_MILLI_CPU;
-            }
-            if !has_request(container, "memory") {
-                requests.memory_bytes = DEFAULT_MEMORY_BYTES;
-            }
-            requests
-        });
-        let host_ports = host_ports(spec);
-        Self { requests, scored, host_ports, terms: Term::all_of(&pod), pod }
+        let spec = pod.spec.as_ref().unwrap_or(&EMPTY_SPEC);
+        let requests = total(spec, container_requests);
+        let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let has_all_requests = containers.all(|one| has_request(one, "cpu") && has_request(one, "memory"));
+        let scored = if has_all_requests { requests.clone() } else { total(spec, scored_requests) };
+        let terms = Term::all_of(&pod);
+        Self {
+            requests: during_resize(&pod, requests),
+            scored,
+            host_ports: host_ports(spec),
+            label_bits: LabelBits::of(pod.metadata.labels.as_ref()),
+            term_bits: LabelBits::common(terms.iter().map(|term| LabelBits::demanded_by(term.selector.as_ref()))),
+            terms,
+            uid: pod.metadata.uid.as_deref().unwrap_or_default().into(),
+            pod,
+        }
     }
 
     /// The spec; empty for a pod without one.
     pub fn spec(&self) -> &PodSpec {
-        static EMPTY: std::sync::LazyLock<PodSpec> = std::sync::LazyLock::new(PodSpec::default);
-        self.pod.spec.as_ref().unwrap_or(&EMPTY)
+        self.pod.spec.as_ref().unwrap_or(&EMPTY_SPEC)
     }
 
     /// True if spec, labels and generated claims are the same, so that a decision about the pod would not change.
@@ -148,7 +154,8 @@ impl PodInfo {
 
     /// True if two states of a pod add the same to the sums of their node and to the counts of every topology.
     pub(crate) fn counts_like(&self, other: &Self) -> bool {
-        self.requests == other.requests
+        self.label_bits == other.label_bits
+            && self.requests == other.requests
             && self.scored == other.scored
             && self.host_ports == other.host_ports
             && self.terms == other.terms
@@ -207,7 +214,12 @@ impl PodInfo {
 
     /// The uid; empty for a pod that no server sent.
     pub fn uid(&self) -> &str {
-        self.pod.metadata.uid.as_deref().unwrap_or_default()
+        &self.uid
+    }
+
+    /// The uid as a key for maps, which needs no copy.
+    pub(crate) fn shared_uid(&self) -> &Arc<str> {
+        &self.uid
     }
 }
 
@@ -261,6 +273,17 @@ fn total(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resource
 
 fn container_requests(container: &Container) -> Resources {
     Resources::read(container.resources.as_ref().and_then(|resources| resources.requests.as_ref()))
+}
+
+fn scored_requests(container: &Container) -> Resources {
+    let mut requests = container_requests(container);
+    if !has_request(container, "cpu") {
+        requests.milli_cpu = DEFAULT_MILLI_CPU;
+    }
+    if !has_request(container, "memory") {
+        requests.memory_bytes = DEFAULT_MEMORY_BYTES;
+    }
+    requests
 }
 
 fn has_request(container: &Container, resource: &str) -> bool {

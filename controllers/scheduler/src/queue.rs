@@ -178,8 +178,9 @@ impl SchedulingQueue {
 
     /// Removes a pod that has a node, has finished or is gone.
     pub fn remove(&mut self, uid: &str) {
-        self.take(uid);
-        self.drop_old_events();
+        if self.take(uid).is_some() {
+            self.drop_old_events();
+        }
     }
 
     /// Returns the next pod to schedule. The pod stays in flight until [`Self::reject`] or [`Self::remove`].
@@ -357,6 +358,9 @@ impl SchedulingQueue {
 
     /// Drops the events that no pod in flight has missed.
     fn drop_old_events(&mut self) {
+        if self.missed.is_empty() {
+            return;
+        }
         let oldest = self.in_flight.values().map(|in_flight| in_flight.since).min().unwrap_or(self.events);
         while self.missed.front().is_some_and(|(number, _)| *number <= oldest) {
             self.missed.pop_front();

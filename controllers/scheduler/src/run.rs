@@ -16,7 +16,7 @@ use crate::metrics::metrics;
 use crate::pod_info::PodInfo;
 use crate::queue::SchedulingQueue;
 use crate::snapshot::Snapshot;
-use api_client::{Delta, InformerFactory, Recorder};
+use api_client::{Delta, InformerFactory, Poster, Recorder};
 use attempt::{Attempt, Work};
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
@@ -40,22 +40,22 @@ const SLOW_DECISION: Duration = Duration::from_millis(10);
 
 /// Starts the scheduler; it runs until the supervisor's token is cancelled.
 pub fn start<'a>(
-    client: Client,
+    poster: Poster,
     informers: &'a InformerFactory,
     config: Config,
     supervisor: &'a Supervisor,
 ) -> BoxFuture<'a, ()> {
     // Boxed, because each crate that awaits an `async fn` compiles it again with all that it calls.
-    start_scheduler(client, informers, config, supervisor).boxed()
+    start_scheduler(poster, informers, config, supervisor).boxed()
 }
 
-async fn start_scheduler(client: Client, informers: &InformerFactory, config: Config, supervisor: &Supervisor) {
+async fn start_scheduler(poster: Poster, informers: &InformerFactory, config: Config, supervisor: &Supervisor) {
     let listers = Arc::new(Listers::start(informers, supervisor).await);
-    let profiles = config.profiles(&client, &listers);
+    let profiles = config.profiles(&poster, &listers);
     let queue = SchedulingQueue::new(profiles.clone(), config.backoff);
     let scheduler = Arc::new(Scheduler {
-        recorder: Recorder::start(client.clone(), DEFAULT_PROFILE, supervisor),
-        client,
+        client: poster.client().clone(),
+        recorder: Recorder::start_with(poster, DEFAULT_PROFILE, supervisor),
         state: Mutex::new(State::new(queue)),
         profiles,
         extenders: config.extenders,

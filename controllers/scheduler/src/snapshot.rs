@@ -5,15 +5,19 @@
 
 use crate::node_info::{NodeInfo, count};
 use crate::node_view::NodeView;
+use crate::pod_info::PodInfo;
 use crate::topology::{Counts, Query, Registry};
+use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Nodes in a fixed order. They are shared with the cache until one side changes.
+/// Nodes in a fixed order.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    nodes: Vec<Arc<NodeInfo>>,
+    nodes: Vec<NodeInfo>,
+    /// Nodes that do not exist, but have pods. They are kept only while pods name them, since any user can create such pods.
+    absent: HashMap<String, NodeInfo>,
     positions: HashMap<String, usize>,
     /// Number of the last change of each node, from 1 on.
     generations: Vec<u64>,
@@ -31,11 +35,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn nodes(&self) -> &[Arc<NodeInfo>] {
+    pub fn nodes(&self) -> &[NodeInfo] {
         &self.nodes
     }
 
-    pub fn node(&self, name: &str) -> Option<&Arc<NodeInfo>> {
+    pub fn node(&self, name: &str) -> Option<&NodeInfo> {
         self.position(name).map(|position| &self.nodes[position])
     }
 
@@ -78,58 +82,81 @@ impl Snapshot {
         self.epoch
     }
 
-    /// Replaces a node, or adds it at the end.
-    pub(crate) fn put(&mut self, name: &str, node: &Arc<NodeInfo>) {
+    /// Replaces the object of a node, or adds the node at the end.
+    pub(crate) fn set_node(&mut self, name: &str, node: Arc<Node>) {
         let position = self.position(name).unwrap_or_else(|| {
             self.positions.insert(name.to_owned(), self.nodes.len());
-            self.nodes.push(Arc::default());
+            self.nodes.push(self.absent.remove(name).unwrap_or_default());
             self.generations.push(0);
             self.has_nominated.push(false);
             self.discard_results();
             self.nodes.len() - 1
         });
-        self.generation += 1;
-        self.generations[position] = self.generation;
-        self.has_nominated[position] = !node.nominated.is_empty();
-        let old = std::mem::replace(&mut self.nodes[position], Arc::clone(node));
-        let is_same_object = old.node.as_ref().map(Arc::as_ptr) == node.node.as_ref().map(Arc::as_ptr);
-        if !is_same_object && (old.labels() != node.labels() || old.taints() != node.taints()) {
+        let old = self.change(position, |info| info.set_node(node));
+        let new = &self.nodes[position];
+        if old.labels() != new.labels() || old.taints() != new.taints() {
             self.relabelled = self.generation;
-            self.counts.get_mut().discard_moved(&old, node);
+            self.counts.get_mut().discard_moved(&old, new);
         }
-        self.update_sums(&old, node);
-    }
-
-    /// Like [`Self::put`], but the node keeps its generation, so that its cached results stay valid.
-    pub(crate) fn put_equivalent(&mut self, name: &str, node: &Arc<NodeInfo>) {
-        match self.position(name) {
-            Some(position) => self.nodes[position] = Arc::clone(node),
-            None => self.put(name, node),
+        if old.images != new.images {
+            self.epoch += 1;
+            new.images.keys().for_each(|image| count(&mut self.images, image, 1));
+            old.images.keys().for_each(|image| count(&mut self.images, image, -1));
         }
     }
 
     /// Removes a node. The last node moves to its position.
-    pub(crate) fn remove(&mut self, name: &str) {
+    pub(crate) fn remove_node(&mut self, name: &str) {
         let Some(position) = self.positions.remove(name) else { return };
-        let old = self.nodes.swap_remove(position);
+        let mut old = self.nodes.swap_remove(position);
         self.generations.swap_remove(position);
         self.has_nominated.swap_remove(position);
         if let Some(moved) = self.nodes.get(position) {
             self.positions.insert(moved.name().to_owned(), position);
         }
-        self.update_sums(&old, &NodeInfo::default());
+        old.term_keys().for_each(|key| count(&mut self.term_keys, key, -1));
+        std::mem::take(&mut old.images).keys().for_each(|image| count(&mut self.images, image, -1));
+        old.node = None;
+        if old.has_pods() {
+            self.absent.insert(name.to_owned(), old);
+        }
         self.discard_results();
     }
 
-    fn update_sums(&mut self, old: &NodeInfo, new: &NodeInfo) {
-        let has_other_images = old.images != new.images;
-        self.epoch += u64::from(has_other_images);
-        for (node, sign) in [(new, 1), (old, -1)] {
-            node.term_keys().for_each(|key| count(&mut self.term_keys, key, sign));
-            if has_other_images {
-                node.images.keys().for_each(|image| count(&mut self.images, image, sign));
-            }
+    /// Adds or replaces a pod. If it counts like its previous state, the results for its node stay valid.
+    pub(crate) fn put_pod(&mut self, node: &str, pod: &Arc<PodInfo>) {
+        match self.position(node).and_then(|position| self.nodes[position].pods.get_mut(pod.uid())) {
+            Some(old) if old.counts_like(pod) => *old = Arc::clone(pod),
+            _ => self.change_pods(node, |info| info.add_pod(Arc::clone(pod))),
         }
+    }
+
+    /// Changes the pods or the nominated pods of a node.
+    pub(crate) fn change_pods(&mut self, node: &str, change: impl FnOnce(&mut NodeInfo)) {
+        if let Some(position) = self.position(node) {
+            return self.change(position, change);
+        }
+        let info = self.absent.entry(node.to_owned()).or_default();
+        change(info);
+        if !info.has_pods() {
+            self.absent.remove(node);
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn absent_nodes(&self) -> usize {
+        self.absent.len()
+    }
+
+    fn change<T>(&mut self, position: usize, change: impl FnOnce(&mut NodeInfo) -> T) -> T {
+        let info = &mut self.nodes[position];
+        info.term_keys().for_each(|key| count(&mut self.term_keys, key, -1));
+        let result = change(info);
+        info.term_keys().for_each(|key| count(&mut self.term_keys, key, 1));
+        self.generation += 1;
+        self.generations[position] = self.generation;
+        self.has_nominated[position] = !info.nominated.is_empty();
+        result
     }
 
     fn discard_results(&mut self) {

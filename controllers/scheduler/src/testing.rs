@@ -100,7 +100,7 @@ pub(crate) fn pod(text: &str) -> Arc<PodInfo> {
 pub(crate) fn cluster(nodes: &[&str], pods: &[&str]) -> Cache {
     let mut cache = Cache::default();
     nodes.iter().for_each(|text| cache.set_node(node(text)));
-    pods.iter().for_each(|text| drop(cache.confirm(pod(text))));
+    pods.iter().for_each(|text| drop(cache.confirm(&pod(text))));
     cache
 }
 
@@ -133,7 +133,7 @@ impl Bench {
         let _entered = Handle::try_current().is_err().then(|| IDLE.enter());
         let listers = Arc::new(Listers::detached());
         let no_server = tower::service_fn(|_: http::Request<Body>| async { Err::<http::Response<Body>, _>("offline") });
-        let profiles = config.profiles(&kube::Client::new(no_server, "a"), &listers);
+        let profiles = config.profiles(&kube::Client::new(no_server, "a").into(), &listers);
         let (snapshot, algorithm) = Default::default();
         Self { cache: cluster(nodes, pods), snapshot, algorithm, listers, profiles, config }
     }

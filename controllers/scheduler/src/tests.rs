@@ -138,20 +138,34 @@ fn an_assumed_pod_counts_until_it_is_forgotten() {
     bench.cache.forget("p");
     assert_eq!(bench.feasible("q cpu=1"), "a");
     bench.cache.assume(pod("p cpu=1"), "a");
-    bench.cache.confirm(pod("p cpu=1 node=a"));
+    bench.cache.confirm(&pod("p cpu=1 node=a"));
     bench.cache.forget("p");
     assert_eq!(bench.feasible("q cpu=1"), "", "a confirmed pod is not forgotten");
 }
 
 #[test]
 fn a_node_that_does_not_exist_is_forgotten_with_its_last_pod() {
-    let mut cache = cluster(&["a"], &["p node=nowhere", "q node=nowhere"]);
-    assert_eq!(cache.lengths(), (2, 2, 0));
-    cache.remove_pod("p");
-    cache.remove_pod("q");
+    let (mut cache, mut snapshot) = (cluster(&["a"], &["p node=nowhere", "q node=a"]), Snapshot::default());
+    cache.refresh(&mut snapshot);
+    assert_eq!((cache.lengths(), snapshot.absent_nodes()), ((1, 2, 0), 1));
     cache.remove_node("a");
     cache.remove_node("unknown");
-    assert_eq!(cache.lengths(), (0, 0, 0));
+    cache.refresh(&mut snapshot);
+    assert_eq!(snapshot.absent_nodes(), 2);
+    cache.remove_pod("p");
+    cache.remove_pod("q");
+    cache.refresh(&mut snapshot);
+    assert_eq!((cache.lengths(), snapshot.absent_nodes()), ((0, 0, 0), 0));
+}
+
+#[test]
+fn pods_that_come_and_go_between_two_cycles_leave_nothing_behind() {
+    let mut cache = cluster(&[], &["p node=a"]);
+    cache.nominate(&pod("q"), Some("a"));
+    assert_eq!(cache.changes(), 2);
+    cache.remove_pod("p");
+    cache.nominate(&pod("q"), None);
+    assert_eq!(cache.changes(), 0);
 }
 
 #[test]
@@ -170,18 +184,19 @@ fn huge_requests_fit_on_no_node_and_keep_the_sums_correct() {
 }
 
 #[test]
-fn a_snapshot_shares_unchanged_nodes_with_the_previous_one() {
+fn only_changed_nodes_of_a_snapshot_get_a_new_generation() {
     let mut cache = cluster(&["a", "b", "c"], &[]);
     let mut snapshot = Snapshot::default();
     cache.refresh(&mut snapshot);
-    let before = snapshot.nodes().to_vec();
-    cache.confirm(pod("p cpu=1 node=b"));
+    let generation = |snapshot: &Snapshot, name| snapshot.generations()[snapshot.position(name).unwrap()];
+    let before = ["b", "c"].map(|name| generation(&snapshot, name));
+    cache.confirm(&pod("p cpu=1 node=b"));
     cache.remove_node("a");
+    assert_eq!(snapshot.node("b").unwrap().requested.milli_cpu, 0);
     cache.refresh(&mut snapshot);
     assert!(snapshot.node("a").is_none());
-    assert!(Arc::ptr_eq(snapshot.node("c").unwrap(), &before[2]));
+    assert_eq!((generation(&snapshot, "b") > before[0], generation(&snapshot, "c")), (true, before[1]));
     assert_eq!(snapshot.node("b").unwrap().requested.milli_cpu, 1000);
-    assert_eq!(before[1].requested.milli_cpu, 0);
 }
 
 #[test]
@@ -198,7 +213,7 @@ fn a_new_state_of_a_pod_outdates_the_results_for_its_node_only_if_it_counts_diff
         cache.assume(pod("p cpu=1"), "a");
         cache.refresh(&mut snapshot);
         let (generation, bound) = (snapshot.generations()[0], pod(&format!("p node=a {words}")));
-        assert_eq!(cache.confirm(Arc::clone(&bound)).unwrap().node_name(), "");
+        assert_eq!(cache.confirm(&bound).unwrap().node_name(), "");
         cache.refresh(&mut snapshot);
         assert!(Arc::ptr_eq(&snapshot.nodes()[0].pods["p"], &bound), "{words}");
         assert_eq!(snapshot.generations()[0] != generation, is_outdated, "{words}");

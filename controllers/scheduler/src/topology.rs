@@ -3,9 +3,11 @@
 //! Inter-pod affinity and spreading describe what they count as a [`Query`]. The first use of a query reads all pods. Later
 //! uses, also for other pods, read only the pods of the nodes that have changed.
 
+mod label_bits;
 mod query;
 mod terms;
 
+pub use label_bits::LabelBits;
 pub use query::{Nodes, Pods, Query, Subject};
 pub use terms::{Effect, Term, with_label_keys};
 
@@ -54,6 +56,8 @@ impl Registry {
 #[derive(Clone, Debug)]
 pub struct Counts {
     query: Query,
+    /// See [`Query::label_bits`].
+    label_bits: LabelBits,
     /// Number of each node's domain; `None` if the node lacks the label.
     domains: Arc<[Option<usize>]>,
     is_node_counted: Vec<bool>,
@@ -100,14 +104,24 @@ impl Counts {
         if !node.is_trial() || !self.is_node_counted[node.position] {
             return 0;
         }
-        node.differences().map(|(pod, sign)| sign * self.query.weight(pod)).sum()
+        node.weigh_differences(std::ptr::from_ref(self).addr(), |pod| self.query.weight(pod))
     }
 
     fn new(query: Query, domains: Arc<[Option<usize>]>) -> Self {
         let domain_count = domains.iter().flatten().max().map_or(0, |last| last + 1);
         let (is_node_counted, counted_nodes) = (vec![false; domains.len()], vec![0; domain_count]);
         let (by_node, by_domain) = (vec![0; domains.len()], vec![0; domain_count]);
-        Self { query, domains, is_node_counted, counted_nodes, by_node, by_domain, total: 0, generation: 0 }
+        Self {
+            label_bits: query.label_bits(),
+            query,
+            domains,
+            is_node_counted,
+            counted_nodes,
+            by_node,
+            by_domain,
+            total: 0,
+            generation: 0,
+        }
     }
 
     fn update(&mut self, snapshot: &Snapshot) {
@@ -121,7 +135,7 @@ impl Counts {
             let is_counted = if selects_nodes { self.query.nodes.include(node) } else { was_counted };
             self.is_node_counted[position] = is_counted;
             self.counted_nodes[domain] += i32::from(is_counted) - i32::from(was_counted);
-            let count = if is_counted { self.query.count(node) } else { 0 };
+            let count = if is_counted { self.query.count(node, self.label_bits) } else { 0 };
             let change = count - self.by_node[position];
             self.by_node[position] += change;
             self.by_domain[domain] += change;

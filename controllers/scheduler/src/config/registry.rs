@@ -5,7 +5,7 @@ use crate::framework::ExtensionPoint::{self, *};
 use crate::framework::Plugin;
 use crate::listers::Listers;
 use crate::plugins::*;
-use kube::Client;
+use api_client::Poster;
 use std::sync::Arc;
 
 pub(super) const PLUGINS: &[Entry] = &[
@@ -43,7 +43,7 @@ pub(super) const PLUGINS: &[Entry] = &[
     entry("NodeResourcesBalancedAllocation", 1, &[Score], |args, _| Arc::new(args.balance.clone())),
     entry("ImageLocality", 1, &[Score], |_, _| Arc::new(image_locality::ImageLocality)),
     entry("DefaultBinder", 0, &[Bind], |_, shared| {
-        Arc::new(default_binder::DefaultBinder { client: shared.client.clone() })
+        Arc::new(default_binder::DefaultBinder { poster: shared.poster.clone() })
     }),
     entry("NodeDeclaredFeatures", 0, &[Filter], |_, _| Arc::new(node_declared_features::NodeDeclaredFeatures)),
     entry("GangScheduling", 0, &[Permit], |_, _| Arc::new(gang_scheduling::GangScheduling)),
@@ -71,17 +71,18 @@ impl Entry {
 
 /// State of the plugins of all profiles. Reservations are shared, so that two profiles do not assign the same thing.
 pub(super) struct Shared {
-    client: Client,
+    poster: Poster,
     listers: Arc<Listers>,
     volumes: Arc<volume_binding::Shared>,
     devices: Arc<dynamic_resources::Reservations>,
 }
 
 impl Shared {
-    pub(super) fn new(client: &Client, listers: &Arc<Listers>) -> Self {
+    pub(super) fn new(poster: &Poster, listers: &Arc<Listers>) -> Self {
+        let client = poster.client();
         let devices = Arc::new(dynamic_resources::Reservations::new(client.clone(), Arc::clone(listers)));
         let volumes = Arc::new(volume_binding::Shared::new(client.clone(), Arc::clone(listers)));
-        Self { client: client.clone(), listers: Arc::clone(listers), volumes, devices }
+        Self { poster: poster.clone(), listers: Arc::clone(listers), volumes, devices }
     }
 
     fn listers(&self) -> Arc<Listers> {

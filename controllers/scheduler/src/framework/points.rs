@@ -35,13 +35,13 @@ impl Profile {
         pod: &PodInfo,
         snapshot: &Snapshot,
     ) -> Result<(), PluginRejection> {
-        let point = Point::start(self.name, "PreFilter");
+        let point = Point::start(self, PreFilter);
         point.end_with(self.first_rejection(PreFilter, |plugin| plugin.pre_filter(state, pod, snapshot)))
     }
 
     /// Runs `PostFilter` until a plugin has a remedy, and adds the messages to `rejected`.
     pub fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> Remedy {
-        let point = Point::start(self.name, "PostFilter");
+        let point = Point::start(self, PostFilter);
         let (mut messages, mut remedy) = (Vec::new(), Remedy::None);
         for plugin in self.plugins(PostFilter) {
             let (message, own) = plugin.post_filter(cycle, rejected);
@@ -65,7 +65,7 @@ impl Profile {
     /// # Errors
     /// The first rejection.
     pub fn reserve(&self, pod: &PodInfo, node: &str) -> Result<(), PluginRejection> {
-        let point = Point::start(self.name, "Reserve");
+        let point = Point::start(self, Reserve);
         let outcome = point.end_with(self.first_rejection(Reserve, |plugin| plugin.reserve(pod, node)));
         if outcome.is_err() {
             self.unreserve(pod, node);
@@ -75,7 +75,7 @@ impl Profile {
 
     /// Runs `Unreserve` of all plugins, in reverse order.
     pub fn unreserve(&self, pod: &PodInfo, node: &str) {
-        let point = Point::start(self.name, "Unreserve");
+        let point = Point::unreserve(self);
         self.plugins(Reserve).rev().for_each(|plugin| plugin.unreserve(pod, node));
         point.end("Success");
     }
@@ -85,7 +85,7 @@ impl Profile {
     /// # Errors
     /// The first rejection.
     pub fn permit(&self, pod: &PodInfo, node: &str) -> Result<Vec<Waiting>, PluginRejection> {
-        let point = Point::start(self.name, "Permit");
+        let point = Point::start(self, ExtensionPoint::Permit);
         let mut waiting = Vec::new();
         for plugin in self.plugins(ExtensionPoint::Permit) {
             match plugin.permit(pod, node) {
@@ -124,7 +124,7 @@ impl Profile {
             message: format!("running {what} plugin {plugin:?}: {}", failure.message),
             ..failure
         };
-        let point = Point::start(self.name, "PreBind");
+        let point = Point::start(self, PreBind);
         for plugin in self.plugins(PreBind) {
             if let Err(failure) = plugin.pre_bind(pod, node).await {
                 point.end("Error");
@@ -132,7 +132,7 @@ impl Profile {
             }
         }
         point.end("Success");
-        let point = Point::start(self.name, "Bind");
+        let point = Point::start(self, Bind);
         let Some((plugin, step)) = self.plugins(Bind).find_map(|plugin| Some((plugin.name(), plugin.bind(pod, node)?)))
         else {
             point.end("Skip");
@@ -143,7 +143,7 @@ impl Profile {
             return Err(at("Bind", plugin, failure));
         }
         point.end("Success");
-        let point = Point::start(self.name, "PostBind");
+        let point = Point::start(self, PostBind);
         self.plugins(PostBind).for_each(|plugin| plugin.post_bind(pod, node));
         point.end("Success");
         Ok(())

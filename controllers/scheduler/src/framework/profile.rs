@@ -1,6 +1,7 @@
 //! Profiles: the plugins at each extension point, with their order and weights.
 
 use super::Plugin;
+use crate::metrics::Successes;
 use crate::pod_info::PodInfo;
 use serde::Deserialize;
 use std::cmp::Ordering;
@@ -50,15 +51,24 @@ pub struct Profile {
     pub name: &'static str,
     /// Share of all nodes that are enough to choose from, in percent; 0 adapts it to the size of the cluster.
     pub nodes_to_score_percent: usize,
-    points: Arc<[Vec<Weighted>; ExtensionPoint::ALL.len()]>,
-    by_name: Arc<BTreeMap<&'static str, Arc<dyn Plugin>>>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    points: [Vec<Weighted>; ExtensionPoint::ALL.len()],
+    by_name: BTreeMap<&'static str, Arc<dyn Plugin>>,
+    successes: Successes,
 }
 
 impl Profile {
     pub fn new(name: &'static str, plugins_at: impl FnMut(ExtensionPoint) -> Vec<Weighted>) -> Self {
         let points = ExtensionPoint::ALL.map(plugins_at);
         let by_name = points.iter().flatten().map(|one| (one.plugin.name(), Arc::clone(&one.plugin))).collect();
-        Self { name, nodes_to_score_percent: 0, points: Arc::new(points), by_name: Arc::new(by_name) }
+        Self {
+            name,
+            nodes_to_score_percent: 0,
+            shared: Arc::new(Shared { points, by_name, successes: Successes::default() }),
+        }
     }
 
     pub fn plugins(&self, point: ExtensionPoint) -> impl DoubleEndedIterator<Item = &Arc<dyn Plugin>> {
@@ -66,11 +76,15 @@ impl Profile {
     }
 
     pub fn weighted(&self, point: ExtensionPoint) -> &[Weighted] {
-        &self.points[point as usize]
+        &self.shared.points[point as usize]
     }
 
     pub fn plugin(&self, name: &str) -> Option<&Arc<dyn Plugin>> {
-        self.by_name.get(name)
+        self.shared.by_name.get(name)
+    }
+
+    pub(crate) fn successes(&self) -> &Successes {
+        &self.shared.successes
     }
 
     /// Compares two pods for the order of the queue.

@@ -3,11 +3,11 @@
 use crate::bind;
 use crate::framework::{Failure, Plugin, Step};
 use crate::pod_info::PodInfo;
-use kube::Client;
+use api_client::Poster;
 
 pub struct DefaultBinder {
-    /// Client with the identity of the scheduler.
-    pub client: Client,
+    /// Has the identity of the scheduler.
+    pub poster: Poster,
 }
 
 impl Plugin for DefaultBinder {
@@ -16,6 +16,6 @@ impl Plugin for DefaultBinder {
     }
 
     fn bind<'a>(&'a self, pod: &'a PodInfo, node: &'a str) -> Option<Step<'a>> {
-        Some(Box::pin(async move { bind::bind(&self.client, pod, node).await.map_err(Failure::of_pod_request) }))
+        Some(Box::pin(async move { bind::bind(&self.poster, pod, node).await.map_err(Failure::of_pod_request) }))
     }
 }

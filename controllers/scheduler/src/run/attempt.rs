@@ -63,8 +63,9 @@ impl Attempt {
         let outcome = match work {
             Work::Bind(node, waiting) => return self.bind(&node, waiting).await,
             Work::Reject(outcome) => Ok(outcome),
+            // Rare steps are boxed, here and below. Their futures are large, and this one is moved several times for each binding.
             Work::Preempt(outcome, candidate, displaced) => {
-                self.preempt(&candidate, &displaced).await.map(|()| outcome)
+                Box::pin(self.preempt(&candidate, &displaced)).await.map(|()| outcome)
             }
             Work::Repair(outcome, step) => step.await.map(|()| outcome),
             Work::Fail(failure) => Err(failure),
@@ -120,7 +121,7 @@ impl Attempt {
         metrics().attempt(self.profile.name, "scheduled", self.since);
         metrics().pod_attempts.observe(f64::from(self.number));
         self.scheduler.state.lock().queue.remove(pod.uid());
-        let message = format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
+        let message = ["Successfully assigned ", pod.namespace(), "/", pod.name(), " to ", node].concat();
         self.record(pod, Level::Normal, "Scheduled", "Binding", message);
     }
 
@@ -146,7 +147,7 @@ impl Attempt {
 
     async fn reject(&self, outcome: Unschedulable) {
         metrics().attempt(self.profile.name, "unschedulable", self.since);
-        self.requeue("Unschedulable", outcome.message(), outcome.plugins).await;
+        Box::pin(self.requeue("Unschedulable", outcome.message(), outcome.plugins)).await;
     }
 
     async fn fail(&self, failure: Failure) {
@@ -155,7 +156,7 @@ impl Attempt {
             return self.scheduler.state.lock().queue.remove(self.pod.uid());
         }
         tracing::warn!(pod = self.pod.name(), error = failure.message, "failed to schedule a pod; retrying");
-        self.requeue("SchedulerError", failure.message, BTreeSet::new()).await;
+        Box::pin(self.requeue("SchedulerError", failure.message, BTreeSet::new())).await;
     }
 
     /// Writes the status before the pod returns to the queue, so that the write cannot overtake the next attempt.

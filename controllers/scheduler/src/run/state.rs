@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Changed nodes from which on the snapshot is refreshed although no pod waits. Until then it keeps their old states.
-const OUTDATED_NODES_MAX: usize = 256;
+/// Changed nodes and pods from which on the snapshot is refreshed although no pod waits. Until then it keeps their old states.
+const OUTDATED_OBJECTS_MAX: usize = 256;
 
 pub(super) struct State {
     pub(super) queue: SchedulingQueue,
@@ -29,7 +29,7 @@ impl State {
         let due = self.queue.next_due();
         let result = change(self);
         self.report();
-        let has_work = self.queue.has_active() || self.cache.changed_nodes() >= OUTDATED_NODES_MAX;
+        let has_work = self.queue.has_active() || self.cache.changes() >= OUTDATED_OBJECTS_MAX;
         (result, has_work || self.queue.next_due() != due)
     }
 
@@ -71,7 +71,7 @@ impl State {
 
     /// Sets or removes the nominated node of a pod, and retries the pods that its last nomination blocked.
     pub(super) fn nominate(&mut self, pod: &Arc<PodInfo>, node: Option<&str>) {
-        if self.cache.nominate(pod, node).is_some_and(|old| Some(old.as_str()) != node) {
+        if self.cache.nominate(pod, node).is_some_and(|old| Some(&*old) != node) {
             self.handle_event(&ClusterEvent::PodGone(Arc::clone(pod)));
         }
     }
@@ -96,7 +96,7 @@ impl State {
 
     /// For waiting pods, a pod with other labels or requests is the end of one pod and the start of another.
     fn bound_pod_changed(&mut self, pod: &Arc<PodInfo>) {
-        let old = self.cache.confirm(Arc::clone(pod));
+        let old = self.cache.confirm(pod);
         let is_new = old.as_ref().is_none_or(|old| old.node_name().is_empty());
         let replaced = old.filter(|old| {
             old.labels() != pod.labels() || old.requests != pod.requests || old.is_terminating() != pod.is_terminating()
@@ -135,9 +135,9 @@ mod tests {
         assert!(state.change(|state| state.queue.put(pod("p"), now)).1);
         state.queue.pop(now).unwrap();
         assert!(state.change(|state| state.queue.reject("p", ["NodeResourcesFit"].into(), now)).1);
-        for number in 1..=OUTDATED_NODES_MAX {
+        for number in 1..=OUTDATED_OBJECTS_MAX {
             let ((), is_woken) = state.change(|state| state.cache.set_node(node(&format!("n{number}"))));
-            assert_eq!(is_woken, number == OUTDATED_NODES_MAX, "{number}");
+            assert_eq!(is_woken, number == OUTDATED_OBJECTS_MAX, "{number}");
         }
     }
 

@@ -144,8 +144,8 @@ fn kept_results_equal_those_computed_from_scratch_after_random_changes() {
         spread("ScheduleAnyway", json!({})),
     ];
     let traits = ["", "cpu=2", "port=80", "select=zone:1", "prefer=zone:2", "tolerate=k:NoSchedule", "image=big"];
-    let mut bench = Bench::new(&[], &[]);
-    for step in 0..2000 {
+    let (mut bench, mut placed) = (Bench::new(&[], &[]), std::collections::BTreeMap::new());
+    for step in 0..4000 {
         let (host, uid) = (format!("n{}", below(8)), format!("p{}", below(20)));
         let words = format!("{} {} label=app:{}", rules[below(6)], traits[below(7)], ["web", "db"][below(2)]);
         match below(30) {
@@ -154,12 +154,26 @@ fn kept_results_equal_those_computed_from_scratch_after_random_changes() {
                 let extra = ["", "cpu=2", "taint=k:v:NoSchedule", "image=big:latest"][below(4)];
                 bench.cache.set_node(node(&format!("{host} label=host:{host} label=zone:{} {extra}", below(3))));
             }
-            4..12 => drop(bench.cache.remove_pod(&uid)),
-            _ => drop(bench.cache.confirm(pod(&format!("{uid} node={host} {words}")))),
+            4..12 => drop((bench.cache.remove_pod(&uid), placed.remove(&uid))),
+            _ => {
+                let new = pod(&format!("{uid} node={host} {words}"));
+                bench.cache.confirm(&new);
+                placed.insert(uid, new);
+            }
+        }
+        // Several changes of a pod between two cycles are combined.
+        if below(2) == 0 {
+            continue;
         }
         bench.cache.refresh(&mut bench.snapshot);
         let (mut fresh, wanted) = (Snapshot::default(), pod(&format!("new {words}")));
-        bench.snapshot.nodes().iter().for_each(|node| fresh.put(node.name(), node));
+        for info in bench.snapshot.nodes() {
+            fresh.set_node(info.name(), info.node.clone().unwrap());
+            placed
+                .values()
+                .filter(|pod| pod.node_name() == info.name())
+                .for_each(|pod| fresh.put_pod(info.name(), pod));
+        }
         let results = |algorithm: &mut Algorithm, snapshot| {
             let mut cycle = Cycle::new(&bench.profiles[0], snapshot, &wanted, None);
             let mut found = algorithm.filter(&mut cycle, None);

@@ -1,6 +1,6 @@
 //! Descriptions of what is counted per topology domain. They refer to no other object, so equal ones have equal results.
 
-use super::{Effect, Term};
+use super::{Effect, LabelBits, Term};
 use crate::node_info::NodeInfo;
 use crate::plugins::taint_toleration::tolerates_all;
 use crate::pod_info::{Labels, PodInfo};
@@ -77,12 +77,27 @@ impl Query {
         of_pods + self.nodes.size()
     }
 
-    pub(super) fn count(&self, node: &NodeInfo) -> i64 {
+    /// The labels that counted pods must have. For a query about the terms of pods, the labels of the subject.
+    pub(super) fn label_bits(&self) -> LabelBits {
+        match &self.pods {
+            Pods::Matching(terms) => LabelBits::demanded_by(terms.first().and_then(|term| term.selector.as_ref())),
+            Pods::Spread { selector, .. } => LabelBits::demanded_by(selector.as_ref()),
+            Pods::Repelling(subject) | Pods::Weighting { subject, .. } => LabelBits::of(subject.labels.as_ref()),
+            Pods::UsingClaims { .. } => LabelBits::default(),
+        }
+    }
+
+    /// Sums the weights of a node's pods. `bits` is the result of [`Self::label_bits`].
+    pub(super) fn count(&self, node: &NodeInfo, bits: LabelBits) -> i64 {
         let reads_terms = matches!(self.pods, Pods::Repelling(_) | Pods::Weighting { .. });
-        if reads_terms && node.term_keys().next().is_none() {
+        if reads_terms && !node.has_terms() {
             return 0;
         }
-        node.pods.values().map(|pod| self.weight(pod)).sum()
+        let may_count = |pod: &&Arc<PodInfo>| match reads_terms {
+            true => bits.may_contain(pod.term_bits),
+            false => pod.label_bits.may_contain(bits),
+        };
+        node.pods.values().filter(may_count).map(|pod| self.weight(pod)).sum()
     }
 
     pub(super) fn weight(&self, pod: &PodInfo) -> i64 {

@@ -83,7 +83,7 @@ pub fn with_label_keys(
     keys: Option<&[String]>,
     operator: &str,
 ) -> LabelSelector {
-    for key in keys.unwrap_or_default() {
+    for key in keys.unwrap_or_default().iter().collect::<BTreeSet<_>>() {
         let Some(value) = pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) else { continue };
         let (key, operator, values) = (key.clone(), operator.to_owned(), Some(vec![value.clone()]));
         selector.match_expressions.get_or_insert_default().push(LabelSelectorRequirement { key, operator, values });

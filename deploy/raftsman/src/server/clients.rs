@@ -2,6 +2,7 @@
 
 use api::auth::UserInfo;
 use api::server::Handle;
+use api_client::Poster;
 use api_client::leader::Fence;
 use controllers::ClientFor;
 use daemon::{OnError, Supervisor, TaskKind};
@@ -9,6 +10,7 @@ use futures::FutureExt;
 use futures::future::RemoteHandle;
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request, Response};
+use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
 use kube::client::retry::RetryPolicy;
@@ -16,7 +18,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::retry::RetryLayer;
-use tower::{Service, ServiceBuilder, ServiceExt};
+use tower::{BoxError, Service, ServiceBuilder, ServiceExt};
 
 const REQUEST: TaskKind = TaskKind { name: "local request", on_error: OnError::Log };
 /// Retries of a request that gets 429 (client-go: 10).
@@ -61,6 +63,27 @@ pub(super) fn on_own_thread(api: &Handle, requests: &Supervisor, name: &'static 
     let (local, requests) = (api.local_service(user_of(name)), requests.clone());
     let server = tower::service_fn(move |request: Request<Body>| in_task(&requests, local.clone().oneshot(request)));
     fenced(server, name, fence)
+}
+
+/// Like [`on_own_thread`], with a shorter way for posts.
+pub(super) fn poster(api: &Handle, requests: &Supervisor, name: &'static str, fence: &Fence) -> Poster {
+    let client = on_own_thread(api, requests, name, fence);
+    let (local, requests, fence) = (api.local_service(user_of(name)), requests.clone(), fence.clone());
+    let agent = HeaderValue::from_static(name);
+    let direct = move |mut request: Request<Body>| {
+        if let Err(error) = fence.check() {
+            return std::future::ready(Err(BoxError::from(error))).boxed();
+        }
+        request.headers_mut().insert(USER_AGENT, agent.clone());
+        in_task(&requests, local.clone().oneshot(request).then(|Ok(response)| with_body_of_error(response))).boxed()
+    };
+    Poster::with_direct(client, Arc::new(direct))
+}
+
+async fn with_body_of_error(response: Response<api::http::Body>) -> Result<Response<Vec<u8>>, BoxError> {
+    let (head, body) = response.into_parts();
+    let body = if head.status.is_success() { Vec::new() } else { body.collect().await?.to_bytes().into() };
+    Ok(Response::from_parts(head, body))
 }
 
 /// Runs a future in a task. The task ends if the result is dropped.

@@ -65,9 +65,9 @@ pub(super) async fn start(
     }
     let (handle, settings) = (api.clone(), scheduler_config(config).await?);
     elections.with_terms_on(&stages.scheduler).compete(SCHEDULER, "kube-scheduler", move |term, fence| {
-        let (client, informers) = (clients::on_own_thread(&handle, &requests, SCHEDULER, &fence), informers.clone());
+        let (poster, informers) = (clients::poster(&handle, &requests, SCHEDULER, &fence), informers.clone());
         let settings = settings.clone();
-        async move { scheduler::start(client, &informers, settings, &term).await }
+        async move { scheduler::start(poster, &informers, settings, &term).await }
     });
     Ok(())
 }

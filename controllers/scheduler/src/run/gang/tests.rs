@@ -43,7 +43,7 @@ impl Cluster {
         });
         let (client, term) = (kube::Client::new(server, "a"), Supervisor::new());
         let informers = InformerFactory::new(client.clone());
-        start(client, &informers, Config::default(), &term).await;
+        start(client.into(), &informers, Config::default(), &term).await;
         let nodes = informers.informer::<Node>(&term);
         nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
         Self { nodes, pods: informers.informer(&term), groups: informers.informer(&term), requests }
