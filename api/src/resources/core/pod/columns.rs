@@ -5,6 +5,7 @@ use crate::resources::cells;
 use crate::resources::value::{by_text, flag, has, int, list, name, text};
 use jiff::Timestamp;
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// Status reason of pods on a node that cannot be reached.
 const NODE_LOST: &str = "NodeLost";
@@ -175,6 +176,25 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return "<none>".to_owned();
     }
-    let open = gates.iter().filter(|gate| has_true_condition(&pod["status"], text(gate, "conditionType"))).count();
+    let conditions = list(&pod["status"], "conditions").iter();
+    let met: HashSet<&str> = conditions.filter(|it| text(it, "status") == "True").map(|it| text(it, "type")).collect();
+    let open = gates.iter().filter(|gate| met.contains(text(gate, "conditionType"))).count();
     format!("{open}/{}", gates.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// Takes minutes if the condition of each gate is searched among all conditions.
+    #[test]
+    fn many_readiness_gates_are_counted_in_linear_time() {
+        let gates: Value = (0..40_000).map(|index| json!({"conditionType": format!("c{index}")})).collect();
+        let status = |index: usize| if index < 10 { "False" } else { "True" };
+        let condition = |index: usize| json!({"type": format!("c{index}"), "status": status(index)});
+        let conditions: Value = (0..30_000).map(condition).collect();
+        let pod = json!({"spec": {"readinessGates": gates}, "status": {"conditions": conditions}});
+        assert_eq!(readiness_gates(&pod), "29990/40000");
+    }
 }
