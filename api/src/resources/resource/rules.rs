@@ -1,7 +1,7 @@
 //! Validation functions that several kinds of this group share.
 
 use crate::resources::check;
-use crate::resources::value::{child, default_absent, has, items_mut, list, null_if_empty, text};
+use crate::resources::value::{child, default_absent, has, items_mut, list, null_if_empty, text, texts};
 use api_machinery::cel::{Allowance, Program, Type};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
@@ -203,9 +203,10 @@ pub(super) fn binding_conditions(object: &Value, path: &Path, errors: &mut Error
         unique(object, key, path, errors, as_text);
     }
     let [conditions, failures] = KEYS.map(|key| list(object, key));
-    for (index, failure) in failures.iter().enumerate().filter(|(_, failure)| conditions.contains(failure)) {
+    let known: BTreeSet<&str> = texts(object, KEYS[0]).collect();
+    for (index, failure) in texts(object, KEYS[1]).enumerate().filter(|(_, failure)| known.contains(failure)) {
         let text = "bindingFailureConditions must not overlap with bindingConditions";
-        errors.push(Error::invalid(&path.child(KEYS[1]).index(index), failure.clone(), text));
+        errors.push(Error::invalid(&path.child(KEYS[1]).index(index), failure, text));
     }
     for (own, other, is_missing) in [
         (KEYS[0], KEYS[1], conditions.is_empty() && !failures.is_empty()),

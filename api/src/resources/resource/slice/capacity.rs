@@ -53,6 +53,10 @@ fn validate_options(policy: &Value, default: Quantity, all: Quantity, path: &Pat
     let options: Vec<Quantity> = list(policy, "validValues").iter().filter_map(quantity).collect();
     let options_path = path.child("validValues");
     for (index, pair) in options.windows(2).enumerate().filter(|(_, pair)| pair[0] > pair[1]) {
+        // The path contains the name of the capacity, which can be as long as the request.
+        if errors.is_full() {
+            return;
+        }
         let text = "values must be sorted in ascending order";
         errors.push(Error::invalid(&options_path.index(index + 1), pair[1].to_string(), text));
     }

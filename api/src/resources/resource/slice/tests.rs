@@ -74,3 +74,29 @@ fn driver_pool_and_node_cannot_change() {
     assert_eq!(ResourceSlice.fields(&old)[1].1, "n");
     assert_eq!(row(&ResourceSlice, &old, "2026-01-01T00:00:01Z"), "a | n | x.io | n | 1s");
 }
+
+/// Takes minutes if each failure condition is searched among all conditions.
+#[test]
+fn long_lists_of_binding_conditions_are_compared_in_linear_time() {
+    let names = |first: usize| -> Value { (first..first + 100_000).map(|index| format!("c{index}")).collect() };
+    let device = json!({"name": "a", "bindingConditions": names(0), "bindingFailureConditions": names(99_999)});
+    let errors = errors_of(&ResourceSlice, slice(json!({"devices": [device]})));
+    assert_eq!(
+        errors[2..],
+        ["spec.devices[0].bindingFailureConditions[0]: Invalid value: \"c99999\": bindingFailureConditions must not \
+          overlap with bindingConditions"]
+    );
+}
+
+/// A slice with one device that has a capacity with this name and policy.
+fn with_policy(name: &str, policy: Value) -> Value {
+    let capacity = json!({ name: {"value": "8", "requestPolicy": policy} });
+    slice(json!({"devices": [{"name": "a", "allowMultipleAllocations": true, "capacity": capacity}]}))
+}
+
+/// Takes minutes if the errors that are dropped are built, too: the path of each has the name of the capacity.
+#[test]
+fn unsorted_values_of_a_capacity_with_a_long_name_are_found_in_linear_time() {
+    let policy = json!({"default": "1", "validValues": (["2", "1"].repeat(100_000))});
+    assert!(ResourceSlice.validate(&with_policy(&"a".repeat(20_000_000), policy)).is_full());
+}
