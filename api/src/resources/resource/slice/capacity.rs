@@ -92,7 +92,9 @@ fn validate_range(range: &Value, default: Quantity, all: Quantity, path: &Path, 
     }
     let Some(step) = quantity(&range["step"]) else { return };
     for value in [Some(default), max].into_iter().flatten() {
-        let (distance, step_millis) = (value.milli_value() - min.milli_value(), step.milli_value());
+        // With 64 bits, both the difference and the remainder can overflow.
+        let millis = |amount: Quantity| i128::from(amount.milli_value());
+        let (distance, step_millis) = (millis(value) - millis(min), millis(step));
         let is_multiple = step_millis != 0 && distance % step_millis == 0;
         report(!is_multiple, "step", value, format!("value is not a multiple of a given step ({step}) from ({min})"));
     }

@@ -100,3 +100,13 @@ fn unsorted_values_of_a_capacity_with_a_long_name_are_found_in_linear_time() {
     let policy = json!({"default": "1", "validValues": (["2", "1"].repeat(100_000))});
     assert!(ResourceSlice.validate(&with_policy(&"a".repeat(20_000_000), policy)).is_full());
 }
+
+/// Regression test: the remainder of the lowest 64-bit integer and -1 caused a panic.
+#[test]
+fn extreme_ranges_of_a_capacity_are_rejected_without_overflow() {
+    for (min, step) in [("0", "-1m"), ("8", "1")] {
+        let policy = json!({"default": "-9E", "validRange": {"min": min, "step": step}});
+        let errors = errors_of(&ResourceSlice, with_policy("memory", policy));
+        assert!(errors[0].contains("default is less than min"), "{errors:?}");
+    }
+}
