@@ -140,8 +140,8 @@ pub(super) fn validate_generated_selector(object: &Value, errors: &mut ErrorList
         }
     }
     if let Ok(selector) = LabelSelector::from_object(Some(&spec["selector"])) {
-        let of_job = |key: &str| expected.iter().find(|(label, _)| *label == key).map(|(_, value)| *value);
-        if !selector.matches(of_job) {
+        let of_job: Value = expected.into_iter().collect();
+        if !check::selects(&selector, &of_job) {
             let path = Path::of(&["spec", "selector"]);
             errors.push(check::selector_error(&spec["selector"], "`selector` not auto-generated", &path));
         }

@@ -157,3 +157,15 @@ fn a_row_shows_state_completions_and_duration() {
     let queue = created(&Job, job(json!({"parallelism": 3})));
     assert_eq!(completions(&queue), "0/1 of 3");
 }
+
+/// Takes minutes if the whole name is hashed for each requirement.
+#[test]
+fn the_selector_of_a_job_with_a_long_name_is_checked_in_linear_time() {
+    let values: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+    let requirement = json!({"key": "job-name", "operator": "NotIn", "values": values});
+    let mut object = job(json!({"selector": {"matchExpressions": vec![requirement; 5_000]}}));
+    object["metadata"]["name"] = "a".repeat(10_000_000).into();
+    let mut errors = ErrorList::new();
+    super::spec::validate_generated_selector(&created(&Job, object), &mut errors);
+    assert!(errors.is_empty());
+}
