@@ -2,7 +2,7 @@
 
 mod references;
 
-use crate::resources::value::{list, quantity, texts};
+use crate::resources::value::{list, quantity, same, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::quantity::Quantity;
 use api_machinery::schema::Schema;
@@ -299,10 +299,12 @@ pub(crate) fn immutable(new: &Value, old: &Value, path: &Path, errors: &mut Erro
 
 /// As [`immutable`], for a value that kube-apiserver shows as its internal type `kind`.
 pub(crate) fn immutable_shown(new: &Value, old: &Value, kind: &str, path: &Path, errors: &mut ErrorList) {
-    let mut changed = ErrorList::new();
-    immutable(new, old, path, &mut changed);
-    let shown = |error: &Error| error.clone().shown(Schema::internal_line(kind, new));
-    errors.extend(changed.iter().map(|error| if kind.is_empty() { error.clone() } else { shown(error) }));
+    if kind.is_empty() {
+        immutable(new, old, path, errors);
+    } else if !same(new, old) {
+        // The value is not copied into the error: with its defaults it can occupy 100 MB.
+        errors.push(Error::invalid(path, Value::Null, IMMUTABLE).shown(Schema::internal_line(kind, new)));
+    }
 }
 
 #[cfg(test)]
@@ -364,5 +366,14 @@ mod tests {
         let selector = serde_json::json!({"matchExpressions": vec![requirement; 5_000]});
         let selector = LabelSelector::from_object(Some(&selector)).unwrap();
         assert!(selects(&selector, &serde_json::json!({"a": "x".repeat(30_000_000)})));
+    }
+
+    #[test]
+    fn an_error_that_shows_an_internal_type_keeps_no_copy_of_the_value() {
+        let (new, mut errors) = (serde_json::json!({"matchLabels": {"a": "b"}}), ErrorList::new());
+        immutable_shown(&new, &Value::Null, "LabelSelector", &Path::root("s"), &mut errors);
+        let error = errors.iter().next().expect("an error");
+        assert_eq!(error.to_string(), format!("s: Invalid value: {new}: field is immutable"));
+        assert_eq!(error.bad_value, Some(Value::Null));
     }
 }
