@@ -29,6 +29,10 @@ const DEFAULT_MODE: i64 = 0o644;
 const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 /// Default termination grace period.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
+/// Further containers get no defaults, which can multiply their memory by four. A pod with so many is too large to be stored.
+const DEFAULTED_CONTAINERS_MAX: usize = 16_384;
+/// A volume with more sources gets no defaults, which need a map for each source. It is invalid with more than one.
+const DEFAULTED_SOURCES_MAX: usize = 2;
 
 /// Sets the same defaults as kube-apiserver, and removes fields whose feature gate is off by default.
 pub(crate) fn default_pod_spec(spec: &mut Value) {
@@ -46,9 +50,11 @@ pub(crate) fn default_pod_spec(spec: &mut Value) {
     for volume in items_mut(spec, "volumes") {
         default_volume(volume);
     }
+    let mut containers_left = DEFAULTED_CONTAINERS_MAX;
     for key in ["initContainers", "containers", "ephemeralContainers"] {
-        for container in items_mut(spec, key) {
+        for container in items_mut(spec, key).take(containers_left) {
             default_container(container);
+            containers_left -= 1;
         }
     }
     canonical_quantities(spec, "overhead");
@@ -178,9 +184,12 @@ fn default_field_sources(source: &mut Value) {
 }
 
 fn default_volume(volume: &mut Value) {
-    let has_source =
-        volume.as_object().is_some_and(|map| map.iter().any(|(key, value)| key != "name" && !value.is_null()));
-    if !has_source {
+    let fields = volume.as_object().into_iter().flatten();
+    let sources = fields.filter(|(key, value)| *key != "name" && !value.is_null()).count();
+    if sources > DEFAULTED_SOURCES_MAX {
+        return;
+    }
+    if sources == 0 {
         default_absent(volume, "emptyDir", json!({}));
     }
     if let Some(size) = existing_mut(volume, "emptyDir").and_then(|source| source.get_mut("sizeLimit")) {

@@ -289,3 +289,15 @@ fn a_variable_from_a_file_needs_an_empty_dir_volume() {
         [format!("{at}.key: Required value"), format!("{at}.path: Invalid value: \"../p\": must not contain '..'")]
     );
 }
+
+/// Regression test: the defaults of invalid pods needed several times the memory limit of a request.
+#[test]
+fn excess_containers_and_volumes_with_many_sources_get_no_defaults() {
+    let containers = vec![json!({"livenessProbe": {}}); 10_000];
+    let crowded = json!({"secret": {}, "configMap": {}, "rbd": {}});
+    let mut spec = json!({"initContainers": containers, "containers": containers, "volumes": [crowded]});
+    default_pod_spec(&mut spec);
+    assert_eq!(spec["containers"][6_383]["livenessProbe"]["periodSeconds"], 10);
+    assert_eq!(spec["containers"][6_384], containers[0]);
+    assert_eq!(spec["volumes"][0], crowded);
+}
