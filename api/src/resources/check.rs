@@ -28,12 +28,19 @@ pub(crate) fn add_invalid(problems: names::Problems, value: &str, path: &Path, e
     errors.extend(problems.into_iter().map(|problem| Error::invalid(path, value, problem)));
 }
 
+/// Does nothing if the list is full, because a request can have millions of invalid names and their messages are long.
+fn check_name(problems: fn(&str) -> names::Problems, value: &str, path: &Path, errors: &mut ErrorList) {
+    if !errors.is_full() {
+        add_invalid(problems(value), value, path, errors);
+    }
+}
+
 pub(crate) fn dns_label(value: &str, path: &Path, errors: &mut ErrorList) {
-    add_invalid(names::is_dns1123_label(value), value, path, errors);
+    check_name(names::is_dns1123_label, value, path, errors);
 }
 
 pub(crate) fn subdomain(value: &str, path: &Path, errors: &mut ErrorList) {
-    add_invalid(names::is_dns1123_subdomain(value), value, path, errors);
+    check_name(names::is_dns1123_subdomain, value, path, errors);
 }
 
 /// A DNS-1123 subdomain whose labels may contain underscores, as allowed for DNS search domains.
@@ -50,7 +57,7 @@ pub(crate) fn subdomain_with_underscore(value: &str, path: &Path, errors: &mut E
 }
 
 pub(crate) fn qualified_name(value: &str, path: &Path, errors: &mut ErrorList) {
-    add_invalid(names::is_qualified_name(value), value, path, errors);
+    check_name(names::is_qualified_name, value, path, errors);
 }
 
 pub(crate) fn label_name(value: &str, path: &Path, errors: &mut ErrorList) {
@@ -255,6 +262,9 @@ pub(crate) fn ordinary_ip(value: &str, path: &Path, errors: &mut ErrorList) {
 
 /// A CIDR that all parsers read in the same way: without leading zeros, and not IPv4-mapped.
 pub(crate) fn cidr(value: &str, path: &Path, errors: &mut ErrorList) {
+    if errors.is_full() {
+        return;
+    }
     let (address, length) = value.split_once('/').unwrap_or((value, ""));
     let has_zeros = length.len() > 1 && length.starts_with('0') || address.parse::<IpAddr>().is_err();
     let strict = value.parse::<ipnet::IpNet>().ok().filter(|_| !has_zeros);
@@ -375,5 +385,12 @@ mod tests {
         let error = errors.iter().next().expect("an error");
         assert_eq!(error.to_string(), format!("s: Invalid value: {new}: field is immutable"));
         assert_eq!(error.bad_value, Some(Value::Null));
+    }
+
+    #[test]
+    fn names_are_not_checked_when_the_list_of_errors_is_full() {
+        let path = Path::root("a");
+        let mut errors: ErrorList = (0..2_000).map(|_| Error::required(&path, "")).collect();
+        check_name(|_| panic!("the name was checked"), "", &path, &mut errors);
     }
 }
