@@ -7,6 +7,9 @@ use api_machinery::schema::Schema;
 use api_machinery::textdiff;
 use serde_json::Value;
 
+/// Further changed containers are reported without their differences, each of which can take millions of steps.
+const DIFFERENCES_MAX: usize = 4;
+
 /// Takes everything but the ephemeral containers from the stored pod.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let mut spec = old["spec"].clone();
@@ -21,12 +24,17 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut ErrorList) {
     let path = Path::of(&["spec", "ephemeralContainers"]);
     let containers = by_text(&new["spec"], "ephemeralContainers", "name");
+    let mut differences = 0;
     for stored in list(&old["spec"], "ephemeralContainers") {
         let name = Value::from(text(stored, "name"));
         let text = match containers.get(text(stored, "name")) {
             None => format!("existing ephemeral containers {name} may not be removed\n"),
             Some(container) if same(container, stored) => continue,
+            Some(_) if differences == DIFFERENCES_MAX => {
+                format!("existing ephemeral containers {name} may not be changed\n")
+            }
             Some(container) => {
+                differences += 1;
                 let [old, new] = [stored, container].map(|it| Schema::internal_lines("EphemeralContainer", it));
                 let difference = textdiff::unified(&old, &new);
                 format!("existing ephemeral containers {name} may not be changed\n{difference}")
@@ -77,5 +85,17 @@ mod tests {
         assert!(errors[0].starts_with(&format!("{path} may not be changed\n")), "{errors:?}");
         let (_, errors) = changed(&pod, json!([container("debug", "busybox"), container("a", "busybox")]));
         assert_eq!(errors, ["spec.ephemeralContainers[1].name: Duplicate value: \"a\""]);
+    }
+
+    #[test]
+    fn only_the_first_changed_containers_are_shown_with_differences() {
+        let pod = |image: &str| {
+            let containers: Value = (0..6).map(|index| json!({"name": format!("c{index}"), "image": image})).collect();
+            json!({"spec": {"ephemeralContainers": containers}})
+        };
+        let mut errors = super::ErrorList::new();
+        super::validate(&pod("new"), &pod("old"), &mut errors);
+        let shown: Vec<bool> = errors.iter().map(|error| error.detail.contains("@@")).collect();
+        assert_eq!(shown, [true, true, true, true, false, false]);
     }
 }
