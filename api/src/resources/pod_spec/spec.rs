@@ -101,13 +101,20 @@ fn validate_resource_claims(spec: &Value, path: &Path, errors: &mut ErrorList) {
             check::dns_label(name, &path.child("name"), errors);
         }
         let sources = (has(claim, "resourceClaimName"), has(claim, "resourceClaimTemplateName"));
-        let text = match sources {
-            (true, true) => "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
-            (false, false) => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
-            _ => continue,
+        let problem = match sources {
+            (true, true) => Some("at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"),
+            (false, false) => Some("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),
+            _ => None,
         };
-        let shown = Schema::internal_line("PodResourceClaim", claim);
-        errors.push(Error::invalid(&path, claim.clone(), text).shown(shown));
+        if let Some(problem) = problem {
+            let shown = Schema::internal_line("PodResourceClaim", claim);
+            errors.push(Error::invalid(&path, claim.clone(), problem).shown(shown));
+        }
+        for key in ["resourceClaimName", "resourceClaimTemplateName"] {
+            if let Some(source) = claim[key].as_str() {
+                check::subdomain(source, &path.child(key), errors);
+            }
+        }
     }
 }
 

@@ -301,3 +301,13 @@ fn excess_containers_and_volumes_with_many_sources_get_no_defaults() {
     assert_eq!(spec["containers"][6_384], containers[0]);
     assert_eq!(spec["volumes"][0], crowded);
 }
+
+#[test]
+fn the_source_of_a_resource_claim_must_be_a_valid_name() {
+    for key in ["resourceClaimName", "resourceClaimTemplateName"] {
+        let errors = |source: &str| check(json!({}), json!({"resourceClaims": [{"name": "x", key: source}]}));
+        assert_eq!(errors("gpu.a"), [""; 0]);
+        let wanted = format!("s.resourceClaims[0].{key}: Invalid value: \"../a\": a lowercase RFC 1123 subdomain");
+        assert!(errors("../a").join("; ").starts_with(&wanted), "{key}");
+    }
+}
