@@ -88,7 +88,7 @@ pub fn mark_deleting(object: &mut Value, now: Timestamp, grace_seconds: i64) {
 pub fn count_deletion(object: &mut Value) {
     let generation = meta::generation(object);
     if generation > 0 {
-        meta::metadata_mut(object).insert("generation".into(), (generation + 1).into());
+        meta::metadata_mut(object).insert("generation".into(), generation.saturating_add(1).into());
     }
 }
 
@@ -162,5 +162,13 @@ mod tests {
         let mut uncounted = json!({"metadata": {"name": "a"}});
         count_deletion(&mut uncounted);
         assert_eq!(uncounted, json!({"metadata": {"name": "a"}}));
+    }
+
+    /// Regression test: the generation became negative, so that no update could remove the finalizers.
+    #[test]
+    fn a_deletion_does_not_overflow_the_generation() {
+        let mut object = json!({"metadata": {"generation": i64::MAX}});
+        count_deletion(&mut object);
+        assert_eq!(object["metadata"]["generation"], i64::MAX);
     }
 }
