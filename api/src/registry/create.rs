@@ -8,6 +8,7 @@ use super::update::Part;
 use super::{Registry, Written};
 use crate::admission;
 use crate::admission::dynamic::{Operation, Request};
+use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
@@ -18,6 +19,10 @@ use tracing::Instrument;
 
 /// Seconds after which a client may retry with another generated name.
 const RETRY_AFTER_SECONDS: u32 = 1;
+
+/// Length of the name of a new object; a longer one gets 422. Such a name fits into a path even if each byte is escaped, and into a
+/// continue token.
+const NAME_BYTES_MAX: usize = 2048;
 
 /// Attempts to charge an object to quotas that other servers change at the same time.
 const CHARGES_MAX: u32 = 100;
@@ -130,6 +135,9 @@ impl Registry {
 
     async fn finish_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Vec<String>, Status> {
         let mut errors = validate_metadata(kind, object);
+        if errors.is_empty() {
+            errors.extend(unusable_name(meta::name(object)));
+        }
         errors.append(self.validated(kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await);
         if !errors.is_empty() {
             return Err(kind.invalid(meta::name(object), &errors));
@@ -185,6 +193,17 @@ impl Registry {
         }
         Err(Status::conflict_modified(QUOTAS, "").into())
     }
+}
+
+/// The error for a name that no path can contain here, although some kinds allow it in Kubernetes. Not even an administrator could
+/// remove the finalizers of such an object.
+fn unusable_name(name: &str) -> Option<Error> {
+    let path = || Path::of(&["metadata", "name"]);
+    if name.len() > NAME_BYTES_MAX {
+        return Some(Error::too_long(&path(), NAME_BYTES_MAX));
+    }
+    let has_control = name.bytes().any(|byte| byte.is_ascii_control());
+    has_control.then(|| Error::invalid(&path(), name, "may not contain control characters"))
 }
 
 /// The error for a name that is taken. With `generateName` it asks the client to retry.

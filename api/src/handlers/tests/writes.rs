@@ -359,3 +359,22 @@ async fn only_claims_with_long_selectors_wait_for_the_slow_lane() {
         long.await;
     }
 }
+
+#[tokio::test]
+async fn every_accepted_name_fits_into_a_path_and_a_continue_token() {
+    let server = Server::start().await;
+    let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
+    let role = |name: &str| json!({"metadata": {"name": name}});
+    for name in ["a\nb".to_owned(), "a\u{7f}".to_owned(), "a".repeat(2049)] {
+        let rejected = server.post(roles, &role(&name)).await.expect(422);
+        assert_eq!(rejected["details"]["causes"][0]["field"], "metadata.name");
+    }
+    for name in ["!".repeat(2048), "z".to_owned()] {
+        server.post(roles, &role(&name)).await.expect(201);
+    }
+    let first = server.get(&format!("{roles}?limit=1")).await.expect(200);
+    let token = first["metadata"]["continue"].as_str().expect("a token");
+    let second = server.get(&format!("{roles}?limit=1&continue={token}")).await.expect(200);
+    assert_eq!(second["items"][0]["metadata"]["name"], "z");
+    server.delete(&format!("{roles}/{}", "%21".repeat(2048))).await.expect(200);
+}
