@@ -44,8 +44,12 @@ pub(super) struct Binding {
     param_ref: Value,
 }
 
-/// A parameter object; `None` if a policy is evaluated without one.
-pub(super) struct Param<'a>(Option<(&'a Kind, Arc<Stored>)>);
+pub(super) struct Param<'a> {
+    /// `None` if a policy is evaluated without a parameter.
+    object: Option<(&'a Kind, Arc<Stored>)>,
+    /// True for the first parameter of a binding.
+    is_first: bool,
+}
 
 impl Policy {
     pub(super) fn new(object: &Value) -> Self {
@@ -139,7 +143,7 @@ impl Binding {
             (Err(status), _) => Err(status.message),
             (Ok(None), _) => Ok(Vec::new()),
             (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await,
-            _ => Ok(vec![Param(None)]),
+            _ => Ok(vec![Param { object: None, is_first: true }]),
         };
         params.map_err(|why| format!("failed to configure binding: {why}"))
     }
@@ -176,13 +180,18 @@ impl Binding {
         if found.is_empty() && self.param_ref["parameterNotFoundAction"] == "Deny" {
             return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
         }
-        Ok(found.into_iter().map(|stored| Param(Some((kind, stored)))).collect())
+        let params = found.into_iter().enumerate();
+        Ok(params.map(|(index, stored)| Param { object: Some((kind, stored)), is_first: index == 0 }).collect())
     }
 }
 
 impl Param<'_> {
     pub(super) async fn read(&self, request: &Request<'_>) -> Result<Value, Status> {
-        let Some((kind, stored)) = &self.0 else { return Ok(Value::Null) };
+        let Some((kind, stored)) = &self.object else { return Ok(Value::Null) };
+        // A user can create any number of parameters, and the work for each grows with its size and that of the object.
+        if !self.is_first {
+            tokio::task::yield_now().await;
+        }
         let mut object = request
             .registry
             .show(kind, Arc::clone(stored))

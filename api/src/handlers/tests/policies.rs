@@ -48,6 +48,25 @@ async fn a_policy_denies_or_warns_by_its_parameters() {
 }
 
 #[tokio::test]
+async fn a_policy_yields_between_its_parameters() {
+    let server = Server::start().await;
+    for index in 0..50 {
+        server.post(MAPS, &map(&format!("m{index}"))).await.expect(201);
+    }
+    let spec = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": [{"expression": "true"}]});
+    let binding =
+        json!({"validationActions": ["Deny"], "paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}});
+    server.policy("validating", spec, binding).await;
+    let (mut request, mut polls) = (Box::pin(server.try_deployment()), 0);
+    let reply = std::future::poll_fn(|cx| {
+        polls += 1;
+        request.as_mut().poll(cx)
+    });
+    reply.await.expect(201);
+    assert!(polls > 25, "{polls} polls");
+}
+
+#[tokio::test]
 async fn errors_and_exceeded_limits_follow_the_failure_policy() {
     let server = Server::start().await;
     for (expression, error) in [
