@@ -84,7 +84,7 @@ impl LiveObjects {
         name: &str,
     ) -> Result<Option<Arc<Stored>>, String> {
         let _permit = self.reads.acquire().await.map_err(|error| error.to_string())?;
-        match get(store, namespace, name, ReadRevision::Consistent).await {
+        match get(store, namespace, name).await {
             Ok(object) => Ok(Some(object)),
             Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -93,16 +93,11 @@ impl LiveObjects {
 }
 
 /// Gets an object. A large one starts the watch cache of its kind, because only cached versions keep their [`Extract`].
-async fn get(
-    store: &ResourceStore,
-    namespace: Option<&str>,
-    name: &str,
-    revision: ReadRevision,
-) -> Result<Arc<Stored>, StorageError> {
-    let object = store.get(namespace, name, revision).await?;
+async fn get(store: &ResourceStore, namespace: Option<&str>, name: &str) -> Result<Arc<Stored>, StorageError> {
+    let object = store.get(namespace, name, ReadRevision::Consistent).await?;
     let needs_cache = object.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX && store.cached_objects().is_none();
     if needs_cache && store.catch_up().await.is_ok() {
-        return store.get(namespace, name, revision).await;
+        return store.get(namespace, name, ReadRevision::Consistent).await;
     }
     Ok(object)
 }
@@ -162,8 +157,8 @@ impl Objects for LiveObjects {
         if self.gone.lock().contains(uid) {
             return Ok(Presence::Missing);
         }
-        let object = match get(store, namespace, name, ReadRevision::Any).await {
-            Ok(object) if object.uid() == uid => Some(object),
+        let object = match store.cached_object(namespace, name) {
+            Some(object) if object.uid() == uid => Some(object),
             _ => self.read(store, namespace, name).await?.filter(|object| object.uid() == uid),
         };
         let state = object.map_or(Presence::Missing, |object| presence(&object));
@@ -192,13 +187,16 @@ impl Objects for LiveObjects {
     }
 
     async fn token_used(&self, namespace: &str, secret: &str, today: Date) -> Result<(), String> {
-        let known = self.secrets.get(Some(namespace), secret, ReadRevision::Any).await;
+        let known = match self.secrets.cached_object(Some(namespace), secret) {
+            None => self.read(&self.secrets, Some(namespace), secret).await?,
+            cached => cached,
+        };
         // The label may not fit into a large Secret, and each attempt decodes it. So there is one attempt per version and day.
         let is_repeated = |known: &Stored| {
             known.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
                 && !remember(&self.attempted, (known.resource_version(), today))
         };
-        if known.is_ok_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
+        if known.is_some_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
             return Ok(());
         }
         let preconditions = Preconditions::default();
@@ -234,5 +232,19 @@ mod tests {
         assert_eq!(objects.bootstrap_secret("bootstrap-token-000000").await, Ok(None));
         assert_eq!(objects.secrets.cached_objects(), Some(1));
         assert_eq!(objects.bootstrap_secret(name).await.unwrap().unwrap()["metadata"]["uid"], "1");
+    }
+
+    #[tokio::test]
+    async fn lookups_without_a_cache_count_as_reads_of_the_store() {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let objects = LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap();
+        let secret = json!({"metadata": {"name": "a", "namespace": "n", "uid": "1"}});
+        let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+        objects.secrets.create(Some("n"), "a", new, None).await.unwrap();
+        assert_eq!(objects.presence(Bound::Secret, "n", "a", "1").await, Ok(Presence::Present));
+
+        objects.reads.close();
+        assert!(objects.presence(Bound::Secret, "n", "a", "1").await.is_err());
+        assert!(objects.token_used("n", "a", Date::constant(2026, 1, 1)).await.is_err());
     }
 }
