@@ -12,13 +12,15 @@ where
     I: Iterator<Item = Result<Bytes, E>> + Unpin + Send + 'static,
     E: Into<BoxError>,
 {
-    Body::boxed(Pieces { pieces, bytes_min })
+    Body::boxed(Pieces { pieces, bytes_min, must_yield: false })
 }
 
 struct Pieces<I> {
     pieces: I,
     /// The decision to compress, made before the first piece, depends on it.
     bytes_min: usize,
+    /// True after each piece. If the pieces are compressed, a full socket ends the turn of the task too rarely.
+    must_yield: bool,
 }
 
 impl<I, E> http_body::Body for Pieces<I>
@@ -29,8 +31,13 @@ where
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if std::mem::take(&mut self.must_yield) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         self.bytes_min = 0;
+        self.must_yield = true;
         Poll::Ready(self.pieces.next().map(|piece| piece.map(Frame::data).map_err(Into::into)))
     }
 

@@ -118,7 +118,7 @@ fn converted(code: StatusCode, encoding: Encoding, pretty: bool, mut json: Bytes
         return Ok(respond::with_type(code, media_type, yaml));
     }
     if pretty {
-        return Ok(respond::json(code, pretty::indent(&json)));
+        return Ok(respond::with_body(code, pretty::body(json.freeze())));
     }
     json.put_u8(b'\n');
     Ok(respond::json(code, json.freeze()))
