@@ -91,6 +91,18 @@ fn yaml_and_json_decode_to_the_same_value_and_yaml_round_trips() {
 }
 
 #[test]
+fn the_indentation_of_yaml_is_limited() {
+    let inner = json!({"numbers": vec![0; 1000], "texts": ["a, b", "two\nlines\n", "true"]});
+    let in_maps = (0..34).fold(inner.clone(), |value, _| json!({"a": value, "z": 1}));
+    let in_lists = (0..34).fold(inner, |value, _| json!([value, 1]));
+    for value in [in_maps, in_lists] {
+        let text = encode_as(Format::Yaml, &value);
+        assert!(text.len() < 10_000, "{} bytes", text.len());
+        assert_eq!(decode(Format::Yaml, &text).unwrap().value, value, "{}", String::from_utf8_lossy(&text));
+    }
+}
+
+#[test]
 fn a_long_string_is_not_folded_in_yaml() {
     let words = "word ".repeat(40) + "end";
     assert_eq!(encode_as(Format::Yaml, &json!({ "message": words })), format!("message: {words}\n"));

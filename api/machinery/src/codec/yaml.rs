@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::ser::{Serialize, Serializer};
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
-use serde_saphyr::{Options, alias_limits, budget, options};
+use serde_saphyr::{FlowMap, FlowSeq, Options, alias_limits, budget, options};
 
 use super::budget::Budget;
 use super::build::{Findings, Stop};
@@ -29,6 +30,10 @@ const REPEATED_NODES_MAX: usize = 4_000;
 
 /// Maximum number of bytes of anchored text. With [`REPEATED_NODES_MAX`], this limits the expansion of aliases to 64 MiB.
 const ANCHORED_BYTES_MAX: usize = 16 * 1024;
+
+/// Levels of lists and maps that are written in block style. Deeper ones are written in flow style, on one line, because their
+/// indentation could make a document more than 100 times as long as its JSON.
+const BLOCK_LEVELS_MAX: usize = 32;
 
 pub(super) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
     let text = std::str::from_utf8(body).map_err(|_| DecodeError::Yaml("invalid leading UTF-8 octet".into()))?;
@@ -57,8 +62,32 @@ pub(super) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeErro
 pub(super) fn encode(value: &Value) -> Bytes {
     // Do not fold long strings over several lines: it is valid, but breaks tools that read the text by lines.
     let unfolded = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
-    let text = serde_saphyr::to_string_with_options(value, unfolded).expect("a JSON value has a YAML form");
+    let root = Nested { value, depth: 0 };
+    let text = serde_saphyr::to_string_with_options(&root, unfolded).expect("a JSON value has a YAML form");
     Bytes::from(text)
+}
+
+/// A value within `depth` lists and maps.
+struct Nested<'a> {
+    value: &'a Value,
+    depth: usize,
+}
+
+impl Serialize for Nested<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (is_block, depth) = (self.depth < BLOCK_LEVELS_MAX, self.depth + 1);
+        match self.value {
+            Value::Array(items) if is_block => {
+                serializer.collect_seq(items.iter().map(|value| Nested { value, depth }))
+            }
+            Value::Object(fields) if is_block => {
+                serializer.collect_map(fields.iter().map(|(name, value)| (name, Nested { value, depth })))
+            }
+            Value::Array(_) => FlowSeq(self.value).serialize(serializer),
+            Value::Object(_) => FlowMap(self.value).serialize(serializer),
+            scalar => scalar.serialize(serializer),
+        }
+    }
 }
 
 fn limits(duplicate_keys: DuplicateKeyPolicy) -> Options {
