@@ -1,5 +1,6 @@
 //! Starts a node with real containers, on an existing container runtime or on a containerd that the agent runs itself.
 
+mod state_folder;
 mod stop;
 
 use crate::agent::{self, StartError};
@@ -37,7 +38,7 @@ pub enum Engine {
     Socket(PathBuf),
     /// A containerd that the agent starts and supervises.
     Own {
-        /// Folder for all files of containerd.
+        /// Folder for the configuration, images and socket of containerd.
         directory: PathBuf,
         /// The programs that containerd needs.
         tools: Tools,
@@ -104,7 +105,7 @@ async fn try_to_start(
         Engine::Socket(socket) => node_cri::Client::connect(&socket),
         Engine::Own { directory, tools, network, mirrors, images } => {
             let settings = Settings { has_installed_cni: network.is_none(), mirrors };
-            let containerd = Containerd::configure(&directory, tools, &settings)?;
+            let containerd = configure_containerd(&directory, tools, &settings)?;
             let runtime = node_cri::Client::connect(&containerd.socket());
             run_containerd(&containerd, supervisor);
             containerd.ready(&runtime).await?;
@@ -122,6 +123,11 @@ async fn try_to_start(
     spawn(supervisor, WATCH, move || watched.clone().watch());
     agent::start(client, options, Arc::new(runtime), Duration::ZERO, supervisor).await?;
     Ok(())
+}
+
+fn configure_containerd(directory: &Path, tools: Tools, settings: &Settings) -> std::io::Result<Containerd> {
+    state_folder::prepare(directory, Path::new(state_folder::PARENT))?;
+    Containerd::configure(directory, tools, settings)
 }
 
 /// Runs containerd until the supervisor's token is cancelled, then stops it gracefully.

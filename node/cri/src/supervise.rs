@@ -1,7 +1,7 @@
 //! Runs a containerd for the node agent: configures, starts, restarts and stops it.
 //!
-//! All its files are in one directory, and it shares nothing with another containerd of the machine. Containers survive
-//! a restart, because their parent processes are the shims, not containerd.
+//! All its files are in one directory, whose entry `state` can be a link to another folder. It shares nothing with another
+//! containerd of the machine. Containers survive a restart, because their parent processes are the shims, not containerd.
 
 mod config;
 mod mirrors;

@@ -1,6 +1,6 @@
 //! Stops all containers in the agent's own containerd while the agent is not running.
 
-use super::run_containerd;
+use super::{configure_containerd, run_containerd};
 use crate::agent::StartError;
 use crate::cgroups;
 use daemon::Supervisor;
@@ -21,7 +21,7 @@ const STOP_MAX: Duration = Duration::from_secs(15);
 /// # Errors
 /// containerd does not start, or a pod cannot be stopped. The other pods are stopped in any case.
 pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: bool) -> Result<usize, StartError> {
-    let containerd = Containerd::configure(directory, tools, &Settings { has_installed_cni, ..Settings::default() })?;
+    let containerd = configure_containerd(directory, tools, &Settings { has_installed_cni, ..Settings::default() })?;
     let runtime = Client::connect(&containerd.socket());
     let supervisor = Supervisor::new();
     run_containerd(&containerd, &supervisor);

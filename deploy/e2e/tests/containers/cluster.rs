@@ -263,13 +263,21 @@ impl Cluster {
         }
     }
 
+    /// Also removes containerd's state folder, which is outside of the temporary directory.
     fn unmount(&self) {
+        let state = self.path("data/node/containerd/state").canonicalize().ok();
+        let is_own = |point: &Path| {
+            point.starts_with(self.folder.path()) || state.as_ref().is_some_and(|state| point.starts_with(state))
+        };
         let mounts = lossy("/proc/self/mountinfo");
         let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-        let mut own: Vec<&str> = points.filter(|point| Path::new(point).starts_with(self.folder.path())).collect();
+        let mut own: Vec<&str> = points.filter(|point| is_own(Path::new(point))).collect();
         own.sort_unstable_by_key(|point| std::cmp::Reverse(point.len()));
         for point in own {
             let _ = Command::new("umount").args(["-l", point]).stderr(Stdio::null()).status();
+        }
+        if let Some(state) = &state {
+            let _ = fs::remove_dir_all(state);
         }
     }
 }

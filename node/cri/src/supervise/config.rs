@@ -29,7 +29,7 @@ pub(super) fn socket(directory: &Path) -> PathBuf {
 }
 
 /// Returns the configuration of containerd (format version 2) with one runtime and no TCP ports. All its data is in
-/// `directory`. The other folders have the programs and the configuration of CNI.
+/// `directory`, or behind the link `state` in it. The other folders have the programs and the configuration of CNI.
 pub(super) fn containerd(
     directory: &Path,
     [plugins, network]: [&Path; 2],
@@ -39,6 +39,9 @@ pub(super) fn containerd(
     let quoted = |path: PathBuf| Value::from(path.to_string_lossy()).to_string();
     // With the bridge, the first address of a pod is from the first range of its node. containerd's default is IPv4.
     let first_address = if network == Path::new(INSTALLED_CNI[1]) { "ipv4" } else { "cni" };
+    // With the path of the link, runc would have to pass through `directory` as the root user of a pod's user namespace.
+    let state = directory.join("state");
+    let state = std::fs::read_link(&state).unwrap_or(state);
     format!(
         r#"version = 2
 root = {root}
@@ -87,7 +90,7 @@ SystemdCgroup = false
 "#,
         restrict_oom = !can_lower_oom,
         root = quoted(directory.join("root")),
-        state = quoted(directory.join("state")),
+        state = quoted(state),
         socket = quoted(socket(directory)),
         plugins = quoted(plugins.to_owned()),
         network = quoted(network.to_owned()),
@@ -188,5 +191,13 @@ mod tests {
         for (key, path) in paths {
             assert!(key == "bin_dir" || path.starts_with("data/containerd/"), "{key} {path}");
         }
+    }
+
+    #[test]
+    fn containerd_gets_the_target_of_a_linked_state_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/run/other", folder.path().join("state")).unwrap();
+        let text = containerd(folder.path(), INSTALLED_CNI.map(Path::new), "overlayfs", true);
+        assert!(text.lines().any(|line| line == r#"state = "/run/other""#), "{text}");
     }
 }
