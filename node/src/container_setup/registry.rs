@@ -69,8 +69,8 @@ impl Matching {
 
     fn add_entries(&mut self, entries: impl IntoIterator<Item = (String, Value)>) {
         for (key, entry) in entries {
-            let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-            let key = key.strip_suffix("/v1").or_else(|| key.strip_suffix("/v2")).unwrap_or(key);
+            let normalized = normalize_key(&key);
+            let key = normalized.as_str();
             if matches_repository(key, &self.repository) {
                 let credentials = read(key, &entry);
                 let Credentials { username, password, identity_token, server } = &credentials;
@@ -90,6 +90,15 @@ impl Matching {
         self.found.sort_by(|one, other| other.0.cmp(&one.0));
         self.found.into_iter().map(|(_, credentials)| credentials).collect()
     }
+}
+
+/// Removes the scheme from the key of a credential, and the version of the registry's API from the beginning of its path.
+fn normalize_key(key: &str) -> String {
+    let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
+    let (host, path) = key.split_once('/').unwrap_or((key, ""));
+    let (first, rest) = path.split_once('/').unwrap_or((path, ""));
+    let path = if matches!(first, "v1" | "v2") { rest } else { path };
+    if path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
 }
 
 /// Returns `REGISTRY/REPOSITORY` of an image, without tag and digest.
@@ -208,6 +217,22 @@ mod tests {
         assert_eq!(names("local.test:5000/web:2", &auths), ["port:4"]);
         assert_eq!(names("local.test/web", &auths), [] as [String; 0]);
         assert!(matches_repository("local.*", "local.test/web") && !matches_repository("local.*", "local.test:1/web"));
+    }
+
+    #[test]
+    fn the_api_version_is_removed_only_from_the_beginning_of_a_path() {
+        for (key, image, is_used) in [
+            ("registry.test/v2/team", "registry.test/team/web", true),
+            ("https://registry.test/v1/team/", "registry.test/team/web", true),
+            ("registry.test/v2/team", "registry.test/other/web", false),
+            ("registry.test/v2/", "registry.test/web", true),
+            ("registry.test/v2", "registry.test/web", true),
+            ("registry.test/v2x", "registry.test/web", false),
+            ("registry.test/team/v2", "registry.test/team/v2/web", true),
+            ("registry.test/team/v2", "registry.test/team/web", false),
+        ] {
+            assert_eq!(names(image, &json!({key: {"username": "u"}})).len(), usize::from(is_used), "{key} {image}");
+        }
     }
 
     #[test]
