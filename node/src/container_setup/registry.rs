@@ -145,10 +145,12 @@ fn glob(pattern: &str, text: &str) -> bool {
 /// `.dockercfg`.
 fn entries(secret: &Secret) -> Vec<(String, Value)> {
     let data = secret.data.as_ref();
-    let read = |key: &str| -> Option<Map<String, Value>> {
-        serde_json::from_slice::<Value>(&data?.get(key)?.0).ok()?.as_object().cloned()
-    };
-    let auths = read(".dockerconfigjson").and_then(|config| config.get("auths")?.as_object().cloned());
+    // Nothing is copied: the parsed form of a secret with many tiny objects is a hundred times as large as its text.
+    let read = |key: &str| -> Option<Map<String, Value>> { serde_json::from_slice(&data?.get(key)?.0).ok() };
+    let auths = read(".dockerconfigjson").and_then(|mut config| match config.remove("auths") {
+        Some(Value::Object(auths)) => Some(auths),
+        _ => None,
+    });
     auths.or_else(|| read(".dockercfg")).into_iter().flatten().collect()
 }
 
