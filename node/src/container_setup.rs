@@ -125,9 +125,8 @@ impl ContainerSetup {
         // The runtime allows a privileged container, also an init container, only in a privileged sandbox.
         let spec = pod.spec.iter();
         let mut containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-        let is_privileged = |container: &Container| security::security(pod, container, &self.settings.root).privileged;
-        sandbox.privileged =
-            containers.any(is_privileged) || ephemeral::all(pod).any(|one| is_privileged(&ephemeral::container(one)));
+        sandbox.privileged = containers.any(|one| security::is_privileged(one.security_context.as_ref()))
+            || ephemeral::all(pod).any(|one| security::is_privileged(one.security_context.as_ref()));
         Ok(sandbox)
     }
 

@@ -2,7 +2,7 @@
 
 use crate::pods::observed::{containers, is_sidecar, long_running};
 use crate::pods::resources::{Size, qos_class};
-use k8s_openapi::api::core::v1::{Container, Pod, SELinuxOptions};
+use k8s_openapi::api::core::v1::{Container, Pod, SELinuxOptions, SecurityContext};
 use node_cri::{Image, Profile, Resources, SeLinux, Security};
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub fn security(pod: &Pod, container: &Container, root: &Path) -> Security {
     let mut groups = of_pod.supplemental_groups.unwrap_or_default();
     groups.extend(of_pod.fs_group.filter(|group| !groups.contains(group)));
     Security {
-        privileged: own.privileged.unwrap_or(false),
+        privileged: is_privileged(container.security_context.as_ref()),
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         run_as_user: own.run_as_user.or(of_pod.run_as_user),
@@ -44,6 +44,10 @@ pub fn security(pod: &Pod, container: &Container, root: &Path) -> Security {
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         pid_target: None,
     }
+}
+
+pub(super) fn is_privileged(context: Option<&SecurityContext>) -> bool {
+    context.is_some_and(|context| context.privileged == Some(true))
 }
 
 /// True if the container or its pod selects a seccomp profile.

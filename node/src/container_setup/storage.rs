@@ -208,6 +208,11 @@ fn with_mounted_volumes(pod: &Pod) -> Pod {
     pod
 }
 
+fn volumes_by_name(pod: &Pod) -> BTreeMap<&str, &Volume> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.map(|volume| (volume.name.as_str(), volume)).collect()
+}
+
 /// Returns the path of a volume on the host, and true if it is read-only. Volumes that are generated from API objects are.
 fn volume_path(root: &Path, uid: &str, volume: &Volume) -> (PathBuf, bool) {
     if let Some(source) = &volume.host_path {

@@ -86,12 +86,14 @@ fn insufficient_extended_resource<'a>(
 
 fn host_port_conflict<'a>(pod: &Pod, others: impl Iterator<Item = &'a Pod>) -> Option<Rejection> {
     let wanted = host_ports(pod);
-    let taken: BTreeSet<_> = others.flat_map(host_ports).collect();
-    let meets = |(protocol, ip, port): &Port| {
-        let is_any = |ip: &str| ip == ANY_ADDRESS;
-        taken
-            .iter()
-            .any(|other| (&other.0, &other.2) == (protocol, port) && (is_any(ip) || is_any(&other.1) || *ip == other.1))
+    let taken: BTreeSet<Port> = others.flat_map(host_ports).collect();
+    let numbers: BTreeSet<(&str, i32)> = taken.iter().map(|(protocol, _, port)| (protocol.as_str(), *port)).collect();
+    let meets = |own: &Port| {
+        let (protocol, ip, port) = own;
+        match ip == ANY_ADDRESS {
+            true => numbers.contains(&(protocol.as_str(), *port)),
+            false => taken.contains(own) || taken.contains(&(protocol.clone(), ANY_ADDRESS.to_owned(), *port)),
+        }
     };
     let is_taken = wanted.iter().any(meets);
     is_taken.then(|| predicate("NodePorts", "node(s) didn't have free ports for the requested pod ports"))
@@ -222,5 +224,19 @@ mod tests {
         container.restart_policy = Some("Always".to_owned());
         sidecar.spec.as_mut().unwrap().init_containers = Some(vec![container]);
         assert_eq!(check(&sidecar, &[web]).unwrap().0, "NodePorts");
+    }
+
+    #[test]
+    fn the_host_ports_of_two_large_pods_are_compared_without_a_scan_for_each() {
+        let with_ports = |ip: &str| {
+            let ports = (1..=40_000).map(|port| json!({"containerPort": 80, "hostPort": port, "hostIP": ip}));
+            pod(json!({}), ports.collect())
+        };
+        let (one, other) = (with_ports("127.0.0.1"), [with_ports("127.0.0.2")]);
+        assert_eq!(check(&one, &other), None);
+        for ip in ["127.0.0.1", "0.0.0.0"] {
+            let last = pod(json!({}), json!([{"containerPort": 80, "hostPort": 40_000, "hostIP": ip}]));
+            assert_eq!(check(&one, &[last]).unwrap().0, "NodePorts", "{ip}");
+        }
     }
 }

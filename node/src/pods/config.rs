@@ -22,7 +22,8 @@ const HOSTNAME_BYTES_MAX: usize = 63;
 /// The configuration of a pod's sandbox.
 pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig {
     let meta = &pod.metadata;
-    let spec = pod.spec.clone().unwrap_or_default();
+    let empty = PodSpec::default();
+    let spec = pod.spec.as_ref().unwrap_or(&empty);
     let (name, namespace) = (meta.name.clone().unwrap_or_default(), meta.namespace.clone().unwrap_or_default());
     let uid = meta.uid.clone().unwrap_or_default();
     let labels = [(LABEL_POD_NAME, &name), (LABEL_POD_NAMESPACE, &namespace), (LABEL_POD_UID, &uid)];
@@ -42,7 +43,7 @@ pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig 
             // The worker allocates them.
             own_users: None,
         },
-        port_mappings: port_mappings(&spec),
+        port_mappings: port_mappings(spec),
         log_directory,
         attempt,
         name,

@@ -59,6 +59,17 @@ pub struct Plan {
     pub failure: Option<PodFailure>,
 }
 
+impl Plan {
+    /// The names of the containers that this plan starts.
+    pub(super) fn started_names(&self) -> BTreeSet<&str> {
+        let names = self.actions.iter().filter_map(|action| match action {
+            Action::Start { name, .. } => Some(name.as_str()),
+            _ => None,
+        });
+        names.collect()
+    }
+}
+
 /// A failure of the pod as a whole, independent of its containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodFailure {

@@ -357,3 +357,16 @@ fn a_container_that_exits_with_0_after_a_failed_probe_has_not_succeeded() {
     assert_eq!(describe(&plan.actions), "start c#1");
     assert_eq!(status::status(&pod, &ended, &plan, &replaced, &status::Context::default(), now())["phase"], "Running");
 }
+
+#[test]
+fn of_many_init_containers_only_the_sidecars_count_for_readiness() {
+    let is_sidecar = |number: &u32| number.is_multiple_of(2);
+    let init = (0..10_000_u32)
+        .map(|number| json!({"name": format!("i{number}"), "restartPolicy": is_sidecar(&number).then_some("Always")}));
+    let pod = pod(json!({"initContainers": Value::from_iter(init)}));
+    let (observed, context) = (observed(true, ""), status::Context::default());
+    let status = status::status(&pod, &observed, &plan::Plan::default(), &Health::default(), &context, now());
+    let ready = status["conditions"].as_array().unwrap().iter().find(|one| one["type"] == "Ready").unwrap();
+    let sidecars = Vec::from_iter((0..10_000_u32).filter(is_sidecar).map(|number| format!("i{number}")));
+    assert_eq!(ready["message"], format!("containers with unready status: [{} c]", sidecars.join(" ")));
+}

@@ -243,13 +243,12 @@ impl Worker {
         self.health.replaced.retain(|name| is_stopped_by_worker(name));
         let plan = plan::plan(pod, &observed, &self.backoff, &self.health, now);
         let is_running = |name: &str| observed.newest(name).is_some_and(|one| one.state == ContainerState::Running);
-        let is_started =
-            |name: &String| plan.actions.iter().any(|one| matches!(one, Action::Start { name: it, .. } if it == name));
+        let started = plan.started_names();
         // Until its replacement exists, the status must not take the end of a container for the end of the pod.
-        self.health.replaced.retain(|name| is_running(name) || is_started(name));
+        self.health.replaced.retain(|name| is_running(name) || started.contains(name.as_str()));
         // The reason why a container could not start is reported as long as its start is attempted. During a back-off,
         // the status has its own reason.
-        self.context.waiting.retain(|name, _| is_started(name));
+        self.context.waiting.retain(|name, _| started.contains(name.as_str()));
         self.record_failure(pod, &plan);
         if !self.admit(pod, &observed, &plan, now).await? {
             return Ok(Outcome::Again);
@@ -277,6 +276,8 @@ impl Worker {
                 self.report(pod, &observed, &plan, now).await?;
                 return self.finish(pod, &observed).await;
             }
+            // A start can fail without waiting for anything, and a pod can have thousands of containers.
+            tokio::task::coop::consume_budget().await;
             let of_failure = plan.failure.as_ref().and_then(|failure| failure.grace_seconds);
             acted |= self.act(pod, &observed, action, of_failure).await?;
         }

@@ -1,6 +1,6 @@
 //! Computes the volume mounts of a container, and prepares their subPaths.
 
-use super::{has_generated_files, nested, volume_path};
+use super::{has_generated_files, nested, volume_path, volumes_by_name};
 use crate::container_setup::environment::expand;
 use crate::pods::observed::uid;
 use crate::volumes::{SUB_PATHS, mounts, pod_folder, sub_path};
@@ -26,9 +26,11 @@ pub(crate) async fn mounts(
     lookup: impl Fn(&str) -> Option<String> + Copy,
 ) -> Result<Vec<Mount>, String> {
     let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let volumes = volumes_by_name(pod);
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        let volume = volumes.clone().find(|volume| volume.name == mount.name);
+        // A container can have thousands of mounts, and each can read the kernel's list of mounts without waiting.
+        tokio::task::coop::consume_budget().await;
+        let volume = volumes.get(mount.name.as_str()).copied();
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
         let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
         let (part, mut image) = (requested_sub_path(mount, lookup)?, None);

@@ -1,6 +1,6 @@
 //! Passes volumes with `volumeMode: Block` to containers.
 
-use super::volume_path;
+use super::{volume_path, volumes_by_name};
 use crate::pods::observed::uid;
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice};
 use node_cri::Device;
@@ -8,8 +8,9 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 pub(crate) fn devices(root: &Path, pod: &Pod, container: &Container) -> Result<Vec<Device>, String> {
+    let volumes = volumes_by_name(pod);
     let device = |VolumeDevice { name, device_path }: &VolumeDevice| {
-        let volume = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).find(|volume| volume.name == *name);
+        let volume = volumes.get(name.as_str()).copied();
         let (path, readonly) =
             volume_path(root, uid(pod), volume.ok_or_else(|| format!("volume {name:?} is not in the pod"))?);
         // For a folder, runtimes grant all devices in it, and a container can create one there for any disk of the host.

@@ -32,19 +32,10 @@ impl StatusBuilder<'_> {
             let unready = statuses.iter().filter(|status| status["ready"] != json!(true));
             unready.filter_map(|status| status["name"].as_str()).collect::<Vec<_>>().join(" ")
         };
-        let sidecars: Vec<&str> = self
-            .spec
-            .init_containers
-            .iter()
-            .flatten()
-            .filter(|container| is_sidecar(container))
-            .map(|container| container.name.as_str())
-            .collect();
-        let mut serving: Vec<Value> = init
-            .iter()
-            .filter(|status| sidecars.contains(&status["name"].as_str().unwrap_or_default()))
-            .cloned()
-            .collect();
+        // The statuses have the order of the containers.
+        let with_statuses = self.spec.init_containers.iter().flatten().zip(init);
+        let mut serving: Vec<Value> =
+            with_statuses.filter(|(container, _)| is_sidecar(container)).map(|(_, status)| status.clone()).collect();
         serving.extend_from_slice(main);
         let unready = names(&serving);
         let not_ready = |completed: bool| match (completed, unready.is_empty()) {

@@ -5,6 +5,7 @@ use crate::container_setup::storage::IMAGE;
 use crate::pods::observed::uid;
 use crate::volumes::{mounts, volume_folder};
 use k8s_openapi::api::core::v1::{Container, Pod};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
@@ -12,9 +13,11 @@ impl Worker {
     /// Pulls and mounts the image volumes of a container. Returns false if the container has to wait for an image.
     pub(super) async fn ensure_image_volumes(&mut self, pod: &Pod, container: &Container) -> Result<bool, Failure> {
         let Some(root) = self.shared.options.real.as_ref().map(|real| real.root.clone()) else { return Ok(true) };
+        let used: BTreeSet<&str> = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            let is_used = container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
-            let Some(source) = volume.image.as_ref().filter(|_| is_used) else { continue };
+            let Some(source) = volume.image.as_ref().filter(|_| used.contains(volume.name.as_str())) else { continue };
+            // The next lines read the kernel's list of mounts without waiting.
+            tokio::task::coop::consume_budget().await;
             let folder = volume_folder(&root, uid(pod), IMAGE, &volume.name);
             if mounts::is_mounted(&folder)? {
                 continue;
