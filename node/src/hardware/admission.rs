@@ -102,7 +102,11 @@ impl Hardware {
         let (ordered, mut assignments) = (in_order(pod), Assignments::new());
         // The containers of a group are aligned to the same NUMA nodes.
         let group_size = if self.settings.aligns_whole_pods { ordered.len().max(1) } else { 1 };
-        for group in ordered.chunks(group_size) {
+        for (index, group) in ordered.chunks(group_size).enumerate() {
+            // The work for a group grows with the containers of all pods, and a pod can have thousands of groups.
+            if index > 0 {
+                tokio::task::yield_now().await;
+            }
             let nodes = self.reserve(pod, group, &mut supply, &mut assignments)?;
             for &(container, is_plain_init) in group {
                 let counts = Demand::of_container(&self.settings, &supply.resources, pod, container).devices;

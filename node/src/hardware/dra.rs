@@ -49,7 +49,7 @@ impl Dra {
         let api: Api<ResourceClaim> =
             Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
         let mut claims = Vec::new();
-        for reference in dra_claims::references(pod)? {
+        for reference in dra_claims::distinct(dra_claims::references(pod)?) {
             let action = format!("fetch ResourceClaim {}", reference.name);
             let claim = Claim::new(pod, &reference, &request(&action, api.get(reference.name)).await?)?;
             // Before the claim is recorded, since the pod could not be deleted then without the driver.
@@ -59,6 +59,8 @@ impl Dra {
         }
         for claim in claims {
             self.prepare_claim(uid(pod), claim).await?;
+            // Each claim rewrites the whole record, and one without devices waits for no driver.
+            tokio::task::yield_now().await;
         }
         Ok(())
     }
@@ -66,6 +68,7 @@ impl Dra {
     /// Unprepares the claims of a pod whose containers have stopped.
     pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
         for (key, claim) in self.claims_of(pod_uid) {
+            tokio::task::yield_now().await;
             let _lock = self.locks.lock(key.clone()).await;
             let is_shared = self.records.all().iter().any(|(other, all)| other != pod_uid && all.contains_key(&key));
             if !is_shared {

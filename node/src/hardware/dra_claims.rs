@@ -2,7 +2,7 @@
 
 use super::dra_api::{ClaimId, PreparedDevice};
 use crate::pods::observed::uid;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaimStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
@@ -77,9 +77,10 @@ pub(crate) fn has_claims(pod: &Pod) -> bool {
 /// Fails while a claim has not been generated from its template.
 pub(super) fn references(pod: &Pod) -> Result<Vec<Reference<'_>>, String> {
     let (status, mut all) = (pod.status.as_ref(), Vec::new());
+    let statuses = status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
+    let statuses: BTreeMap<&str, &PodResourceClaimStatus> = statuses.map(|one| (one.name.as_str(), one)).collect();
     for claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
-        let mut generated = status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
-        let (name, must_be_owned) = match (&claim.resource_claim_name, generated.find(|one| one.name == claim.name)) {
+        let (name, must_be_owned) = match (&claim.resource_claim_name, statuses.get(claim.name.as_str()).copied()) {
             (Some(name), _) => (Some(name.as_str()), false),
             // Without a name, no claim is needed.
             (None, Some(generated)) => (generated.resource_claim_name.as_deref(), true),
@@ -95,14 +96,23 @@ pub(super) fn references(pod: &Pod) -> Result<Vec<Reference<'_>>, String> {
     Ok(all)
 }
 
+/// Removes the references that repeat an earlier one under another name.
+pub(super) fn distinct(mut references: Vec<Reference<'_>>) -> Vec<Reference<'_>> {
+    let mut seen = BTreeSet::new();
+    references.retain(|one| seen.insert((one.name, one.must_be_owned)));
+    references
+}
+
 /// The CDI devices of a container. Fails unless all claims of the pod are prepared.
 pub(super) fn cdi_devices(pod: &Pod, container: &Container, claims: &Claims) -> Result<BTreeSet<String>, String> {
     let mut names = BTreeSet::new();
+    let prepared = claims.values().filter_map(|claim| Some((claim.id.name.as_str(), claim.prepared.as_ref()?)));
+    let by_name: BTreeMap<&str, &Vec<PreparedDevice>> = prepared.collect();
+    let requests = requests(pod, container);
     for reference in references(pod)? {
-        let mut named = claims.values().filter(|claim| claim.id.name == reference.name);
-        let prepared = named.find_map(|claim| claim.prepared.as_ref());
+        let prepared = by_name.get(reference.name);
         let prepared = prepared.ok_or_else(|| format!("ResourceClaim {} is not prepared", reference.name))?;
-        for request in requests(pod, container, &reference) {
+        for request in requests.get(&reference.in_pod).into_iter().flatten().copied() {
             let is_wanted = |device: &&PreparedDevice| {
                 let served = &device.request_names;
                 request.is_empty() || served.is_empty() || served.iter().any(|name| name == request)
@@ -113,15 +123,15 @@ pub(super) fn cdi_devices(pod: &Pod, container: &Container, claims: &Claims) -> 
     Ok(names)
 }
 
-/// The requests of a claim that a container uses. An empty name stands for all of them.
-fn requests<'a>(pod: &'a Pod, container: &'a Container, reference: &Reference<'_>) -> Vec<&'a str> {
-    let Some(in_pod) = reference.in_pod else {
-        let extended = pod.status.iter().flat_map(|status| &status.extended_resource_claim_status);
-        let own = extended.flat_map(|one| &one.request_mappings).filter(|one| one.container_name == container.name);
-        return own.map(|one| one.request_name.as_str()).collect();
-    };
-    let used = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
-    used.filter(|one| one.name == in_pod).map(|one| one.request.as_deref().unwrap_or_default()).collect()
+/// The requests that a container uses, by [`Reference::in_pod`]. An empty name stands for all requests of the claim.
+fn requests<'a>(pod: &'a Pod, container: &'a Container) -> BTreeMap<Option<&'a str>, Vec<&'a str>> {
+    let extended = pod.status.iter().flat_map(|status| &status.extended_resource_claim_status);
+    let own = extended.flat_map(|one| &one.request_mappings).filter(|one| one.container_name == container.name);
+    let mut all = BTreeMap::from([(None, Vec::from_iter(own.map(|one| one.request_name.as_str())))]);
+    for one in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        all.entry(Some(one.name.as_str())).or_default().push(one.request.as_deref().unwrap_or_default());
+    }
+    all
 }
 
 #[cfg(test)]
@@ -186,5 +196,17 @@ mod tests {
         let old = claim("c", "0", Value::Null);
         let waits = |(name, device): (&str, &str)| claim(name, device, Value::Null).must_wait_for(&old);
         assert_eq!([("c", "0"), ("c", "1"), ("d", "0"), ("d", "1")].map(waits), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_claim_that_a_pod_names_many_times_is_prepared_once() {
+        let names = || (0..20_000).map(|number| format!("x{number}"));
+        let pod = pod(names().map(|name| json!({"name": name, "resourceClaimName": "c"})).collect(), json!({}));
+        assert_eq!(distinct(references(&pod).unwrap()).len(), 1);
+        let used: Value = names().map(|name| json!({ "name": name })).collect();
+        let container: Container = from_value(json!({"resources": {"claims": used}})).unwrap();
+        let prepared = json!([{"request_names": [], "cdi_device_ids": ["1"]}]);
+        let claims = Claims::from([("c".to_owned(), claim("c", "0", prepared))]);
+        assert_eq!(Vec::from_iter(cdi_devices(&pod, &container, &claims).unwrap()), ["1"]);
     }
 }
