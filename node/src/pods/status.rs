@@ -20,7 +20,9 @@ pub use patch::patch;
 /// Bytes of all termination messages of a pod together (kubelet: `MaxPodTerminationMessageLogLength`).
 const TERMINATION_BYTES_MAX: usize = 12 << 10;
 /// Longest message of a waiting container; parts of it can come from an image or a registry.
-const WAITING_BYTES_MAX: usize = 16 << 10;
+pub(super) const WAITING_BYTES_MAX: usize = 16 << 10;
+/// Bytes of the messages of all waiting containers of a pod together.
+const POD_WAITING_BYTES_MAX: usize = 512 << 10;
 
 /// Inputs of the status besides the runtime's state and the plan.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +43,14 @@ pub struct Context {
     pub(crate) applied: BTreeMap<String, Applied>,
     pub(crate) resize_pending: Option<Obstacle>,
     pub(crate) resize_in_progress: Option<Obstacle>,
+}
+
+impl Context {
+    /// Stores the reason why a container cannot start. The message is truncated to the container's share of the pod's limit.
+    pub(super) fn set_waiting(&mut self, pod: &Pod, name: &str, reason: &str, message: &str) {
+        let bytes_max = WAITING_BYTES_MAX.min(POD_WAITING_BYTES_MAX / container_count(pod).max(1));
+        self.waiting.insert(name.to_owned(), (reason.to_owned(), cut(message, bytes_max).to_owned()));
+    }
 }
 
 /// The resources that a container has in the runtime.
@@ -230,9 +240,7 @@ impl StatusBuilder<'_> {
             "containerID": format!("{}://{}", self.context.runtime, one.id),
         });
         if !one.message.is_empty() {
-            let containers = self.spec.containers.len() + self.spec.init_containers.iter().flatten().count();
-            let containers = containers + ephemeral::all(self.pod).count();
-            state["message"] = json!(cut(&one.message, TERMINATION_BYTES_MAX / containers.max(1)));
+            state["message"] = json!(cut(&one.message, TERMINATION_BYTES_MAX / container_count(self.pod).max(1)));
         }
         json!({ "terminated": state })
     }
@@ -328,8 +336,14 @@ fn volume_mount(mount: &VolumeMount) -> Value {
     status
 }
 
+fn container_count(pod: &Pod) -> usize {
+    let Some(spec) = &pod.spec else { return 0 };
+    let init = spec.init_containers.as_ref().map_or(0, Vec::len);
+    spec.containers.len() + init + spec.ephemeral_containers.as_ref().map_or(0, Vec::len)
+}
+
 /// Truncates a text to at most `bytes_max` bytes, between two characters.
-fn cut(text: &str, bytes_max: usize) -> &str {
+pub(super) fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 

@@ -370,3 +370,15 @@ fn of_many_init_containers_only_the_sidecars_count_for_readiness() {
     let sidecars = Vec::from_iter((0..10_000_u32).filter(is_sidecar).map(|number| format!("i{number}")));
     assert_eq!(ready["message"], format!("containers with unready status: [{} c]", sidecars.join(" ")));
 }
+
+#[test]
+fn the_messages_of_waiting_containers_share_their_limit() {
+    let names = Vec::from_iter((0..1024).map(|number| format!("c{number}")));
+    let containers: Value = names.iter().map(|name| json!({ "name": name })).collect();
+    let (pod, mut context) = (pod(json!({ "containers": containers })), status::Context::default());
+    let message = "x".repeat(100_000);
+    for name in &names {
+        context.set_waiting(&pod, name, "ErrImagePull", &message);
+    }
+    assert_eq!(context.waiting.values().map(|(_, message)| message.len()).sum::<usize>(), 512 << 10);
+}

@@ -3,6 +3,7 @@
 
 use super::{Failure, Worker};
 use crate::pods::image_name;
+use crate::pods::status::{WAITING_BYTES_MAX, cut};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::HashMap;
@@ -148,10 +149,10 @@ impl Worker {
             let present = runtime.list_images().await?.into_iter().map(|image| image.id).collect();
             pull = Some(setup.pulled.begin(image, present).await?);
         }
-        let (mut errors, mut is_pulled, mut is_for_all) = (Vec::new(), false, false);
+        let (mut errors, mut is_pulled, mut is_for_all) = (Vec::<String>::new(), false, false);
         for one in tries {
             match runtime.pull_image(image, one).await {
-                Err(error) => errors.push(pull_error_message(&error.message).to_owned()),
+                Err(error) => add_error(&mut errors, pull_error_message(&error.message)),
                 Ok(_) => {
                     is_pulled = true;
                     is_for_all = provided.iter().any(|it| it.is_for_all && Some(&it.credentials) == one);
@@ -174,7 +175,6 @@ impl Worker {
         if is_pulled {
             return Ok(Ok(()));
         }
-        errors.dedup();
         let text = errors.join(", ");
         // The kubelet prints a list of several errors in brackets.
         Ok(Err(if errors.len() > 1 { format!("[{text}]") } else { text }))
@@ -182,8 +182,17 @@ impl Worker {
 
     fn waits_for_image(&mut self, pod: &Pod, name: &str, reason: &str, message: String) -> bool {
         self.shared.recorder.pod(pod, Some(name), true, "Failed", format!("Error: {reason}"));
-        self.context.waiting.insert(name.to_owned(), (reason.to_owned(), message));
+        self.context.set_waiting(pod, name, reason, &message);
         false
+    }
+}
+
+/// Adds the error of one attempt, unless it repeats the last one. A pod can have thousands of credentials, and the registry chooses
+/// the messages, so their total length is limited.
+fn add_error(errors: &mut Vec<String>, message: &str) {
+    let left = WAITING_BYTES_MAX.saturating_sub(errors.iter().map(String::len).sum());
+    if left > 0 && errors.last().is_none_or(|last| last != message) {
+        errors.push(cut(message, left).to_owned());
     }
 }
 
@@ -232,5 +241,15 @@ mod tests {
         for (millis, text) in [(0, "0s"), (85, "85ms"), (1_000, "1s"), (1_204, "1.204s"), (63_500, "1m3.5s")] {
             assert_eq!(go_duration(Duration::from_millis(millis)), text);
         }
+    }
+
+    #[test]
+    fn the_errors_of_many_attempts_have_a_limited_length() {
+        let mut errors = Vec::new();
+        for number in 0..1000 {
+            add_error(&mut errors, &format!("{:01000}", number / 2));
+        }
+        assert_eq!(errors.concat().len(), WAITING_BYTES_MAX);
+        assert!(errors[0].ends_with('0') && errors[1].ends_with('1'));
     }
 }

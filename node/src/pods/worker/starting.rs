@@ -103,7 +103,7 @@ impl Worker {
         self.shared.recorder.pod(pod, Some(name), false, "Started", "Container started".to_owned());
         self.context.waiting.remove(name);
         let Some(message) = self.post_start(pod, observed, container, &id).await? else { return Ok(true) };
-        self.context.waiting.insert(name.to_owned(), ("PostStartHookError".to_owned(), message));
+        self.context.set_waiting(pod, name, "PostStartHookError", &message);
         Ok(false)
     }
 
@@ -137,7 +137,7 @@ impl Worker {
 
     pub(super) fn cannot_start(&mut self, pod: &Pod, name: &str, reason: &str, message: &str) -> bool {
         self.shared.recorder.pod(pod, Some(name), true, "Failed", format!("Error: {message}"));
-        self.context.waiting.insert(name.to_owned(), (reason.to_owned(), message.to_owned()));
+        self.context.set_waiting(pod, name, reason, message);
         false
     }
 }
