@@ -44,7 +44,8 @@ pub(crate) async fn run(shared: Arc<Shared>, images: Arc<Collector>) {
         } else if let Some(shortage) = shortage {
             let resource = shortage.signal.resource();
             shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
-            if !(resource.is_disk() && images.free(u64::MAX).await > 0) {
+            let has_removed_images = resource.is_disk() && images.free(u64::MAX).await > 0;
+            if !tracker.postpones_eviction(has_removed_images) {
                 evict(&shared, policy, &shortage).await;
             }
         }

@@ -8,6 +8,7 @@ use crate::kubelet_config::Fields;
 use crate::pods::observed::containers;
 use crate::pods::worker::Shared;
 use crate::stats::machine::{FileSystem, Level};
+use k8s_openapi::api::core::v1::Pod;
 use node_cri::image::PAUSE_IMAGE;
 use node_cri::{Error, Image};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,9 @@ const AGE_MIN: Duration = Duration::from_secs(2 * 60);
 /// Upper bounds for the default thresholds, so that a large disk that is mostly full keeps its images.
 const START_BYTES_MAX: u64 = 4 << 30;
 const TARGET_BYTES_MAX: u64 = 6 << 30;
+/// Maximum number of image names of one pod that are resolved. Each takes a call of the runtime, for which eviction waits. Further
+/// images are kept only while a container has them.
+const NAMES_PER_POD_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
@@ -152,9 +156,7 @@ impl Collector {
         let mut used: BTreeSet<_> = runtime.list_containers(None).await?.into_iter().map(|one| one.image_ref).collect();
         let mut names = BTreeSet::new();
         for pod in self.shared.roster.active() {
-            let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-            names.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()));
-            names.extend(containers(&pod).filter_map(|container| container.image.clone()));
+            names.extend(image_names(&pod).into_iter().map(str::to_owned));
         }
         for name in names {
             // A pod with an invalid name of an image must not prevent the collection.
@@ -164,10 +166,20 @@ impl Collector {
     }
 }
 
+/// The first distinct images of a pod's volumes and containers.
+fn image_names(pod: &Pod) -> Vec<&str> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let of_volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
+    let all = of_volumes.chain(containers(pod).filter_map(|container| container.image.as_deref()));
+    let mut seen = BTreeSet::new();
+    all.filter(|name| seen.insert(*name)).take(NAMES_PER_POD_MAX).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::kubelet_config;
+    use serde_json::{Value, json};
 
     // proves: KL-18
     #[test]
@@ -197,5 +209,15 @@ mod tests {
         assert_eq!(check("", 3), "ab");
         assert_eq!(check("imageGCHighThresholdPercent: 85", 10), "abc");
         assert_eq!(check("imageMaximumGCAge: 25m", 900), "a");
+    }
+
+    #[test]
+    fn only_the_first_images_of_a_pod_are_resolved() {
+        let containers: Value = (0..1000).map(|number| json!({"image": format!("i{}", number / 2)})).collect();
+        let spec = json!({"containers": containers, "volumes": [{"image": {"reference": "v"}}]});
+        let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+        let names = image_names(&pod);
+        assert_eq!(names.len(), NAMES_PER_POD_MAX);
+        assert_eq!(names[..3], ["v", "i0", "i1"]);
     }
 }

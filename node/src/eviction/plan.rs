@@ -21,6 +21,8 @@ pub(super) struct Tracker {
     /// By the index of the threshold.
     met_since: BTreeMap<usize, Instant>,
     last_short_at: BTreeMap<Resource, Instant>,
+    /// True if the last check has postponed an eviction.
+    has_postponed: bool,
 }
 
 /// A threshold that requires an eviction.
@@ -60,7 +62,15 @@ impl Tracker {
         let lacks = |resource| self.last_short_at.get(&resource).is_some_and(|at| now - *at < policy.transition_period);
         let disk = lacks(Resource::Storage) || lacks(Resource::Inodes);
         let pressure = Pressure { memory: lacks(Resource::Memory), disk, pids: lacks(Resource::Pids) };
+        self.has_postponed &= !shortages.is_empty();
         (pressure, shortages.into_iter().min_by_key(|one| (one.signal, one.is_soft)))
+    }
+
+    /// True if the next check has to show whether the removal of images has freed enough space. It is never true twice in a row:
+    /// a pod could prevent all evictions with a steady supply of tiny unused images.
+    pub(super) fn postpones_eviction(&mut self, has_removed_images: bool) -> bool {
+        self.has_postponed = has_removed_images && !self.has_postponed;
+        self.has_postponed
     }
 }
 
@@ -134,5 +144,16 @@ mod tests {
         for (first, (_, pod)) in in_order.iter().enumerate() {
             assert_eq!(victim(&in_order[first..], Resource::Memory), Some(&**pod));
         }
+    }
+
+    #[test]
+    fn the_removal_of_images_postpones_an_eviction_only_once() {
+        let (policy, mut tracker) = (kubelet_config("").unwrap().eviction, Tracker::default());
+        // Returns true if a pod is evicted although images were removed.
+        let evicts = |free_gib: u64| {
+            let levels = vec![(Signal::NodeBytes, Level { available: free_gib << 30, capacity: 1000 << 30 })];
+            tracker.observe(&policy, &levels, Instant::now()).1.is_some() && !tracker.postpones_eviction(true)
+        };
+        assert_eq!([0, 0, 0, 9, 0, 0].map(evicts), [false, true, false, false, false, true]);
     }
 }
