@@ -41,8 +41,10 @@ impl PeerListener {
             return Ok(false);
         }
         let listeners = rpc::bind(urls).await?;
-        *self.addresses.lock() = rpc::addresses(&listeners);
-        rpc::serve_peers(listeners, self.tls.as_ref(), self.identity, &self.handler, &self.supervisor);
+        let addresses = rpc::addresses(&listeners);
+        rpc::serve_peers(listeners, self.tls.as_ref(), self.identity, &self.handler, &self.supervisor)
+            .map_err(|error| StartError::Listen { url: urls.join(","), error })?;
+        *self.addresses.lock() = addresses;
         Ok(true)
     }
 }

@@ -4,11 +4,15 @@ use daemon::{OnError, Supervisor, TaskKind};
 use http::{Request, Response};
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -29,6 +33,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent TLS handshakes on one listener. Above this the oldest one is ended, not the new one: anyone can connect and
 /// stall, and the other members must still get through.
 const HANDSHAKES_MAX: usize = 1_024;
+/// Threads of a [`HandshakeThread`] that read the certificate files. Further handshakes wait for them.
+const FILE_THREADS_MAX: usize = 4;
 
 /// After a failed accept (no file descriptors left) the loop waits this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -37,6 +43,7 @@ const CLIENTS: TaskKind = TaskKind { name: "store-clients", on_error: OnError::S
 const METRICS: TaskKind = TaskKind { name: "store-metrics", on_error: OnError::ShutDown };
 const CONNECTION: TaskKind = TaskKind { name: "store-connection", on_error: OnError::Log };
 const PEERS: TaskKind = TaskKind { name: "store-peers", on_error: OnError::ShutDown };
+const HANDSHAKE_THREAD: TaskKind = TaskKind { name: "store-handshake-thread", on_error: OnError::Log };
 
 /// Binds every URL; all or none.
 pub(crate) async fn bind(urls: &[String]) -> Result<Vec<TcpListener>, StartError> {
@@ -60,7 +67,7 @@ pub(crate) fn serve_clients(
         let service = HttpService::new(store);
         let listener =
             Listener { listener, tls: tls.cloned(), protocols: Protocols::Http1AndHttp2, limits: store.connections() };
-        listener.serve(CLIENTS, supervisor, service);
+        listener.serve(CLIENTS, supervisor, None, service);
     }
 }
 
@@ -77,24 +84,32 @@ pub(crate) fn serve_metrics(
         let service = HttpService::pages(store);
         let listener =
             Listener { listener, tls: tls.cloned(), protocols: Protocols::Http1AndHttp2, limits: store.connections() };
-        listener.serve(METRICS, supervisor, service);
+        listener.serve(METRICS, supervisor, None, service);
     }
 }
 
-/// Serves the other members.
+/// Serves the other members. With TLS, a connection reaches the supervisor's runtime only after its handshake.
+///
+/// # Errors
+/// The thread for handshakes cannot be started.
 pub(crate) fn serve_peers(
     listeners: Vec<TcpListener>,
     tls: Option<&Arc<ServerTls>>,
     identity: Identity,
     handler: &SharedHandler,
     supervisor: &Supervisor,
-) {
+) -> io::Result<()> {
     for listener in listeners {
         let service = PeerService::server(identity, Arc::clone(handler));
         let listener =
             Listener { listener, tls: tls.cloned(), protocols: Protocols::Http2, limits: ConnectionLimits::default() };
-        listener.serve(PEERS, supervisor, Peers(service));
+        if tls.is_some() {
+            listener.serve_with_handshake_thread(PEERS, supervisor, Peers(service))?;
+        } else {
+            listener.serve(PEERS, supervisor, None, Peers(service));
+        }
     }
+    Ok(())
 }
 
 /// Passes requests to the peer service.
@@ -125,17 +140,45 @@ struct Listener {
 }
 
 impl Listener {
-    /// Starts to accept; each connection has a task.
-    fn serve(self, kind: TaskKind, supervisor: &Supervisor, service: impl Service) {
+    /// Starts to accept; each connection has a task. After its TLS handshake it moves to `destination`, if there is one.
+    fn serve(
+        self,
+        kind: TaskKind,
+        supervisor: &Supervisor,
+        destination: Option<Supervisor>,
+        service: impl Service,
+    ) -> JoinHandle<()> {
         let owner = supervisor.clone();
         supervisor.spawn(kind, async move {
             let stop = owner.token().clone();
-            stop.run_until_cancelled(self.accept(&owner, service)).await;
+            stop.run_until_cancelled(self.accept(&owner, destination, service)).await;
             Ok::<(), Infallible>(())
-        });
+        })
     }
 
-    async fn accept(self, owner: &Supervisor, service: impl Service) {
+    /// Starts to accept on a new thread, which also performs the handshakes. Authenticated connections move to `supervisor`.
+    fn serve_with_handshake_thread(
+        self,
+        kind: TaskKind,
+        supervisor: &Supervisor,
+        service: impl Service,
+    ) -> io::Result<()> {
+        let destination = supervisor.on(supervisor.runtime().cloned().unwrap_or_else(Handle::current));
+        let (thread, runtime) = HandshakeThread::start()?;
+        let listener = {
+            let _entered = runtime.enter();
+            TcpListener::from_std(self.listener.into_std()?)?
+        };
+        let accepting = Self { listener, ..self }.serve(kind, &supervisor.on(runtime), Some(destination), service);
+        supervisor.spawn(HANDSHAKE_THREAD, async move {
+            let ended = accepting.await;
+            drop(thread);
+            ended
+        });
+        Ok(())
+    }
+
+    async fn accept(self, owner: &Supervisor, destination: Option<Supervisor>, service: impl Service) {
         let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
         loop {
             let stream = match self.listener.accept().await {
@@ -149,20 +192,25 @@ impl Listener {
             let tls = self.tls.clone().map(|tls| (tls, handshakes.begin()));
             let (protocols, limits) = (self.protocols, self.limits);
             let (service, stop) = (service.clone(), owner.token().clone());
-            owner.spawn(CONNECTION, async move {
-                if let Err(error) = begin(stream, tls, protocols, limits, service, stop).await {
-                    tracing::debug!(%error, "a connection ended");
-                }
-                Ok::<(), Infallible>(())
-            });
+            spawn_connection(owner, begin(stream, tls, destination.clone(), protocols, limits, service, stop));
         }
     }
+}
+
+fn spawn_connection(owner: &Supervisor, served: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
+    owner.spawn(CONNECTION, async move {
+        if let Err(error) = served.await {
+            tracing::debug!(%error, "a connection ended");
+        }
+        Ok::<(), Infallible>(())
+    });
 }
 
 /// One connection from its handshake to its end.
 async fn begin(
     stream: TcpStream,
     tls: Option<(Arc<ServerTls>, Handshake)>,
+    destination: Option<Supervisor>,
     protocols: Protocols,
     limits: ConnectionLimits,
     service: impl Service,
@@ -172,13 +220,52 @@ async fn begin(
     let Some((tls, mut handshake)) = tls else {
         return connection::serve(AuthorityShim::new(stream), protocols, limits, service, stop).await;
     };
-    let stream = tokio::select! {
+    let mut stream = tokio::select! {
         shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)) => shaken??,
         _ = &mut handshake => return Err("ended the oldest handshake because there are too many".into()),
         () = stop.cancelled() => return Ok(()),
     };
     drop(handshake);
-    connection::serve(stream, protocols, limits, service, stop).await
+    let Some(destination) = destination else {
+        return connection::serve(stream, protocols, limits, service, stop).await;
+    };
+    spawn_connection(&destination, async move {
+        move_to_this_runtime(stream.get_mut().0)?;
+        connection::serve(stream, protocols, limits, service, stop).await
+    });
+    Ok(())
+}
+
+/// Registers a socket with the current runtime. Otherwise the runtime that accepted it would have to report each of its events.
+fn move_to_this_runtime(socket: &mut TcpStream) -> io::Result<()> {
+    let copy = std::net::TcpStream::from(socket.as_fd().try_clone_to_owned()?);
+    *socket = TcpStream::from_std(copy)?;
+    Ok(())
+}
+
+/// A runtime with one thread, which ends when this is dropped.
+///
+/// Anyone can start handshakes, so on the threads of consensus they would delay heartbeats. On the threads of requests, a busy server
+/// would keep the other members from connecting.
+struct HandshakeThread(Option<Runtime>);
+
+impl HandshakeThread {
+    fn start() -> io::Result<(Self, Handle)> {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).max_blocking_threads(FILE_THREADS_MAX).thread_name("peer-handshakes");
+        let runtime = builder.enable_all().build()?;
+        let handle = runtime.handle().clone();
+        Ok((Self(Some(runtime)), handle))
+    }
+}
+
+impl Drop for HandshakeThread {
+    fn drop(&mut self) {
+        // Dropping a runtime waits for its threads, which panics in a task.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 /// The TLS handshakes of a listener, oldest first.

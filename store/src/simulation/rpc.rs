@@ -57,7 +57,8 @@ pub(crate) fn serve_peers(
     _identity: Identity,
     _handler: &SharedHandler,
     _supervisor: &Supervisor,
-) {
+) -> std::io::Result<()> {
+    Ok(())
 }
 
 /// Reaches no member.

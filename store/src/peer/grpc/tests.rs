@@ -1,13 +1,15 @@
 use super::*;
 use crate::peer::{Handler, SharedHandler};
-use crate::rpc::{bind, serve_peers};
+use crate::rpc::{ServerTls, bind, serve_peers};
 use daemon::Supervisor;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio_rustls::{TlsConnector, rustls};
 
 const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +46,7 @@ async fn a_connection_that_goes_silent_is_replaced() {
     let listeners = bind(&["http://127.0.0.1:0".to_owned()]).await.unwrap();
     let server = listeners[0].local_addr().unwrap();
     let handler: SharedHandler = Arc::new(Echo);
-    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor);
+    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = Target { id: 2, urls: vec![format!("http://{}", proxy.local_addr().unwrap())] };
     let (cut, is_cut) = watch::channel(false);
@@ -104,9 +106,69 @@ async fn a_long_response_to_commands_of_clients_arrives() {
     let listeners = bind(&["http://127.0.0.1:0".to_owned()]).await.unwrap();
     let target = Target { id: 2, urls: vec![format!("http://{}", listeners[0].local_addr().unwrap())] };
     let handler: SharedHandler = Arc::new(LongResponse);
-    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor);
+    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
     let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
     let response = transport.call(&target, Method::Propose, Bytes::new(), TIMEOUT).await.unwrap();
     assert_eq!(response.len(), MESSAGE_BYTES_MAX + 1);
     assert!(transport.call(&target, Method::Vote, Bytes::new(), TIMEOUT).await.is_err());
+}
+
+/// Returns the id of the thread that handles the call.
+struct ThreadId;
+
+fn thread_id() -> Bytes {
+    format!("{:?}", std::thread::current().id()).into()
+}
+
+#[async_trait]
+impl Handler for ThreadId {
+    async fn handle(&self, _from: u64, _method: Method, _request: Bytes) -> Result<Bytes, String> {
+        Ok(thread_id())
+    }
+}
+
+#[test]
+fn calls_run_on_the_threads_of_consensus_but_handshakes_do_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let (cert_file, key_file) = (directory.path().join("cert"), directory.path().join("key"));
+    let signed = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
+    std::fs::write(&cert_file, signed.cert.pem()).unwrap();
+    std::fs::write(&key_file, signed.signing_key.serialize_pem()).unwrap();
+    std::fs::set_permissions(&key_file, std::fs::Permissions::from_mode(0o600)).unwrap();
+    let files = Tls { trusted_ca_file: cert_file.clone(), cert_file, key_file };
+
+    // Each of these runtimes runs only during its `block_on`.
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (consensus, stranger) = (runtime(), runtime());
+    let supervisor = Supervisor::new().on(consensus.handle().clone());
+    let listeners = consensus.block_on(bind(&["https://127.0.0.1:0".to_owned()])).unwrap();
+    let address = listeners[0].local_addr().unwrap();
+    let tls = ServerTls::new(&files).unwrap();
+    let handler: SharedHandler = Arc::new(ThreadId);
+    serve_peers(listeners, Some(&tls), Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
+
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(signed.cert.der().clone()).unwrap();
+    let client = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let connector = TlsConnector::from(Arc::new(client.with_no_client_auth()));
+    stranger.block_on(async {
+        let socket = TcpStream::connect(address).await.unwrap();
+        let handshake = connector.connect("127.0.0.1".try_into().unwrap(), socket);
+        assert!(tokio::time::timeout(TIMEOUT, handshake).await.is_ok(), "the handshake waits for consensus");
+    });
+
+    consensus.block_on(async {
+        let target = Target { id: 2, urls: vec![format!("https://{address}")] };
+        let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, Some(files));
+        let started = Instant::now();
+        let thread = loop {
+            match transport.call(&target, Method::Describe, Bytes::new(), TIMEOUT).await {
+                Ok(thread) => break thread,
+                Err(error) => assert!(started.elapsed() < TIMEOUT, "{error:?}"),
+            }
+        };
+        assert_eq!(thread, thread_id());
+        supervisor.shut_down();
+    });
 }
