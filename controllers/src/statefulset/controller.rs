@@ -198,6 +198,8 @@ impl Controller {
                 let (now, later) = left.split_at(batch.min(left.len()));
                 let results = join_all(now.iter().map(|step| self.take(observed, key, step))).await;
                 results.into_iter().collect::<Result<(), Failure>>()?;
+                // Steps that find nothing to do send no request, but read all claim templates.
+                tokio::task::coop::consume_budget().await;
                 left = later;
                 batch = batch_max.min(batch * 2);
             }

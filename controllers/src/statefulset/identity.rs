@@ -3,10 +3,12 @@
 use crate::objects::{Labels, name};
 use crate::pods::from_template;
 use api_client::Key;
+use api_client::volumes::claims_of_pod;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
 };
+use std::collections::HashSet;
 
 /// Label of a pod with the name of its revision.
 pub(super) const REVISION: &str = "controller-revision-hash";
@@ -37,7 +39,8 @@ pub(super) fn new_pod(set: &StatefulSet, template: PodTemplateSpec, ordinal: i32
     spec.hostname = Some(own.clone());
     spec.subdomain.clone_from(&set.spec.service_name);
     let mut volumes = volumes(set, ordinal);
-    let is_other = |volume: &Volume| claim_templates(set).all(|template| name(&template.metadata) != volume.name);
+    let replaced: HashSet<&str> = claim_templates(set).map(|template| name(&template.metadata)).collect();
+    let is_other = |volume: &Volume| !replaced.contains(volume.name.as_str());
     volumes.extend(spec.volumes.take().into_iter().flatten().filter(is_other));
     spec.volumes = Some(volumes).filter(|volumes| !volumes.is_empty());
     pod.metadata.name = Some(own);
@@ -69,11 +72,9 @@ pub(super) fn volumes(set: &StatefulSet, ordinal: i32) -> Vec<Volume> {
 
 /// True if a pod has a volume for each claim of the set.
 pub(super) fn has_volumes(set: &StatefulSet, pod: &Pod, ordinal: i32) -> bool {
-    let own = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
-    let claim = |volume: &Volume| volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
-    volumes(set, ordinal)
-        .iter()
-        .all(|wanted| own.iter().any(|volume| volume.name == wanted.name && claim(volume) == claim(wanted)))
+    let own: HashSet<(&str, String)> =
+        claims_of_pod(pod).filter(|own| !own.is_ephemeral).map(|own| (own.volume, own.claim)).collect();
+    claim_templates(set).all(|template| own.contains(&(name(&template.metadata), claim_name(set, template, ordinal))))
 }
 
 /// The keys of a pod's claims, each with its template.
@@ -100,8 +101,12 @@ pub(super) fn is_claim(set: &StatefulSet, claim: &str) -> bool {
     templates.any(|prefix| claim.strip_prefix(&prefix).is_some_and(|number| number.parse::<u32>().is_ok()))
 }
 
+/// The templates of claims. Of those with the same name only the last one counts, as in kube-controller-manager.
 fn claim_templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
-    set.spec.volume_claim_templates.iter().flatten()
+    let (all, mut names) = (set.spec.volume_claim_templates.as_deref().unwrap_or_default(), HashSet::new());
+    let mut distinct: Vec<_> = all.iter().rev().filter(|template| names.insert(name(&template.metadata))).collect();
+    distinct.reverse();
+    distinct.into_iter()
 }
 
 fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {

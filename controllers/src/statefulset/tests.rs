@@ -3,7 +3,7 @@
 mod claims;
 mod reconciling;
 
-use super::identity::{new_pod, ordinal};
+use super::identity::{self, new_pod, ordinal};
 use super::plan::{self, Observed, Step};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -181,6 +181,29 @@ fn a_pod_has_a_name_labels_and_volumes_of_its_own() {
     let volumes =
         json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data-db-7"}}, {"name": "tmp", "emptyDir": {}}]);
     assert_eq!(pod["spec"]["volumes"], volumes);
+}
+
+#[test]
+fn many_volumes_are_compared_with_many_claim_templates_in_linear_time() {
+    let named =
+        |prefix: &str| Vec::from_iter((0..30_000).map(|number| json!({"name": format!("{prefix}{number:05}")})));
+    let templates = Vec::from_iter(named("c").into_iter().map(|metadata| json!({"metadata": metadata})));
+    let template = json!({"spec": {"containers": [], "volumes": named("v")}});
+    let set = set(json!({"volumeClaimTemplates": templates, "template": template}));
+    let mut pod = new_pod(&set, set.spec.template.clone(), 7, "db-2");
+    assert!(identity::has_volumes(&set, &pod, 7) && !identity::has_volumes(&set, &pod, 8));
+    pod.spec.as_mut().unwrap().volumes.as_mut().unwrap()[29_999].name = "other".to_owned();
+    assert!(!identity::has_volumes(&set, &pod, 7));
+}
+
+#[test]
+fn the_last_claim_template_of_a_name_counts() {
+    let template = |name: &str, class: &str| json!({"metadata": {"name": name}, "spec": {"storageClassName": class}});
+    let set = set(json!({"volumeClaimTemplates": [template("a", "x"), template("b", "y"), template("a", "z")]}));
+    let claims = identity::claims(&set, &pod("1 new"));
+    let found = claims.iter().map(|(key, template)| json!([key.name, json!(template)["spec"]["storageClassName"]]));
+    assert_eq!(Vec::from_iter(found), [json!(["b-db-1", "y"]), json!(["a-db-1", "z"])]);
+    assert_eq!(identity::volumes(&set, 1).len(), 2);
 }
 
 #[test]

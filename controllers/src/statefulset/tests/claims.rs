@@ -68,12 +68,15 @@ fn claims_of_a_deleted_pod_are_left_to_the_garbage_collector() {
 #[tokio::test]
 async fn many_claims_of_a_set_with_many_labels_are_found_in_linear_time() {
     let labels: serde_json::Map<String, Value> = (0..30_000).map(|key| (format!("k{key}"), json!(""))).collect();
-    let templates = vec![json!({"metadata": {"name": "data"}}); 30_000];
+    let templates = Vec::from_iter((0..30_000).map(|number| json!({"metadata": {"name": format!("d{number}")}})));
     let set = set(json!({"selector": {"matchLabels": labels}, "volumeClaimTemplates": templates,
         "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Retain"}}));
     let server = Server::default();
     let context = testing::context(&server.client());
-    context.informers.claims.apply(testing::typed(json!({"metadata": {"name": "data-db-1", "namespace": "a"}})));
+    for number in 0..30_000 {
+        let metadata = json!({"name": format!("d{number}-db-1"), "namespace": "a"});
+        context.informers.claims.apply(testing::typed(json!({"metadata": metadata})));
+    }
     let claims = Claims::new(server.client(), &context.informers.claims, testing::recorder());
     assert!(!claims.are_stale(&set, &pod("1 new")));
     claims.create_missing(&set, &pod("1 new")).await.unwrap();
