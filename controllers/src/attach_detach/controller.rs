@@ -155,7 +155,9 @@ impl Controller {
     fn needed(&self, node: &str) -> Needed {
         let (mut needed, informers) = (Needed::default(), &self.informers);
         for pod in informers.pods.index().on_node(node).iter().filter(|pod| !is_finished(pod)) {
-            for own in claims_of_pod(pod) {
+            // Thousands of volumes can name the same large claim.
+            let mut seen = BTreeSet::new();
+            for own in claims_of_pod(pod).filter(|own| seen.insert((own.claim.clone(), own.is_ephemeral))) {
                 let claim = informers
                     .claims
                     .index()

@@ -1,5 +1,6 @@
 //! NodeVolumeLimits: a node has at most as many volumes of a CSI driver as its CSINode allows.
 
+use super::distinct_claims;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
@@ -70,7 +71,7 @@ impl Plugin for NodeVolumeLimits {
 
 impl NodeVolumeLimits {
     fn of_pod(&self, pod: &PodInfo) -> impl Iterator<Item = CsiVolume> {
-        claims_of_pod(&pod.pod).filter_map(|own| {
+        distinct_claims(&pod.pod).filter_map(|own| {
             let key = Key::new(pod.namespace(), own.claim);
             let claim = self.0.claims.index().get(&key)?;
             if !volume_name(&claim).is_empty() {

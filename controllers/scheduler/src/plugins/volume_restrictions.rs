@@ -1,5 +1,6 @@
 //! VolumeRestrictions: a claim with the mode `ReadWriteOncePod` has one user, and an inline disk has one writer per node.
 
+use super::distinct_claims;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
@@ -7,7 +8,7 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use crate::topology::{Pods, Query};
 use api_client::Key;
-use api_client::volumes::{claims_of_pod, inline_disk};
+use api_client::volumes::inline_disk;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ impl Plugin for VolumeRestrictions {
 
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot) -> Result<(), Rejection> {
         let mut claims = BTreeSet::new();
-        for name in claims_of_pod(&pod.pod).filter(|own| !own.is_ephemeral).map(|own| own.claim) {
+        for name in distinct_claims(&pod.pod).filter(|own| !own.is_ephemeral).map(|own| own.claim) {
             let key = Key::new(pod.namespace(), name);
             let Some(claim) = self.0.claims.index().get(&key) else {
                 return Err(Rejection::unresolvable(format!("persistentvolumeclaim {:?} not found", key.name)));

@@ -1,12 +1,13 @@
 //! VolumeZone: a volume with labels for zone or region is used only on nodes with the same labels.
 
+use super::distinct_claims;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
-use api_client::volumes::{claims_of_pod, volume_name};
+use api_client::volumes::volume_name;
 use std::sync::Arc;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -35,8 +36,8 @@ impl Plugin for VolumeZone {
 
     /// Claims and volumes that are missing are reported by VolumeBinding.
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
-        let claims =
-            claims_of_pod(&pod.pod).filter_map(|own| self.0.claims.index().get(&Key::new(pod.namespace(), own.claim)));
+        let claims = distinct_claims(&pod.pod)
+            .filter_map(|own| self.0.claims.index().get(&Key::new(pod.namespace(), own.claim)));
         for volume in claims.filter_map(|claim| self.0.volumes.index().get(&Key::new("", volume_name(&claim)))) {
             let label = |key: &str| volume.metadata.labels.as_ref()?.get(key).cloned();
             state

@@ -1,9 +1,10 @@
 //! Decides on which nodes the claims of a pod are or can be bound. Pure.
 
+use crate::plugins::distinct_claims;
 use api_client::selector::matches_labels;
 use api_client::volumes::{
-    NO_PROVISIONER, PodClaim, SELECTED_NODE, annotation, belongs_to, best_match, check_owner, claim_of, claims_of_pod,
-    class_of_claim, fits_node, is_bound, volume_name, waits_for_consumer,
+    NO_PROVISIONER, PodClaim, SELECTED_NODE, annotation, belongs_to, best_match, check_owner, claim_of, class_of_claim,
+    fits_node, is_bound, volume_name, waits_for_consumer,
 };
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -57,7 +58,7 @@ impl PodClaims {
     /// The pod cannot run on any node yet. This is the reason.
     pub fn read(pod: &Pod, objects: &impl Objects) -> Result<Self, String> {
         let mut claims = Self::default();
-        for PodClaim { claim: name, is_ephemeral, .. } in claims_of_pod(pod) {
+        for PodClaim { claim: name, is_ephemeral, .. } in distinct_claims(pod) {
             let Some(claim) = objects.claim(&name) else {
                 return Err(match is_ephemeral {
                     true => {
@@ -232,6 +233,7 @@ mod tests {
                 ("lost", json!({"spec": {"volumeName": "nosuch"}, "status": {"phase": "Lost"}})),
                 ("immediate", of_class("immediate")),
                 ("static", of_class("static")),
+                ("static-2", of_class("static")),
                 ("dynamic", of_class("dynamic")),
                 ("selected", selected),
                 ("own-foreign", bound("disk")),
@@ -281,9 +283,14 @@ mod tests {
         check(&["bound"], ["", NODE_CONFLICT]);
         check(&["gone"], [VOLUME_GONE, VOLUME_GONE]);
         check(&["static"], ["use free", NO_VOLUME]);
-        check(&["static", "static"], [NO_VOLUME, NO_VOLUME]);
+        check(&["static", "static-2"], [NO_VOLUME, NO_VOLUME]);
         check(&["dynamic", "static"], ["provision, use free", NO_VOLUME]);
         check(&["selected"], [NO_VOLUME, "provision"]);
+    }
+
+    #[test]
+    fn a_claim_that_several_volumes_name_is_read_once() {
+        check(&["static", "dynamic", "static", "dynamic"], ["use free, provision", NO_VOLUME]);
     }
 
     // proves: SC-12
