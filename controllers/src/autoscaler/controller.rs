@@ -183,6 +183,8 @@ impl Controller {
             if Instant::now() >= deadline {
                 break;
             }
+            // A metric can fail without a request, for example because a long selector does not fit into the URL.
+            tokio::task::yield_now().await;
         }
         report.status.current_metrics = Some(statuses);
         // A metric that is unknown might ask for more replicas than the others.

@@ -153,3 +153,27 @@ async fn the_highest_metric_sets_the_scale_and_an_unknown_one_prevents_scaling_d
         }
     }
 }
+
+#[tokio::test]
+async fn metrics_that_fail_without_a_request_do_not_hold_the_thread() {
+    let service = tower::service_fn(|request: http::Request<Body>| {
+        let body = Body::from(respond(&request.uri().to_string()).to_string().into_bytes());
+        std::future::ready(Ok::<_, kube::Error>(http::Response::new(body)))
+    });
+    let context = context(&kube::Client::new(service, "a"));
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+    let metrics = vec![json!({"type": "Unknown"}); 100];
+    let spec = json!({"scaleTargetRef": web, "maxReplicas": 9, "metrics": metrics});
+    context.informers.autoscalers.apply(typed(json!({"metadata": {"name": "h", "namespace": "a"}, "spec": spec})));
+    let resource = ApiResource::erase::<Deployment>(&());
+    let kinds = [Kind { resource, namespaced: true, is_preferred: true, verbs: Vec::new() }];
+    let (controller, key) = (Controller::new(&context), Key::new("a", "h"));
+    let mut reconciling = std::pin::pin!(controller.reconcile(&key, &kinds, at(1000)));
+    let mut polls = 0;
+    let counting = std::future::poll_fn(|task| {
+        polls += 1;
+        reconciling.as_mut().poll(task)
+    });
+    counting.await.unwrap();
+    assert!(polls > 100, "{polls}");
+}
