@@ -80,9 +80,10 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bool) 
             node_name: Some(pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default()),
             target_ref: Some(reference(pod)),
         };
+        let position = subsets.register(&address);
         let is_ready = publish || ready_condition(pod).is_some();
         if ports.is_empty() && is_headless(service) {
-            is_complete &= subsets.add(None, &address, is_ready);
+            is_complete &= subsets.add(None, position, is_ready);
         }
         for (port, number) in ports::resolve(pod, ports) {
             let port = EndpointPort {
@@ -91,7 +92,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bool) 
                 protocol: port.protocol.clone(),
                 app_protocol: port.app_protocol.clone(),
             };
-            is_complete &= subsets.add(Some(port), &address, is_ready);
+            is_complete &= subsets.add(Some(port), position, is_ready);
         }
         if !is_complete {
             break;

@@ -30,18 +30,22 @@ pub(crate) struct Subsets {
 type Readiness = BTreeMap<usize, bool>;
 
 impl Subsets {
+    /// Records an address, and returns its position for [`Self::add`]. Its uid can be long, so this is not done for each port.
+    pub(crate) fn register(&mut self, address: &EndpointAddress) -> usize {
+        let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone()).unwrap_or_default();
+        *self.positions.entry((address.ip.clone(), uid)).or_insert_with(|| {
+            self.addresses.push(address.clone());
+            self.addresses.len() - 1
+        })
+    }
+
     /// Adds an address that serves this port, or no port at all. Returns false without adding it if there are too many
     /// pairs.
-    pub(crate) fn add(&mut self, port: Option<EndpointPort>, address: &EndpointAddress, is_ready: bool) -> bool {
+    pub(crate) fn add(&mut self, port: Option<EndpointPort>, position: usize, is_ready: bool) -> bool {
         if self.pairs >= PAIRS_MAX {
             return false;
         }
         self.pairs += 1;
-        let uid = address.target_ref.as_ref().and_then(|target| target.uid.clone()).unwrap_or_default();
-        let position = *self.positions.entry((address.ip.clone(), uid)).or_insert_with(|| {
-            self.addresses.push(address.clone());
-            self.addresses.len() - 1
-        });
         let key =
             port.as_ref().map(|port| (port.name.clone(), port.port, port.protocol.clone(), port.app_protocol.clone()));
         let index = *self.port_positions.entry(key).or_insert_with(|| {

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{self, EndpointAddress, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -48,34 +49,43 @@ pub fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
 /// Compares an Endpoints object with the slices that mirror it. There is one slice per subset and address family.
 pub fn mirror(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Mirror {
     let mut mirror = Mirror::default();
-    let mut left: Vec<Arc<EndpointSlice>> = existing.to_vec();
+    let mut left: BTreeMap<Vec<u8>, Vec<&EndpointSlice>> = BTreeMap::new();
+    for slice in existing.iter().rev() {
+        let ports = slice.ports.as_deref().unwrap_or_default();
+        left.entry(slice_key(&slice.address_type, ports)).or_default().push(slice.as_ref());
+    }
+    let mut missing = Vec::new();
     for (family, ports, wanted) in wanted(endpoints, &mut mirror) {
-        let is_same = |slice: &Arc<EndpointSlice>| {
-            slice.address_type == family && slice.ports.as_deref().unwrap_or_default() == ports
-        };
-        let own = left.iter().position(is_same).map(|index| left.swap_remove(index));
+        let own = left.get_mut(&slice_key(family, &ports)).and_then(Vec::pop);
         let slice = slice(endpoints, family, ports, wanted);
         match own {
             Some(own)
                 if own.endpoints == slice.endpoints
                     && own.metadata.labels == slice.metadata.labels
                     && own.metadata.annotations == slice.metadata.annotations => {}
-            Some(own) => mirror.plan.update.push(replacement_of(&own, slice)),
-            None if !is_terminating(&endpoints.metadata) => mirror.plan.create.push(slice),
+            Some(own) => mirror.plan.update.push(replacement_of(own, slice)),
+            None if !is_terminating(&endpoints.metadata) => missing.push(slice),
             None => {}
         }
     }
     // Slices that are no longer needed are reused for new contents of the same address family.
-    for spare in left {
-        match mirror.plan.create.iter().position(|new| new.address_type == spare.address_type) {
-            Some(index) => {
-                let new = mirror.plan.create.swap_remove(index);
-                mirror.plan.update.push(replacement_of(&spare, new));
-            }
-            None => mirror.plan.delete.push(name(&spare.metadata).to_owned()),
+    let mut spares: BTreeMap<&str, Vec<&EndpointSlice>> = BTreeMap::new();
+    for spare in left.into_values().flatten() {
+        spares.entry(spare.address_type.as_str()).or_default().push(spare);
+    }
+    for new in missing {
+        match spares.get_mut(new.address_type.as_str()).and_then(Vec::pop) {
+            Some(spare) => mirror.plan.update.push(replacement_of(spare, new)),
+            None => mirror.plan.create.push(new),
         }
     }
+    mirror.plan.delete = spares.into_values().flatten().map(|spare| name(&spare.metadata).to_owned()).collect();
     mirror
+}
+
+/// The key by which a subset finds its slice.
+fn slice_key(family: &str, ports: &[EndpointPort]) -> Vec<u8> {
+    serde_json::to_vec(&(family, ports)).expect("ports have string keys only")
 }
 
 /// Groups the endpoints by address family and ports.
@@ -85,10 +95,10 @@ fn wanted(endpoints: &Endpoints, mirror: &mut Mirror) -> Vec<(&'static str, Vec<
         let ports = subset.ports.as_deref().filter(|ports| !ports.is_empty());
         let ports: Vec<_> = ports.map_or_else(|| vec![None], |ports| ports.iter().cloned().map(Some).collect());
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let addresses: Vec<_> =
-            ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false))).collect();
+        let all = ready.chain(subset.not_ready_addresses.iter().flatten().map(|address| (address, false)));
+        let addresses: Vec<_> = all.map(|(address, ready)| (subsets.register(address), ready)).collect();
         let mut pairs =
-            ports.iter().flat_map(|port| addresses.iter().map(move |(address, ready)| (port, address, *ready)));
+            ports.iter().flat_map(|port| addresses.iter().map(move |(address, ready)| (port, *address, *ready)));
         if !pairs.all(|(port, address, ready)| subsets.add(port.clone(), address, ready)) {
             mirror.too_many += addresses.len();
         }

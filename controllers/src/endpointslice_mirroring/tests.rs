@@ -111,3 +111,19 @@ fn slices_that_repeat_large_addresses_are_limited() {
     let created = mirror.plan.create.len();
     assert_eq!((created, mirror.too_many), (SLICES_BYTES_MAX / (20 * large_bytes), 5000 - created));
 }
+
+#[test]
+fn a_long_uid_is_not_read_for_each_port() {
+    let address = json!({"ip": "192.0.2.1", "targetRef": {"uid": "x".repeat(700_000)}});
+    let ports: Vec<Value> = (1..=20_000).map(|port| json!({ "port": port })).collect();
+    let mirror = plan::mirror(&endpoints(json!([{"addresses": [address], "ports": ports}])), &[]);
+    assert_eq!((mirror.plan.create.len(), mirror.too_many), (1, 0));
+}
+
+#[test]
+fn many_subsets_find_their_slices_in_linear_time() {
+    let subsets = small_subsets(20_000);
+    let slices = named(plan::mirror(&endpoints(json!(subsets[..15_000])), &[]));
+    let plan = plan::mirror(&endpoints(json!(subsets[10_000..])), &slices).plan;
+    assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (0, 5000, 5000));
+}
