@@ -38,15 +38,15 @@ pub(super) enum Fit {
 
 /// Checks a node against the template.
 pub(super) fn fit(set: &DaemonSet, node: &Node) -> Fit {
-    let Some(mut spec) = set.spec.template.spec.clone() else { return Fit::No };
+    let Some(spec) = &set.spec.template.spec else { return Fit::No };
     let wanted = spec.node_name.as_deref().filter(|wanted| !wanted.is_empty());
-    if wanted.is_some_and(|wanted| wanted != name(&node.metadata)) || !matches_node(&spec, node) {
+    if wanted.is_some_and(|wanted| wanted != name(&node.metadata)) || !matches_node(spec, node) {
         return Fit::No;
     }
-    add_tolerations(&mut spec);
-    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
+    let added = daemon_tolerations(spec);
+    let tolerations = || added.iter().chain(spec.tolerations.iter().flatten());
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let repelling = taints.filter(|taint| !tolerations.iter().any(|toleration| tolerates(toleration, taint)));
+    let repelling = taints.filter(|taint| !tolerations().any(|toleration| tolerates(toleration, taint)));
     let mut fit = Fit::Yes;
     for taint in repelling {
         match taint.effect.as_str() {
@@ -103,16 +103,22 @@ fn generation(set: &DaemonSet) -> Option<&str> {
     crate::objects::annotation(&set.metadata, SET_GENERATION).filter(|text| text.parse::<i64>().is_ok())
 }
 
-fn add_tolerations(spec: &mut PodSpec) {
+/// The tolerations that each pod gets in addition to those of the template.
+fn daemon_tolerations(spec: &PodSpec) -> Vec<Toleration> {
     let network = (spec.host_network == Some(true)).then_some(NETWORK_UNAVAILABLE);
+    let toleration = |(key, effect): (&str, &str)| Toleration {
+        key: Some(key.to_owned()),
+        operator: Some("Exists".to_owned()),
+        effect: Some(effect.to_owned()),
+        ..Toleration::default()
+    };
+    TOLERATED.into_iter().chain(network).map(toleration).collect()
+}
+
+fn add_tolerations(spec: &mut PodSpec) {
+    let added = daemon_tolerations(spec);
     let tolerations = spec.tolerations.get_or_insert_default();
-    for (key, effect) in TOLERATED.into_iter().chain(network) {
-        let new = Toleration {
-            key: Some(key.to_owned()),
-            operator: Some("Exists".to_owned()),
-            effect: Some(effect.to_owned()),
-            ..Toleration::default()
-        };
+    for new in added {
         let is_same = |old: &Toleration| old.key == new.key && old.effect == new.effect && old.operator == new.operator;
         match tolerations.iter_mut().find(|old| is_same(old)) {
             Some(old) => *old = new,

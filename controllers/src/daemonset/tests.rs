@@ -153,3 +153,12 @@ async fn a_set_is_reconciled_when_a_pod_loses_its_owner_and_its_labels_at_once()
         controller.queue.done(&controller.queue.next().await);
     }
 }
+
+#[test]
+fn a_large_template_is_not_copied_for_each_node() {
+    let mut set = set(json!({}));
+    let container = testing::typed(json!({"name": "c", "args": vec!["a"; 300_000]}));
+    set.spec.template.spec.as_mut().unwrap().containers.push(container);
+    let node = node("n1", "node.kubernetes.io/not-ready:NoExecute");
+    assert!((0..5000).all(|_| fit(&set, &node) == Fit::Yes));
+}

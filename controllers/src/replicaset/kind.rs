@@ -1,6 +1,8 @@
 //! The two kinds that this controller reconciles. A ReplicationController is an older ReplicaSet with a simpler selector.
 
 use crate::Informers;
+use crate::objects::Labels;
+use api_client::selector::{has_all, matches_labels};
 use api_client::{Cached, Informer};
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus};
@@ -23,6 +25,9 @@ pub(super) trait Kind: Cached + Serialize + Resource<DynamicType = (), Scope = N
     /// The object as a ReplicaSet, on which decisions are made.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
+    /// True if the selector matches. Unlike [`Self::as_set`], this never copies the template.
+    fn selects(&self, labels: Option<&Labels>) -> bool;
+
     /// Number of pods in the status.
     fn reported_pods(&self) -> i32;
 
@@ -39,6 +44,10 @@ impl Kind for ReplicaSet {
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
+    }
+
+    fn selects(&self, labels: Option<&Labels>) -> bool {
+        matches_labels(Some(&self.spec.selector), labels)
     }
 
     fn reported_pods(&self) -> i32 {
@@ -78,6 +87,10 @@ impl Kind for ReplicationController {
                 terminating_replicas: None,
             }),
         })
+    }
+
+    fn selects(&self, labels: Option<&Labels>) -> bool {
+        has_all(labels, self.spec.iter().flat_map(|spec| spec.selector.iter().flatten()))
     }
 
     fn reported_pods(&self) -> i32 {
