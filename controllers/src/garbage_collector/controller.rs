@@ -249,6 +249,7 @@ impl Collector {
         match graph::decide(&owners, has_dependents) {
             Action::Keep => {}
             Action::Unlink(gone) => {
+                let gone: HashSet<String> = gone.into_iter().collect();
                 let kept: Vec<_> =
                     owners.iter().map(|(owner, _)| owner).filter(|owner| !gone.contains(&owner.uid)).collect();
                 patch(&api, &live, json!({ "ownerReferences": kept })).await?;

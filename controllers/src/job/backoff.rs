@@ -3,6 +3,7 @@
 use crate::objects::created;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,11 +48,11 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
 fn last_exit(pod: &Pod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
     let init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let sidecars: Vec<&str> = init
+    let sidecars: HashSet<&str> = init
         .filter(|container| container.restart_policy.as_deref() == Some("Always"))
         .map(|container| container.name.as_str())
         .collect();
-    let is_sidecar = |container: &&ContainerStatus| sidecars.contains(&container.name.as_str());
+    let is_sidecar = |container: &&ContainerStatus| sidecars.contains(container.name.as_str());
     let init = status.init_container_statuses.iter().flatten().filter(is_sidecar);
     let exits = status
         .container_statuses

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Characters that a claim's name takes from each of the names of pod and entry. The server shortens longer prefixes.
@@ -25,6 +26,7 @@ impl Controller {
         let pod = self.informers.pods.index().get(&key).filter(|pod| !is_done(pod) && !is_terminating(&pod.metadata));
         let Some(pod) = pod else { return Ok(Next::Wait) };
         let (mut statuses, mut next) = (Vec::new(), Next::Wait);
+        let existing = self.generated_claims(&pod);
         for (entry, claim_name) in claims_of_pod(&pod) {
             let claim = claim_name
                 .get()
@@ -32,7 +34,7 @@ impl Controller {
             match (claim.filter(|claim| claim_name.accepts(claim, &pod)), claim_name) {
                 (_, ClaimName::NotNeeded) => {}
                 (None, ClaimName::Generated(_) | ClaimName::NotCreatedYet) => {
-                    match self.generate(&key, &pod, entry).await {
+                    match self.generate(&key, &pod, entry, &existing).await {
                         Ok(name) => statuses.push(json!({ "name": entry.name, "resourceClaimName": name })),
                         Err(error) => {
                             let message = format!("PodResourceClaim {}: {error}", entry.name);
@@ -65,14 +67,24 @@ impl Controller {
         Api::namespaced(self.client.clone(), &key.namespace)
     }
 
-    /// Returns the name of the entry's claim. It exists already if an earlier sync failed to write the pod's status.
-    async fn generate(&self, key: &Key, pod: &Pod, entry: &PodResourceClaim) -> Result<String, String> {
-        let is_for_entry = |meta: &ObjectMeta| {
-            meta.namespace == pod.metadata.namespace && annotation(meta, POD_CLAIM_NAME) == Some(&entry.name)
-        };
+    /// The names of the claims that were created for a pod, by the name of their entry.
+    fn generated_claims(&self, pod: &Pod) -> HashMap<String, String> {
         let owned = self.informers.resource_claims.index().owned_by(uid(&pod.metadata));
-        if let Some(claim) = owned.iter().find(|claim| is_for_entry(&claim.metadata)) {
-            return Ok(name(&claim.metadata).to_owned());
+        let own =
+            owned.iter().rev().map(|claim| &claim.metadata).filter(|meta| meta.namespace == pod.metadata.namespace);
+        own.filter_map(|meta| Some((annotation(meta, POD_CLAIM_NAME)?.to_owned(), name(meta).to_owned()))).collect()
+    }
+
+    /// Returns the name of the entry's claim. It exists already if an earlier sync failed to write the pod's status.
+    async fn generate(
+        &self,
+        key: &Key,
+        pod: &Pod,
+        entry: &PodResourceClaim,
+        existing: &HashMap<String, String>,
+    ) -> Result<String, String> {
+        if let Some(claim) = existing.get(&entry.name) {
+            return Ok(claim.clone());
         }
         let wanted = entry.resource_claim_template_name.as_deref().unwrap_or_default();
         let template = self.informers.claim_templates.index().get(&Key::new(&key.namespace, wanted));

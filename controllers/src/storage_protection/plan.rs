@@ -41,8 +41,8 @@ pub(super) fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     };
     spec.volumes.iter().flatten().any(|volume| {
         // The claim of an ephemeral volume belongs to its pod, and is not used after the pod has ended.
-        let is_in_use = volume.persistent_volume_claim.is_some() || (!is_shut_down(pod) && is_owned(claim, pod));
-        is_in_use && claim_of(pod, volume).as_deref() == Some(name(&claim.metadata))
+        let is_in_use = || volume.persistent_volume_claim.is_some() || (!is_shut_down(pod) && is_owned(claim, pod));
+        claim_of(pod, volume).as_deref() == Some(name(&claim.metadata)) && is_in_use()
     })
 }
 

@@ -108,3 +108,12 @@ async fn a_deleted_class_stays_while_a_claim_refers_to_it() {
     reconcile_class(&client, &informers, &key).await.unwrap();
     assert_eq!(server.get(CLASS), None);
 }
+
+#[test]
+fn the_owners_of_a_claim_are_not_read_for_each_volume() {
+    let (mut pod, mut claim) = (pod("n"), deleted("PersistentVolumeClaim", "c", plan::CLAIM));
+    pod["spec"]["volumes"] = vec![json!({"name": "v", "emptyDir": {}}); 50_000].into();
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "q", "uid": "q"});
+    claim["metadata"]["ownerReferences"] = vec![owner; 25_000].into();
+    assert!(!plan::uses(&crate::testing::typed(pod), &crate::testing::typed(claim)));
+}

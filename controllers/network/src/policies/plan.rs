@@ -31,6 +31,8 @@ pub(super) struct Cluster<'a> {
 /// A rule of the API in either direction. Empty lists match everything.
 struct Source<'a> {
     is_egress: bool,
+    /// True if the rule can allow connections to pods that it does not select.
+    has_any_destination: bool,
     peers: &'a [NetworkPolicyPeer],
     ports: &'a [NetworkPolicyPort],
 }
@@ -122,7 +124,7 @@ impl Resolver<'_> {
     fn destinations(&mut self, source: &Source) -> Option<Vec<Arc<Pod>>> {
         if !source.is_egress {
             self.counted(self.selected.clone())
-        } else if has_any_destination(source) {
+        } else if source.has_any_destination {
             self.counted(self.cluster.pods.list())
         } else {
             source.peers.iter().map(|peer| self.pods(peer)).collect::<Option<Vec<_>>>().map(|pods| pods.concat())
@@ -166,7 +168,7 @@ pub(super) fn may_depend_on(policy: &NetworkPolicy, pod: &Pod) -> bool {
     let is_named = |port: &NetworkPolicyPort| matches!(port.port, Some(IntOrString::String(_)));
     let crosses_namespaces = |source: Source| {
         source.peers.iter().any(|peer| peer.namespace_selector.is_some())
-            || (has_any_destination(&source) && source.ports.iter().any(is_named))
+            || (source.has_any_destination && source.ports.iter().any(is_named))
     };
     policy.metadata.namespace == pod.metadata.namespace || policy.spec.iter().flat_map(sources).any(crosses_namespaces)
 }
@@ -184,16 +186,11 @@ pub(super) fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
 fn sources(spec: &NetworkPolicySpec) -> impl Iterator<Item = Source<'_>> {
     let ingress = spec.ingress.iter().flatten().map(|rule| (false, &rule.from, &rule.ports));
     let egress = spec.egress.iter().flatten().map(|rule| (true, &rule.to, &rule.ports));
-    ingress.chain(egress).map(|(is_egress, peers, ports)| Source {
-        is_egress,
-        peers: peers.as_deref().unwrap_or_default(),
-        ports: ports.as_deref().unwrap_or_default(),
+    ingress.chain(egress).map(|(is_egress, peers, ports)| {
+        let peers = peers.as_deref().unwrap_or_default();
+        let has_any_destination = is_egress && (peers.is_empty() || peers.iter().any(|peer| peer.ip_block.is_some()));
+        Source { is_egress, has_any_destination, peers, ports: ports.as_deref().unwrap_or_default() }
     })
-}
-
-/// True if the rule can allow connections to pods that it does not select.
-fn has_any_destination(source: &Source) -> bool {
-    source.is_egress && (source.peers.is_empty() || source.peers.iter().any(|peer| peer.ip_block.is_some()))
 }
 
 fn selects(selector: Option<&LabelSelector>, object: &ObjectMeta) -> bool {

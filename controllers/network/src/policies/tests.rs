@@ -89,3 +89,12 @@ fn the_search_for_named_ports_counts_for_the_limit() {
     };
     assert_eq!((is_cut(10), is_cut(5000)), (false, true));
 }
+
+#[test]
+fn the_peers_of_a_rule_are_not_read_for_each_named_port() {
+    let mut peers = vec![json!({"podSelector": {}}); 30_000];
+    peers.push(json!({"ipBlock": {"cidr": "192.0.2.0/24"}}));
+    let rule = json!({"to": peers, "ports": vec![json!({"port": "web"}); 30_000]});
+    let (policy, is_cut) = resolve(json!({"policyTypes": ["Egress"], "egress": [rule]}));
+    assert_eq!((policy.egress.unwrap().len(), is_cut), (2, false));
+}
