@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// Maximum number of addresses of a load balancer. Each is a frontend in the proxy of every node.
 const ADDRESSES_MAX: usize = 16;
+/// Maximum number of ports of a load balancer. Its status repeats them for each address.
+const PORTS_MAX: usize = 1000;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The nodes that can accept connections, in the order of their names.
@@ -97,6 +99,10 @@ pub(super) fn assign_ports(
     owners.extend(reserved.iter().map(|port| ((i32::from(*port), "UDP"), None)));
     let mut outcomes = Vec::new();
     for (position, service) in services.iter().enumerate() {
+        if ports(service).count() > PORTS_MAX {
+            outcomes.push((Arc::clone(service), Some(format!("A load balancer can have at most {PORTS_MAX} ports"))));
+            continue;
+        }
         let taken = ports(service).find(|port| owners.get(port).is_some_and(|owner| *owner != Some(position)));
         if taken.is_none() {
             owners.extend(ports(service).map(|port| (port, Some(position))));

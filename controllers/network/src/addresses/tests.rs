@@ -78,3 +78,12 @@ fn a_server_on_the_loopback_address_is_published_in_one_family() {
     let published = Nodes::new(&[std::sync::Arc::new(from_value(node).unwrap())]).of_servers(&[], None);
     assert_eq!(Vec::from_iter(published.iter().map(|ingress| ingress.ip.as_deref())), [Some("127.0.0.1")]);
 }
+
+#[test]
+fn the_number_of_ports_is_limited() {
+    for (count, is_rejected) in [(1000, false), (1001, true)] {
+        let ports = Vec::from_iter((1..=count).map(|port: u16| json!({"port": port})));
+        let service = from_value(json!({"spec": {"ports": ports}})).unwrap();
+        assert_eq!(assign_ports(vec![service], &[], &[])[0].1.is_some(), is_rejected);
+    }
+}
