@@ -26,6 +26,7 @@ fn examples() -> Vec<Vec<u8>> {
         &STORED.to_string(),
         r#"[{"op":"copy","from":"/spec/containers/0","path":"/spec/containers/-"},{"op":"remove","path":"/spec/priority"}]"#,
         r#"[{"op":"test","path":"/kind","value":"Pod"},{"op":"move","from":"/metadata/name","path":"/metadata/labels/a~1b"}]"#,
+        r#"[{"op":"add","path":"/spec/containers/0","value":{"name":"b"}},{"op":"replace","path":"/spec/containers/1","value":{}}]"#,
         r#"{"metadata":{"$deleteFromPrimitiveList/finalizers":["a/b"],"labels":{"$patch":"replace"},"annotations":null}}"#,
         r#"{"spec":{"$setElementOrder/containers":[{"name":"b"}],"containers":[{"name":"a","$patch":"delete"}]}}"#,
         r#"{"spec":{"volumes":[{"$retainKeys":["name","secret"],"name":"v","secret":{}}]}}"#,
