@@ -67,9 +67,13 @@ impl Budget {
         Ok(())
     }
 
-    /// Sets a field. Counts the name and the map's growth; the value has already been counted.
+    /// Sets a field. Counts the name and the map's growth; the value has already been counted. An empty map counts as in
+    /// [`Self::push`] if the name can be that of a struct field. The many leaves of `managedFields`, such as `f:name`, get no defaults.
     pub(crate) fn insert(&self, map: &mut Map<String, Value>, name: String, value: Value) -> Result<(), Exceeded> {
         self.text(name.len())?;
+        if value.as_object().is_some_and(Map::is_empty) && name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            self.take(NODE_BYTES)?;
+        }
         let before = map.len();
         map.insert(name, value);
         match map.len() {

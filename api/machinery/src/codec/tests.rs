@@ -207,3 +207,10 @@ fn every_decode_is_counted() {
 fn floats_keep_their_value() {
     assert_eq!(decode_json(b"9.949999999960001e20").unwrap().as_f64(), Some(9.949999999960001e20));
 }
+
+#[test]
+fn an_empty_map_that_can_get_defaults_counts_as_a_map_with_a_field() {
+    let bytes = |value: Value| decode(Format::Json, &encode(&value)).unwrap().memory_bytes;
+    assert!(bytes(json!({"httpGet": {}})) > bytes(json!({"httpGet": 0})) + 500);
+    assert_eq!(bytes(json!({".": {}, "f:name": {}})), bytes(json!({".": 0, "f:name": 0})));
+}
