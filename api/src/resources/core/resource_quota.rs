@@ -9,7 +9,7 @@ use api_machinery::quantity::Quantity;
 use api_machinery::schema::Schema;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Scopes that exclude each other.
 const CONFLICTS: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
@@ -133,12 +133,16 @@ fn validate_amounts(owner: &Value, key: &'static str, path: &Path, errors: &mut 
 
 fn validate_scopes(spec: &Value, path: &Path, errors: &mut ErrorList) {
     let invalid = |text| Error::invalid(path, spec["scopes"].clone(), text);
+    let unfit = unfit_counts(spec);
     for scope in texts(spec, "scopes") {
+        // Each error repeats all scopes.
+        if errors.is_full() {
+            return;
+        }
         if !is_known(scope) {
             errors.push(invalid("unsupported scope"));
         }
-        let unfit = unfit(spec, scope).map(|_| invalid("unsupported scope applied to resource"));
-        errors.extend(unfit);
+        repeat(unfit.get(scope).copied().unwrap_or(0), || invalid("unsupported scope applied to resource"), errors);
     }
     errors.extend(conflicts(&texts(spec, "scopes").collect()).map(|_| invalid("conflicting scopes")));
 }
@@ -146,17 +150,18 @@ fn validate_scopes(spec: &Value, path: &Path, errors: &mut ErrorList) {
 fn validate_selector(spec: &Value, path: &Path, errors: &mut ErrorList) {
     let selector = &spec["scopeSelector"];
     let expressions = list(selector, "matchExpressions");
+    let unfit = unfit_counts(spec);
+    let unfit_error = || {
+        let shown = Schema::internal_line("ScopeSelector", selector);
+        Error::invalid(path, selector.clone(), "unsupported scope applied to resource").shown(shown)
+    };
     for expression in expressions {
         let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
         let operator_path = path.child("operator");
         if !is_known(scope) {
             errors.push(Error::invalid(&path.child("scopeName"), scope, "unsupported scope"));
         }
-        for _ in unfit(spec, scope) {
-            let shown = Schema::internal_line("ScopeSelector", selector);
-            let text = "unsupported scope applied to resource";
-            errors.push(Error::invalid(path, selector.clone(), text).shown(shown));
-        }
+        repeat(unfit.get(scope).copied().unwrap_or(0), unfit_error, errors);
         if PLAIN.contains(&scope) && operator != "Exists" {
             let text = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                         ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort \
@@ -182,6 +187,16 @@ fn validate_selector(spec: &Value, path: &Path, errors: &mut ErrorList) {
     errors.extend(conflicts(&scopes).map(invalid));
 }
 
+/// Adds an error `count` times, or until the list is full.
+fn repeat(count: usize, error: impl Fn() -> Error, errors: &mut ErrorList) {
+    for _ in 0..count {
+        if errors.is_full() {
+            return;
+        }
+        errors.push(error());
+    }
+}
+
 fn is_known(scope: &str) -> bool {
     PLAIN.contains(&scope) || VALUED.contains(&scope)
 }
@@ -190,8 +205,12 @@ fn conflicts(scopes: &BTreeSet<&str>) -> impl Iterator<Item = [&'static str; 2]>
     CONFLICTS.into_iter().filter(|pair| pair.iter().all(|scope| scopes.contains(scope)))
 }
 
-/// The limited resources that a known scope does not apply to.
-fn unfit<'a>(spec: &'a Value, scope: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+/// For each known scope, the number of limited resources that it does not apply to.
+fn unfit_counts(spec: &Value) -> BTreeMap<&'static str, usize> {
+    PLAIN.into_iter().chain(VALUED).map(|scope| (scope, unfit_count(spec, scope))).collect()
+}
+
+fn unfit_count(spec: &Value, scope: &str) -> usize {
     const COMPUTE: &[&str] =
         &["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
     let fit = match scope {
@@ -199,10 +218,7 @@ fn unfit<'a>(spec: &'a Value, scope: &str) -> impl Iterator<Item = &'a str> + us
         "VolumeAttributesClass" => &["persistentvolumeclaims", "requests.storage"],
         _ => COMPUTE,
     };
-    let known = is_known(scope);
-    pairs(spec, "hard")
-        .map(|(name, _)| name)
-        .filter(move |name| known && is_quota_resource(name) && !fit.contains(name))
+    pairs(spec, "hard").filter(|(name, _)| is_quota_resource(name) && !fit.contains(name)).count()
 }
 
 #[cfg(test)]
@@ -259,5 +275,22 @@ mod tests {
             row(&ResourceQuota, &object, "2026-01-01T00:00:02Z"),
             "q | pods: 1/5, requests.cpu: 0/3 | limits.cpu: 0/2 | 2s"
         );
+    }
+
+    /// Takes many minutes if the resources are searched, or all scopes are copied, for each scope.
+    #[test]
+    fn many_scopes_are_validated_in_linear_time() {
+        let counts: Value = (0..30_000).map(|index| (format!("count/r{index}"), json!("1"))).collect();
+        let expression = json!({"scopeName": "BestEffort", "operator": "Exists"});
+        for mut spec in [
+            json!({"scopes": vec!["BestEffort"; 100_000]}),
+            json!({"scopeSelector": {"matchExpressions": vec![expression; 30_000]}}),
+        ] {
+            spec["hard"] = counts.clone();
+            assert!(ResourceQuota.validate(&quota(spec.clone())).is_empty());
+            spec["hard"] = json!({"services": "1"});
+            assert!(ResourceQuota.validate(&quota(spec)).is_full());
+        }
+        assert!(ResourceQuota.validate(&quota(json!({"scopes": vec!["unknown"; 100_000]}))).is_full());
     }
 }
