@@ -14,6 +14,7 @@ use api_machinery::time::format_seconds;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use smallvec::smallvec;
+use std::collections::HashMap;
 use validation::UpdatedPart;
 
 /// Types of conditions that only `approval` can set.
@@ -166,14 +167,17 @@ fn keep_conditions(new: &mut Value, old: &Value, kind: &str) {
 /// Sets absent times of conditions. A condition that already had its status keeps the time of its last transition.
 fn set_times(cx: &Cx<'_>, new: &mut Value, old: &Value) {
     let now = format_seconds(cx.now);
-    let before = list(&old["status"], "conditions");
+    let mut before = HashMap::new();
+    for condition in list(&old["status"], "conditions") {
+        let key = (text(condition, "type"), text(condition, "status"));
+        before.entry(key).or_insert(text(condition, "lastTransitionTime"));
+    }
     for condition in items_mut(&mut new["status"], "conditions") {
         if text(condition, "lastUpdateTime").is_empty() {
             set(condition, "lastUpdateTime", now.as_str());
         }
         if text(condition, "lastTransitionTime").is_empty() {
-            let same = |old: &&Value| ["type", "status"].iter().all(|key| text(old, key) == text(condition, key));
-            let known = before.iter().find(same).map(|old| text(old, "lastTransitionTime"));
+            let known = before.get(&(text(condition, "type"), text(condition, "status"))).copied();
             let time = known.filter(|time| !time.is_empty()).unwrap_or(&now).to_owned();
             set(condition, "lastTransitionTime", time);
         }

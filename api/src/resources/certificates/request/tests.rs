@@ -137,3 +137,18 @@ fn a_row_shows_the_decision() {
     assert!(row(&CertificateSigningRequest, &object, at).ends_with(" | Approved,Failed,Issued"));
     assert_eq!(CertificateSigningRequest.fields(&object)[0].1, "example.com/signer");
 }
+
+/// Takes many minutes if the stored conditions are searched for each new one.
+#[test]
+fn many_conditions_keep_their_times_in_linear_time() {
+    let with = |time: &str| {
+        let condition = |index: usize| json!({"type": index.to_string(), "status": "True", "lastTransitionTime": time});
+        json!({"status": {"conditions": (0..40_000).map(condition).collect::<Value>()}})
+    };
+    let (mut new, old) = (with(""), with("2025-01-01T00:00:00Z"));
+    new["status"]["conditions"][0]["status"] = json!("False");
+    with_cx(|cx| set_times(cx, &mut new, &old));
+    let conditions = list(&new["status"], "conditions");
+    assert_eq!(conditions[0]["lastTransitionTime"], "2026-01-01T00:00:00Z");
+    assert_eq!(conditions[39_999]["lastTransitionTime"], "2025-01-01T00:00:00Z");
+}
