@@ -161,6 +161,10 @@ fn validate(object: &Value, skip_conditions: bool) -> ErrorList {
     }
     let mut keys = BTreeSet::new();
     for (index, annotation) in annotations.iter().enumerate() {
+        // Each key is checked together with the name of the policy. A long name causes errors that fill the list.
+        if errors.is_full() {
+            break;
+        }
         let path = path.index(index);
         let key = text(annotation, "key");
         check::qualified_name(&format!("{}/{key}", name(object)), &path.child("key"), &mut errors);
@@ -267,5 +271,14 @@ mod tests {
         assert_eq!(row(&ValidatingAdmissionPolicy, &object, at), "p | 1 | <unset> | 1s");
         let object = policy(json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}}));
         assert_eq!(row(&ValidatingAdmissionPolicy, &object, at), "p | 0 | v1/ConfigMap | 1s");
+    }
+
+    /// Takes minutes if the name is copied for each annotation.
+    #[test]
+    fn a_long_name_is_not_copied_for_each_audit_annotation() {
+        let mut object =
+            created(&ValidatingAdmissionPolicy, policy(json!({"auditAnnotations": vec![json!({}); 200_000]})));
+        object["metadata"]["name"] = json!("a".repeat(10_000_000));
+        assert!(validate(&object, false).is_full());
     }
 }

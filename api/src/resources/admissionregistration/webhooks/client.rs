@@ -70,6 +70,10 @@ fn validate_service(service: &Value, path: &Path, errors: &mut ErrorList) {
     rest.next();
     let rest = rest.as_str();
     for (index, step) in rest.strip_suffix('/').unwrap_or(rest).split('/').enumerate() {
+        // Each error repeats the whole path.
+        if errors.is_full() {
+            return;
+        }
         if step.is_empty() {
             errors.push(Error::invalid(&path, url, format!("segment[{index}] may not be empty")));
             continue;

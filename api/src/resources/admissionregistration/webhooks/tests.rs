@@ -89,3 +89,12 @@ fn rules_for_virtual_resources_cause_warnings() {
         ]
     );
 }
+
+/// Takes minutes if the path is copied for each of its segments.
+#[test]
+fn a_long_path_of_a_service_is_validated_in_linear_time() {
+    let service = json!({"namespace": "a", "name": "a", "port": 443, "path": "/".repeat(3_000_000)});
+    let mut errors = ErrorList::new();
+    client::validate(&json!({ "service": service }), &Path::root("c"), &mut errors);
+    assert_eq!(errors.iter().map(|error| error.detail.as_str()).collect::<Vec<_>>(), ["segment[0] may not be empty"]);
+}
