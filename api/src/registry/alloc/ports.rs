@@ -55,7 +55,7 @@ impl NodePorts {
     /// See [`PortError`].
     pub async fn claim(&self, port: u16, owner: &str, dry_run: bool) -> Result<Option<Box<dyn Claim>>, PortError> {
         if !self.range.contains(&port) {
-            return Err(PortError::OutOfRange { first: *self.range.start(), last: *self.range.end() });
+            return Err(self.out_of_range());
         }
         let name = port.to_string();
         if dry_run {
@@ -65,6 +65,11 @@ impl NodePorts {
             Some(revision) => Ok(Some(Held::taken(&self.claims, name, revision))),
             None => Err(PortError::Taken),
         }
+    }
+
+    /// The error for a number outside of the range.
+    pub(crate) fn out_of_range(&self) -> PortError {
+        PortError::OutOfRange { first: *self.range.start(), last: *self.range.end() }
     }
 
     /// Claims any free port.

@@ -99,6 +99,10 @@ impl Write<'_> {
         }
         self.claim_given_addresses(spec, old).await?;
         self.claim_missing_addresses(spec, old, configured.len()).await?;
+        if let Some((path, number)) = impossible_port(spec, old) {
+            let text = self.registry.node_ports().out_of_range().to_string();
+            return Err(self.invalid(Error::invalid(&path, number, text).into()));
+        }
         let owned: BTreeSet<u16> = node_ports_of(old).collect();
         self.claim_node_ports(spec, &owned).await?;
         self.claim_health_port(spec, &owned).await?;
@@ -251,6 +255,25 @@ pub(crate) fn addresses_of(spec: &Value) -> impl Iterator<Item = IpAddr> + '_ {
 /// Node ports of a service, including that for health checks.
 pub(crate) fn node_ports_of(spec: &Value) -> impl Iterator<Item = u16> + '_ {
     list(spec, "ports").iter().filter_map(node_port).chain(port_at(spec, "healthCheckNodePort"))
+}
+
+/// The first requested node port that is negative or above 65535, which the allocation would take for an absent one. Numbers
+/// that the stored service has are tolerated, so that its finalizers can be removed.
+fn impossible_port(spec: &Value, old: &Value) -> Option<(Path, i64)> {
+    let has_node_ports = |spec: &Value| matches!(text(spec, "type"), "NodePort" | "LoadBalancer");
+    if !has_node_ports(spec) {
+        return None;
+    }
+    let stored: BTreeSet<i64> =
+        list(old, "ports").iter().filter_map(|port| int(port, "nodePort")).filter(|_| has_node_ports(old)).collect();
+    let is_impossible = |number: &i64| u16::try_from(*number).is_err();
+    for (index, port) in list(spec, "ports").iter().enumerate() {
+        if let Some(number) = int(port, "nodePort").filter(|number| is_impossible(number) && !stored.contains(number)) {
+            return Some((Path::of(&["spec", "ports"]).index(index).child("nodePort"), number));
+        }
+    }
+    let number = int(spec, "healthCheckNodePort").filter(|number| is_impossible(number) && needs_health_check(spec))?;
+    Some((Path::of(&["spec", "healthCheckNodePort"]), number))
 }
 
 fn node_port(port: &Value) -> Option<u16> {

@@ -481,3 +481,30 @@ async fn claims_do_not_store_all_of_a_name_that_is_too_long() {
     assert_eq!(claim["spec"]["parentRef"]["name"].as_str().map(str::len), Some(253));
     assert_eq!(services.rejected(&name, web("NodePort")).await.0, 422);
 }
+
+#[tokio::test]
+async fn node_ports_that_are_no_port_numbers_are_rejected() {
+    let services = Services::start("10.96.0.0/24").await;
+    let ports = |number: i64| json!([{"port": 80, "nodePort": number}]);
+    let message = |field: &str, number: i64| {
+        format!(
+            "Service \"a\" is invalid: spec.{field}: Invalid value: {number}: provided port is not in the valid range. \
+             The range of valid ports is 30000-30001"
+        )
+    };
+    for number in [65_536, -1] {
+        for spec in [
+            json!({"type": "NodePort", "ports": ports(number)}),
+            json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports(number)}),
+        ] {
+            assert_eq!(services.rejected("a", spec).await, (422, message("ports[0].nodePort", number)));
+        }
+    }
+    let mut local = web("LoadBalancer");
+    local["externalTrafficPolicy"] = json!("Local");
+    local["healthCheckNodePort"] = json!(65_536);
+    assert_eq!(services.rejected("a", local).await, (422, message("healthCheckNodePort", 65_536)));
+    services.create("a", web("NodePort")).await;
+    let status = services.try_merge("a", json!({"ports": ports(65_536)})).await.expect_err("rejected");
+    assert_eq!(status.message, message("ports[0].nodePort", 65_536));
+}
