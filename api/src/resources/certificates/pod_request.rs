@@ -20,7 +20,7 @@ use smallvec::smallvec;
 const UID_BYTES_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 10 * 1024;
 /// Bounds on the lifetime of a certificate. The upper one is lower for the signers of Kubernetes.
-const EXPIRATION_SECONDS_MIN: i64 = 3600;
+pub(crate) const EXPIRATION_SECONDS_MIN: i64 = 3600;
 const EXPIRATION_SECONDS_MAX: i64 = 91 * 24 * 3600;
 const KUBERNETES_EXPIRATION_SECONDS_MAX: i64 = 24 * 3600;
 /// Conditions that end a request. It has at most one of them.
@@ -148,18 +148,7 @@ fn validate(spec: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let path = Path::root("spec");
     check::signer_name(text(spec, "signerName"), &path.child("signerName"), &mut errors);
-    let annotations = path.child("unverifiedUserAnnotations");
-    for (key, _) in pairs(spec, "unverifiedUserAnnotations") {
-        if key.contains('/') {
-            check::qualified_name(&key.to_lowercase(), &annotations, &mut errors);
-        } else {
-            errors.push(Error::invalid(&annotations, key, "must be a domain-prefixed key (such as \"acme.io/foo\")"));
-        }
-    }
-    if size(spec, "unverifiedUserAnnotations") > 0 {
-        let sizes = meta::validate_annotations(spec["unverifiedUserAnnotations"].as_object(), &annotations);
-        errors.extend(sizes.iter().filter(|error| error.kind == ErrorKind::TooLong).cloned());
-    }
+    validate_user_annotations(spec, "unverifiedUserAnnotations", &path, &mut errors);
     for (name, uid) in [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")] {
         check::add_invalid(
             names::is_dns1123_subdomain(text(spec, name)),
@@ -174,16 +163,34 @@ fn validate(spec: &Value) -> ErrorList {
         }
     }
     let seconds = int(spec, "maxExpirationSeconds").unwrap_or(0);
-    let seconds_max = match is_kubernetes_signer(text(spec, "signerName")) {
-        true => KUBERNETES_EXPIRATION_SECONDS_MAX,
-        false => EXPIRATION_SECONDS_MAX,
-    };
+    let seconds_max = expiration_seconds_max(text(spec, "signerName"));
     if !(EXPIRATION_SECONDS_MIN..=seconds_max).contains(&seconds) {
         let text = format!("must be in the range [{EXPIRATION_SECONDS_MIN}, {seconds_max}]");
         errors.push(Error::invalid(&path.child("maxExpirationSeconds"), seconds, text));
     }
     validate_request(spec, &path, &mut errors);
     errors
+}
+
+/// Longest lifetime of a certificate of this signer.
+pub(crate) fn expiration_seconds_max(signer: &str) -> i64 {
+    if is_kubernetes_signer(signer) { KUBERNETES_EXPIRATION_SECONDS_MAX } else { EXPIRATION_SECONDS_MAX }
+}
+
+/// Validates the annotations at `field` that a pod passes to its signer.
+pub(crate) fn validate_user_annotations(owner: &Value, field: &'static str, path: &Path, errors: &mut ErrorList) {
+    let path = path.child(field);
+    for (key, _) in pairs(owner, field) {
+        if key.contains('/') {
+            check::qualified_name(&key.to_lowercase(), &path, errors);
+        } else {
+            errors.push(Error::invalid(&path, key, "must be a domain-prefixed key (such as \"acme.io/foo\")"));
+        }
+    }
+    if size(owner, field) > 0 {
+        let sizes = meta::validate_annotations(owner[field].as_object(), &path);
+        errors.extend(sizes.iter().filter(|error| error.kind == ErrorKind::TooLong).cloned());
+    }
 }
 
 fn validate_request(spec: &Value, path: &Path, errors: &mut ErrorList) {

@@ -1,5 +1,8 @@
 //! Validation of projected volumes.
 
+use crate::resources::certificates::pod_request::{
+    EXPIRATION_SECONDS_MIN, expiration_seconds_max, validate_user_annotations,
+};
 use crate::resources::check;
 use crate::resources::pod_spec::volume_files::{validate_downward_file, validate_key_file, validate_mode};
 use crate::resources::value::{has, int, list, text};
@@ -11,6 +14,11 @@ use std::collections::BTreeSet;
 const TOKEN_SECONDS_MIN: i64 = 600;
 /// Longest lifetime of a projected token.
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
+
+/// Types of keys for the certificate of a pod, in the order of kube-apiserver's message.
+const KEY_TYPES: &[&str] = &["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
+/// Fields with the files of a pod's certificate.
+const CERTIFICATE_FILES: [&str; 3] = ["credentialBundlePath", "keyPath", "certificateChainPath"];
 
 const SAME_PATH: &str = "conflicting duplicate paths";
 
@@ -51,6 +59,12 @@ pub(crate) fn validate_projected(source: &Value, path: &Path, errors: &mut Error
             if !files.insert(target) {
                 errors.push(Error::invalid(path, target, SAME_PATH));
             }
+        }
+        if has(source, "podCertificate") {
+            count += 1;
+            let (certificate, certificate_path) = (&source["podCertificate"], source_path.child("podCertificate"));
+            validate_certificate(certificate, &certificate_path, errors);
+            validate_certificate_files(certificate, &mut files, &certificate_path, path, errors);
         }
         if count > 1 {
             let text = "may not specify more than 1 volume type per source";
@@ -124,4 +138,41 @@ fn validate_trust_bundle(bundle: &Value, path: &Path, errors: &mut ErrorList) {
         errors.push(Error::required(&path.child("path"), ""));
     }
     check::local_path(text(bundle, "path"), &path.child("path"), errors);
+}
+
+fn validate_certificate(certificate: &Value, path: &Path, errors: &mut ErrorList) {
+    let signer = text(certificate, "signerName");
+    check::signer_name(signer, &path.child("signerName"), errors);
+    validate_user_annotations(certificate, "userAnnotations", path, errors);
+    check::one_of(text(certificate, "keyType"), KEY_TYPES, &path.child("keyType"), errors);
+    let Some(seconds) = int(certificate, "maxExpirationSeconds") else { return };
+    let (seconds_max, path) = (expiration_seconds_max(signer), path.child("maxExpirationSeconds"));
+    if seconds < EXPIRATION_SECONDS_MIN {
+        let text = format!("if provided, maxExpirationSeconds must be >= {EXPIRATION_SECONDS_MIN}");
+        errors.push(Error::invalid(&path, seconds, text));
+    }
+    if seconds > seconds_max {
+        let text = format!("if provided, maxExpirationSeconds must be <= {seconds_max}");
+        errors.push(Error::invalid(&path, seconds, text));
+    }
+}
+
+fn validate_certificate_files<'a>(
+    certificate: &'a Value,
+    files: &mut BTreeSet<&'a str>,
+    path: &Path,
+    volume_path: &Path,
+    errors: &mut ErrorList,
+) {
+    for key in CERTIFICATE_FILES {
+        let target = text(certificate, key);
+        check::local_path(target, &path.child(key), errors);
+        if !target.is_empty() && !files.insert(target) {
+            errors.push(Error::invalid(volume_path, target, SAME_PATH));
+        }
+    }
+    if CERTIFICATE_FILES.iter().all(|key| text(certificate, key).is_empty()) {
+        let text = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
+        errors.push(Error::required(path, text));
+    }
 }

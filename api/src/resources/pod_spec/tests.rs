@@ -1,5 +1,5 @@
 use super::{default_pod_spec, validate_pod_spec};
-use crate::resources::testing::messages;
+use crate::resources::testing::{merged, messages};
 use api_machinery::field::{ErrorList, Path};
 use serde_json::{Value, json};
 
@@ -310,4 +310,29 @@ fn the_source_of_a_resource_claim_must_be_a_valid_name() {
         let wanted = format!("s.resourceClaims[0].{key}: Invalid value: \"../a\": a lowercase RFC 1123 subdomain");
         assert!(errors("../a").join("; ").starts_with(&wanted), "{key}");
     }
+}
+
+#[test]
+fn projected_pod_certificates_are_validated() {
+    let valid = json!({"signerName": "example.com/a", "keyType": "ED25519", "keyPath": "key"});
+    let errors = |source: Value| volume(json!({"projected": {"sources": [source]}}));
+    for (change, wanted) in [
+        (json!({"maxExpirationSeconds": 86_401, "userAnnotations": {"Example.com/a": "b"}}), ""),
+        (json!({"signerName": null}), "podCertificate.signerName: Required value"),
+        (
+            json!({"userAnnotations": {"a": "b"}}),
+            "userAnnotations: Invalid value: \"a\": must be a domain-prefixed key",
+        ),
+        (json!({"keyType": "DSA"}), "keyType: Unsupported value: \"DSA\": supported values: \"RSA3072\""),
+        (json!({"maxExpirationSeconds": 3_599}), "3599: if provided, maxExpirationSeconds must be >= 3600"),
+        (json!({"signerName": "kubernetes.io/a", "maxExpirationSeconds": 86_401}), "must be <= 86400"),
+        (json!({"keyPath": "../key"}), "keyPath: Invalid value: \"../key\": must not contain '..'"),
+        (json!({"certificateChainPath": "key"}), "Invalid value: \"key\": conflicting duplicate paths"),
+        (json!({"keyPath": null}), "podCertificate: Required value: specify at least one of credentialBundlePath"),
+    ] {
+        let found = errors(json!({"podCertificate": merged(&valid, &change)}));
+        assert!(found.contains(wanted) && found.is_empty() == wanted.is_empty(), "{change}: {found}");
+    }
+    let found = errors(json!({"podCertificate": valid, "secret": {"name": "a"}}));
+    assert!(found.ends_with("may not specify more than 1 volume type per source"), "{found}");
 }
