@@ -32,6 +32,7 @@ mod taint_nodes;
 pub(crate) mod topology_labels;
 mod webhook_users;
 
+use crate::registry::memory::Reserved;
 use crate::registry::{Cx, Kind, Part, Registry};
 use api_machinery::meta;
 use api_machinery::status::Status;
@@ -65,11 +66,18 @@ fn name_of(object: &Value) -> &str {
     }
 }
 
-/// Runs the plugins for an object that is about to be created.
+/// Runs the plugins for an object that is about to be created. Returns the memory for large additions, which the request
+/// must keep as long as the object.
 ///
 /// # Errors
 /// The error of the first plugin that rejects the object.
-pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<(), Status> {
+pub(crate) async fn create(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    object: &mut Value,
+) -> Result<Option<Reserved>, Status> {
+    let mut memory = None;
     let has = |plugin| registry.plugins().has(plugin);
     namespace_lifecycle::create(registry, kind, cx, name_of(object)).await?;
     scheduling_group::drop_if_disabled(registry, kind, object, None);
@@ -79,7 +87,7 @@ pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut 
                 limit_ranger::set_defaults(registry, cx, object).await?;
             }
             if has(Plugin::ServiceAccount) {
-                service_account::create(registry, kind, cx, object).await?;
+                memory = service_account::create(registry, kind, cx, object).await?;
             }
             node_restriction::create(registry, kind, cx, object).await?;
             if has(Plugin::PodNodeSelector) {
@@ -140,7 +148,7 @@ pub async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object: &mut 
         }
         _ => {}
     }
-    Ok(())
+    Ok(memory)
 }
 
 /// Checks access to an existing object, before a patch is applied or a precondition is compared, because their results would

@@ -148,7 +148,8 @@ impl Request<'_> {
     async fn repeat_built_in(&self, object: &mut Value) -> Result<(), Status> {
         match self.operation {
             Operation::Create if self.kind.info.stored && self.cx.subresource.is_none() => {
-                super::create(self.registry, self.kind, self.cx, object).await
+                // The request keeps the memory that the first run has reserved.
+                super::create(self.registry, self.kind, self.cx, object).await.map(drop)
             }
             Operation::Update(old, part) => super::update(self.registry, self.kind, self.cx, part, object, old).await,
             _ => Ok(()),

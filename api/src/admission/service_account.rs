@@ -4,6 +4,7 @@
 mod mountable;
 
 use crate::auth::authz::node::MIRROR_ANNOTATION;
+use crate::registry::memory::Reserved;
 use crate::registry::metadata::generate_name;
 use crate::registry::{Cx, Kind, Registry};
 use crate::resources::core::pod::references::{Referenced, references};
@@ -12,8 +13,9 @@ use api_machinery::meta;
 use api_machinery::names::is_dns1123_label;
 use api_machinery::status::Status;
 use api_machinery::value;
-use api_storage::{ReadRevision, StorageError};
+use api_storage::{ReadRevision, StorageError, Stored};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT: &str = "default";
@@ -25,10 +27,16 @@ const TOKEN_SECONDS: i64 = 3607;
 const DEFAULT_ATTEMPTS_MAX: u32 = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, pod: &mut Value) -> Result<(), Status> {
-    let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(()) };
+/// Returns the memory for the pull secrets that the pod got from its account. They can be far larger than the request.
+pub(super) async fn create(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    pod: &mut Value,
+) -> Result<Option<Reserved>, Status> {
+    let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(None) };
     if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
-        return check_mirror(kind, pod);
+        return check_mirror(kind, pod).map(|()| None);
     }
     value::set_default(pod, &["spec", "serviceAccountName"], DEFAULT);
     if value::str_or_empty(pod, &["spec", "serviceAccountName"]).is_empty() {
@@ -40,23 +48,23 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, pod: &
         let why = format!("error looking up service account {}/{name}: {why}", cx.namespace);
         Status::forbidden(kind.resource(), super::name_of(pod), why)
     })?;
+    let (account, memory) = registry.decode(accounts, &account)?;
     let automount = value::bool_at(pod, &["spec", "automountServiceAccountToken"])
         .or_else(|| value::bool_at(&account, &["automountServiceAccountToken"]))
         .unwrap_or(true);
     if automount {
         mount_token(pod);
     }
-    if value::items_at(pod, &["spec", "imagePullSecrets"]).is_empty() {
-        let secrets = value::items_at(&account, &["imagePullSecrets"]);
-        if !secrets.is_empty() {
-            value::set(pod, &["spec", "imagePullSecrets"], secrets.to_vec());
-        }
+    let secrets = value::items_at(&account, &["imagePullSecrets"]);
+    let gets_secrets = !secrets.is_empty() && value::items_at(pod, &["spec", "imagePullSecrets"]).is_empty();
+    if gets_secrets {
+        value::set(pod, &["spec", "imagePullSecrets"], secrets.to_vec());
     }
     if mountable::is_enforced(&account) {
         let allowed = mountable::check_pod(pod, &account);
         allowed.map_err(|why| Status::forbidden(kind.resource(), super::name_of(pod), why))?;
     }
-    Ok(())
+    Ok(gets_secrets.then_some(memory))
 }
 
 /// Checks the Secrets that ephemeral containers use.
@@ -71,6 +79,7 @@ pub(super) async fn check_ephemeral(registry: &Registry, kind: &Kind, cx: &Cx<'_
     let account = find(accounts, cx.namespace, name)
         .await
         .map_err(|why| forbidden(format!("error looking up service account {}/{name}: {why}", cx.namespace)))?;
+    let (account, _memory) = registry.decode(accounts, &account)?;
     if !mountable::is_enforced(&account) {
         return Ok(());
     }
@@ -79,13 +88,13 @@ pub(super) async fn check_ephemeral(registry: &Registry, kind: &Kind, cx: &Cx<'_
         .map_err(|why| Status::failure(500, "", why))
 }
 
-async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Value, String> {
+async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Arc<Stored>, String> {
     let store = accounts.store().map_err(|status| status.message)?;
     let attempts = if name == DEFAULT { DEFAULT_ATTEMPTS_MAX } else { 1 };
     for attempt in 1.. {
         let revision = if attempt == 1 { ReadRevision::Any } else { ReadRevision::Consistent };
         match store.get(Some(namespace), name, revision).await {
-            Ok(stored) => return stored.decode().map_err(|error| error.to_string()),
+            Ok(stored) => return Ok(stored),
             Err(StorageError::NotFound { .. }) if attempt > attempts => break,
             Err(StorageError::NotFound { .. }) if attempt == 1 => {}
             Err(StorageError::NotFound { .. }) => tokio::time::sleep(RETRY_AFTER).await,

@@ -1,6 +1,7 @@
 //! Step 4 of the path of a write: applies defaults, admission and validation to a new object, then stores it (step 5).
 
 use super::kind::Kind;
+use super::memory::Reserved;
 use super::metadata::{self, GENERATED_NAME_ATTEMPTS_MAX};
 use super::ownership::validate_metadata;
 use super::strategy::{Claim, Cx, Reservation, WriteOutcome};
@@ -48,7 +49,7 @@ impl Registry {
     /// # Errors
     /// The Status that kube-apiserver returns in the same case.
     pub async fn create(&self, kind: &Kind, cx: &Cx<'_>, mut object: Value) -> Result<Written, Status> {
-        self.admit_new(kind, cx, &mut object).instrument(tracing::trace_span!("registry")).await?;
+        let _memory = self.admit_new(kind, cx, &mut object).instrument(tracing::trace_span!("registry")).await?;
         // Names are generated after admission, so that its messages do not depend on the attempt.
         let generated = meta::name(&object).is_empty() && !meta::generate_name(&object).is_empty();
         let mut attempts_left = if generated { GENERATED_NAME_ATTEMPTS_MAX } else { 1 };
@@ -71,7 +72,7 @@ impl Registry {
         }
     }
 
-    async fn admit_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<(), Status> {
+    async fn admit_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Option<Reserved>, Status> {
         if !matches!(meta::resource_version(object), "" | "0") {
             return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created"));
         }
@@ -79,7 +80,7 @@ impl Registry {
         metadata::fill_for_create(object, cx.now);
         kind.strategy.default(object);
         kind.record(cx, Part::Main, None, object);
-        admission::create(self, kind, cx, object).await?;
+        let memory = admission::create(self, kind, cx, object).await?;
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
             // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
             metadata::clear_for_create(object);
@@ -87,7 +88,7 @@ impl Registry {
             set_scope(kind, cx.namespace, object)?;
             metadata::fill_for_create(object, cx.now);
         }
-        Ok(())
+        Ok(memory)
     }
 
     /// Creates an object that has been admitted and has a name.

@@ -1,6 +1,7 @@
 //! Service accounts that limit the Secrets of their pods.
 
 use super::{Server, pod};
+use api_machinery::codec::DECODED_BYTES_MAX;
 use serde_json::json;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -36,4 +37,20 @@ async fn pods_and_ephemeral_containers_may_only_use_the_secrets_of_their_account
         assert_eq!((code, message), (500, text), "the pod's own account counts, also if the patch names {account}");
     }
     server.patch(&path, "merge-patch", &debug("own", "a")).await.expect(200);
+}
+
+#[tokio::test]
+async fn the_pull_secrets_of_an_account_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    let secrets: Vec<_> = (0..1_000).map(|index| json!({"name": format!("s{index}")})).collect();
+    let account = json!({"metadata": {"name": "a"}, "imagePullSecrets": secrets});
+    server.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    let mut object = pod("p");
+    object["spec"]["serviceAccountName"] = json!("a");
+
+    let all = server.handlers.registry.memory().reserve(4 * DECODED_BYTES_MAX).expect("no request is in flight");
+    server.post(PODS, &object).await.expect(429);
+    server.post(PODS, &pod("small")).await.expect(201);
+    drop(all);
+    assert_eq!(server.post(PODS, &object).await.expect(201)["spec"]["imagePullSecrets"][999]["name"], "s999");
 }
