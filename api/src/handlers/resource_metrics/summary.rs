@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 
 /// The time over which the kubelet averages `usageNanoCores`.
 const WINDOW: &str = "10s";
+/// A pod with more containers has no metrics. A node can report one in 18 bytes, and its metrics need 3 KB of memory.
+const CONTAINERS_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
 pub(super) struct Summary {
@@ -69,6 +71,9 @@ impl Summary {
     pub(super) fn pod(&self, namespace: &str, name: &str) -> Option<Value> {
         let pods = self.pods.as_ref()?;
         let containers = pods[pods.binary_search_by_key(&(namespace, name), Pod::key).ok()?].containers.as_ref()?;
+        if containers.len() > CONTAINERS_MAX {
+            return None;
+        }
         let measured =
             |one: &Container| Some(json!({"name": one.name, "usage": usage(one.cpu.as_ref()?, one.memory.as_ref()?)?}));
         let all: Value = containers.iter().map(measured).collect::<Option<_>>()?;
@@ -91,4 +96,20 @@ fn usage(cpu: &Cpu, memory: &Memory) -> Option<Value> {
     Some(
         json!({"cpu": format!("{}n", cpu.usage_nano_cores?), "memory": format!("{}Ki", memory.working_set_bytes? / 1024)}),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_with_too_many_containers_has_no_metrics() {
+        let container = json!({"name": "c", "cpu": {"time": "2026-01-01T00:00:00Z", "usageNanoCores": 1},
+            "memory": {"workingSetBytes": 1}});
+        for (count, has_metrics) in [(CONTAINERS_MAX, true), (CONTAINERS_MAX + 1, false)] {
+            let pod = json!({"podRef": {"namespace": "a", "name": "p"}, "containers": vec![&container; count]});
+            let summary = Summary::parse(json!({"node": {}, "pods": [pod]}).to_string().as_bytes()).unwrap();
+            assert_eq!(summary.pod("a", "p").is_some(), has_metrics);
+        }
+    }
 }
