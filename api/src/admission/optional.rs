@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 
 const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Further extended resources get no toleration, which needs 700 bytes of memory. A pod with so many is too large to be stored.
+const ADDED_TOLERATIONS_MAX: usize = 32_768;
 
 /// Changes a new pod, or one whose containers can have changed.
 pub(super) fn mutate_pod(registry: &Registry, pod: &mut Value, old: Option<&Value>) {
@@ -102,10 +104,23 @@ fn tolerate_extended_resources(pod: &mut Value) {
     for own in tolerations.iter().filter(|own| own["operator"] == "Exists" && own["effect"] == "NoSchedule") {
         names.remove(str_or_empty(own, &["key"]));
     }
-    let added: Vec<Value> =
-        names.into_iter().map(|name| json!({"key": name, "operator": "Exists", "effect": "NoSchedule"})).collect();
+    let toleration = |name: &str| json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
+    let added: Vec<Value> = names.into_iter().take(ADDED_TOLERATIONS_MAX).map(toleration).collect();
     if !added.is_empty() {
         tolerations.extend(added);
         value::set(pod, &["spec", "tolerations"], tolerations);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_added_tolerations_is_limited() {
+        let requests: Value = (0..=ADDED_TOLERATIONS_MAX).map(|index| (format!("a/{index}"), json!("1"))).collect();
+        let mut pod = json!({"spec": {"containers": [{"resources": {"requests": requests}}]}});
+        tolerate_extended_resources(&mut pod);
+        assert_eq!(items_at(&pod, &["spec", "tolerations"]).len(), ADDED_TOLERATIONS_MAX);
     }
 }
