@@ -104,7 +104,9 @@ impl Fields {
             } else {
                 return Some(time);
             };
-            time = next.ok()?;
+            // If the clocks were set back over midnight, the next day has already begun once.
+            let next = next.ok()?;
+            time = if next > time { next } else { after(60 - second).ok()? };
         }
     }
 

@@ -94,3 +94,10 @@ fn the_last_time_before_another_is_found_without_visiting_all() {
         assert_eq!(found.map(|time| time.to_string()).as_deref(), expected, "{schedule} after {after}");
     }
 }
+
+/// On 7 November 2010 the clocks of Newfoundland were set back from 00:01 to 23:01.
+#[test]
+fn the_search_moves_forward_if_the_clocks_are_set_back_over_midnight() {
+    check("TZ=America/St_Johns 0 0 7 11 *", "2010-11-07T02:40:00Z", ["2010-11-07T03:30:00Z", "2011-11-07T03:30:00Z"]);
+    check("TZ=America/St_Johns 30 0 7 11 *", "2010-11-06T12:00:00Z", ["2010-11-07T04:00:00Z", "2011-11-07T04:00:00Z"]);
+}
