@@ -2,23 +2,30 @@
 //!
 //! One pod is evicted at a time, and the next check waits until its resources are free.
 //! The containers of pods that have ended, and unused images, go before running pods.
+//!
+//! Disks are checked in a loop of their own. Removing images and measuring the files of all pods can take minutes, and a
+//! shortage of memory cannot wait that long.
 
 mod plan;
 mod policy;
 
 use crate::cgroups::{Cgroups, Usage};
 use crate::image_gc::Collector;
+use crate::node::state::Pressure;
 use crate::pods::observed::uid;
 use crate::pods::resources::is_critical;
 use crate::pods::worker::Shared;
 use crate::stats::machine::{self, FileSystem, Level};
 use crate::tasks::blocking;
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use plan::{Levels, Shortage, Tracker};
 use policy::Resource;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use policy::{Amount, Policy, Signal};
@@ -31,25 +38,83 @@ const CLEAN_UP_MAX: Duration = Duration::from_secs(30);
 /// Checks the node until the future is dropped.
 pub(crate) async fn run(shared: Arc<Shared>, images: Arc<Collector>) {
     let Some(real) = &shared.options.real else { return };
-    let (policy, mut tracker) = (&real.kubelet.eviction, Tracker::default());
-    while !policy.thresholds.is_empty() {
-        let (node, folder) = (Arc::clone(&shared), images.folder());
-        let levels = blocking(move || Ok(levels(&node, folder))).await.unwrap_or_default();
-        let (pressure, shortage) = tracker.observe(policy, &levels, Instant::now());
-        let had_disk_pressure = shared.state.borrow().pressure.disk;
-        shared.state.send_if_modified(|state| std::mem::replace(&mut state.pressure, pressure) != pressure);
-        if pressure.disk && !had_disk_pressure {
-            // Their workers remove their containers, which may free enough space until the next check.
-            shared.roster.wake_ended();
-        } else if let Some(shortage) = shortage {
-            let resource = shortage.signal.resource();
-            shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
-            let has_removed_images = resource.is_disk() && images.free(u64::MAX).await > 0;
-            if !tracker.postpones_eviction(has_removed_images) {
-                evict(&shared, policy, &shortage).await;
+    let (policy, evicting) = (&real.kubelet.eviction, Mutex::new(()));
+    let [for_disks, for_others] = [true, false].map(|checks_disks| Checker {
+        shared: &shared,
+        images: &images,
+        policy,
+        evicting: &evicting,
+        checks_disks,
+        tracker: Tracker::default(),
+    });
+    tokio::join!(for_disks.run(), for_others.run());
+}
+
+/// Checks either the disks, or memory and process IDs.
+struct Checker<'a> {
+    shared: &'a Arc<Shared>,
+    images: &'a Collector,
+    policy: &'a Policy,
+    /// Shared by both checkers, and held from the choice of a pod until it has stopped.
+    evicting: &'a Mutex<()>,
+    checks_disks: bool,
+    tracker: Tracker,
+}
+
+impl Checker<'_> {
+    async fn run(mut self) {
+        while self.policy.thresholds.iter().any(|one| one.signal.resource().is_disk() == self.checks_disks) {
+            let had_disk_pressure = self.shared.state.borrow().pressure.disk;
+            let (pressure, shortage) = self.observe().await;
+            if pressure.disk && !had_disk_pressure {
+                // Their workers remove their containers, which may free enough space until the next check.
+                self.shared.roster.wake_ended();
+            } else if let Some(shortage) = shortage {
+                self.reclaim(shortage.signal.resource()).await;
             }
+            tokio::time::sleep(PERIOD).await;
         }
-        tokio::time::sleep(PERIOD).await;
+    }
+
+    /// Reads the levels of this checker's resources, and updates their conditions in the node's state.
+    async fn observe(&mut self) -> (Pressure, Option<Shortage>) {
+        let (node, folder, checks_disks) = (Arc::clone(self.shared), self.images.folder(), self.checks_disks);
+        let mut levels = blocking(move || Ok(levels(&node, folder))).await.unwrap_or_default();
+        levels.retain(|(signal, _)| signal.resource().is_disk() == checks_disks);
+        let (own, shortage) = self.tracker.observe(self.policy, &levels, Instant::now());
+        self.shared.state.send_if_modified(|state| {
+            let old = state.pressure;
+            state.pressure = match checks_disks {
+                true => Pressure { disk: own.disk, ..old },
+                false => Pressure { disk: old.disk, ..own },
+            };
+            state.pressure != old
+        });
+        (own, shortage)
+    }
+
+    /// Removes unused images, or evicts one pod.
+    async fn reclaim(&mut self, resource: Resource) {
+        let (shared, evicting) = (self.shared, self.evicting);
+        shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
+        let mut measured = None;
+        if resource.is_disk() {
+            let has_removed_images = self.images.free(u64::MAX).await > 0;
+            if self.tracker.postpones_eviction(has_removed_images) {
+                return;
+            }
+            // This can take minutes, so the lock is not held yet.
+            measured = Some(measure(shared, resource).await);
+        }
+        let _evicting = evicting.lock().await;
+        // The shortage may have ended during the measurement, or through an eviction by the other checker.
+        let (_, shortage) = self.observe().await;
+        let Some(shortage) = shortage.filter(|one| one.signal.resource() == resource) else { return };
+        let candidates = match measured {
+            Some(candidates) => candidates,
+            None => measure(shared, resource).await,
+        };
+        evict(shared, self.policy, &shortage, candidates).await;
     }
 }
 
@@ -72,15 +137,28 @@ fn levels(shared: &Shared, image_folder: Option<PathBuf>) -> Levels {
     levels.into_iter().filter_map(|(signal, level)| Some((signal, level?))).collect()
 }
 
-async fn evict(shared: &Shared, policy: &Policy, shortage: &Shortage) {
-    let resource = shortage.signal.resource();
-    let mut candidates = Vec::new();
-    for pod in shared.roster.active() {
-        if !is_critical(&pod) && shared.roster.get(uid(&pod)).is_some_and(|entry| entry.termination.is_none()) {
-            candidates.push((used(shared, &pod, resource).await, pod));
-        }
-    }
-    let Some(pod) = plan::victim(&candidates, resource) else { return };
+/// The pods that may be evicted.
+fn evictable(shared: &Shared) -> Vec<Arc<Pod>> {
+    let mut pods = shared.roster.active();
+    pods.retain(|pod| {
+        !is_critical(pod) && shared.roster.get(uid(pod)).is_some_and(|entry| entry.termination.is_none())
+    });
+    pods
+}
+
+/// The pods that may be evicted, each with its usage of a resource.
+async fn measure(shared: &Shared, resource: Resource) -> Vec<(u64, Arc<Pod>)> {
+    let pods = evictable(shared);
+    // `ContainerSetup` limits the number of pods whose files are measured at the same time.
+    let usages = join_all(pods.iter().map(|pod| used(shared, pod, resource))).await;
+    usages.into_iter().zip(pods).collect()
+}
+
+async fn evict(shared: &Shared, policy: &Policy, shortage: &Shortage, mut candidates: Vec<(u64, Arc<Pod>)>) {
+    // Pods can have ended since they were measured.
+    let remaining: BTreeSet<String> = evictable(shared).iter().map(|pod| uid(pod).to_owned()).collect();
+    candidates.retain(|(_, pod)| remaining.contains(uid(pod)));
+    let Some(pod) = plan::victim(&candidates, shortage.signal.resource()) else { return };
     let failure = shortage.failure(policy, pod);
     tracing::warn!(pod = pod.metadata.name, namespace = pod.metadata.namespace, "evicting a pod: {}", failure.message);
     let limit = CLEAN_UP_MAX + Duration::from_secs(failure.grace_seconds.unwrap_or(0).unsigned_abs());
