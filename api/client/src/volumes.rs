@@ -27,6 +27,9 @@ pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// Annotation with the class, which takes precedence over the field.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const STORAGE: &str = "storage";
+/// Longer names of volumes and classes are truncated. The API does not limit them in a claim, and they are copied for each pod that
+/// uses it. The limit is above the 253 bytes of an object's name, so a truncated name refers to no object either.
+const NAME_BYTES_MAX: usize = 512;
 
 type Amounts = BTreeMap<String, resource::Quantity>;
 
@@ -77,7 +80,7 @@ pub fn annotation<'a, K: Resource>(object: &'a K, key: &str) -> Option<&'a str> 
 /// Name of a claim's class; empty if it has none.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> &str {
     let field = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
-    annotation(claim, CLASS).or(field).unwrap_or_default()
+    truncated(annotation(claim, CLASS).or(field).unwrap_or_default())
 }
 
 /// True if a claim names a class or, with an empty name, requests none.
@@ -88,7 +91,7 @@ pub fn has_class(claim: &PersistentVolumeClaim) -> bool {
 /// Name of a volume's class; empty if it has none.
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     let field = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
-    annotation(volume, CLASS).or(field).unwrap_or_default()
+    truncated(annotation(volume, CLASS).or(field).unwrap_or_default())
 }
 
 /// True if claims of this class are bound when a pod that uses them is scheduled.
@@ -98,7 +101,11 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
 
 /// Name of the volume that a claim is bound to or requests; empty if there is none.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
-    claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
+    truncated(claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default())
+}
+
+fn truncated(name: &str) -> &str {
+    &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
 }
 
 /// True if the binding of a claim is complete.
@@ -268,6 +275,14 @@ mod tests {
         spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         let object = json!({"metadata": {"name": name, "labels": {"disk": name}}, "spec": spec, "status": {"phase": "Available"}});
         Arc::new(serde_json::from_value(object).unwrap())
+    }
+
+    #[test]
+    fn names_that_no_volume_or_class_can_have_are_truncated() {
+        for (name, bytes) in [("a".repeat(253), 253), ("a".repeat(1 << 20), 512), ("€".repeat(1000), 510)] {
+            let claim = claim(json!({"volumeName": name, "storageClassName": name}));
+            assert_eq!([volume_name(&claim).len(), class_of_claim(&claim).len()], [bytes; 2]);
+        }
     }
 
     // proves: CT-27
