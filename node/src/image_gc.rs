@@ -24,8 +24,8 @@ const AGE_MIN: Duration = Duration::from_secs(2 * 60);
 /// Upper bounds for the default thresholds, so that a large disk that is mostly full keeps its images.
 const START_BYTES_MAX: u64 = 4 << 30;
 const TARGET_BYTES_MAX: u64 = 6 << 30;
-/// Maximum number of image names of one pod that are resolved. Each takes a call of the runtime, for which eviction waits. Further
-/// images are kept only while a container has them.
+/// Maximum number of image names of one pod that are resolved. Each takes a call of the runtime, which delays evictions for
+/// disk space. Further images count as used only while a container of them exists.
 const NAMES_PER_POD_MAX: usize = 64;
 
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ struct Pieces<I> {
     pieces: I,
     /// The decision to compress, made before the first piece, depends on it.
     bytes_min: usize,
-    /// True after each piece. If the pieces are compressed, a full socket ends the turn of the task too rarely.
+    /// True after each piece. Compressed pieces rarely fill the socket, so the task would otherwise run for long without yielding.
     must_yield: bool,
 }
 

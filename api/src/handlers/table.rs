@@ -54,7 +54,7 @@ pub(super) const fn event_key(version: MetaVersion, include: IncludeObject) -> E
     })
 }
 
-/// The length of the objects whose rows can take as long as parsing `bytes`.
+/// Scales down a number of bytes that may be processed without yielding, if the kind has expensive columns.
 pub(super) fn row_budget_bytes(kind: &Kind, bytes: usize) -> usize {
     kind.custom().map_or(bytes, |custom| bytes / custom.row_weight())
 }

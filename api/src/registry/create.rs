@@ -21,8 +21,8 @@ use tracing::Instrument;
 /// Seconds after which a client may retry with another generated name.
 const RETRY_AFTER_SECONDS: u32 = 1;
 
-/// Length of the name of a new object; a longer one gets 422. Such a name fits into a path even if each byte is escaped, and into a
-/// continue token.
+/// Maximum length of the name of a new object; a longer one gets 422. A name of this length fits into a continue token, and into a
+/// path even if each byte is escaped.
 const NAME_BYTES_MAX: usize = 2048;
 
 /// Attempts to charge an object to quotas that other servers change at the same time.

@@ -101,7 +101,7 @@ pub(super) fn is_claim(set: &StatefulSet, claim: &str) -> bool {
     templates.any(|prefix| claim.strip_prefix(&prefix).is_some_and(|number| number.parse::<u32>().is_ok()))
 }
 
-/// The templates of claims. Of those with the same name only the last one counts, as in kube-controller-manager.
+/// The templates of claims. If several have the same name, the last one counts, as in kube-controller-manager.
 fn claim_templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
     let (all, mut names) = (set.spec.volume_claim_templates.as_deref().unwrap_or_default(), HashSet::new());
     let mut distinct: Vec<_> = all.iter().rev().filter(|template| names.insert(name(&template.metadata))).collect();

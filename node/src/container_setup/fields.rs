@@ -46,7 +46,7 @@ pub fn field(pod: &Pod, addresses: &Addresses, path: &str) -> Result<String, Str
     })
 }
 
-/// The values of the `fieldRef`s that format a whole map, by their path. Thousands of volumes can refer to them.
+/// Formats all labels and all annotations of a pod, by the path of their `fieldRef`. Thousands of volumes can share the result.
 pub fn maps(pod: &Pod) -> BTreeMap<&'static str, String> {
     let maps = [("metadata.labels", &pod.metadata.labels), ("metadata.annotations", &pod.metadata.annotations)];
     maps.map(|(path, map)| (path, format_map(map.as_ref()))).into()

@@ -15,8 +15,8 @@ use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
 const BUILT_IN: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// Reasons against one node; further ones are left out. A pod can request thousands of resources, and the rejections of all nodes
-/// are cached.
+/// Maximum number of reasons in the rejection of a node; further ones are left out. A pod can request thousands of resources, and
+/// the rejections of all nodes are cached.
 const REASONS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, Deserialize)]

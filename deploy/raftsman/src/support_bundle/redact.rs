@@ -9,7 +9,7 @@ const REDACTED: &str = "[redacted]";
 
 /// The first group of each pattern is kept, and the rest of the match is removed.
 const PATTERNS: [&str; 11] = [
-    // A private key up to its end, also with headers or with a prefix in each line. Of one that is cut off, the base64 that follows.
+    // A private key, also with headers or with a prefix in each line. If its END line is missing, the match ends with the base64.
     concat!(
         r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----)",
         r"(?:(?:-{0,4}[^-])*-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|(?:[A-Za-z0-9+/=\s]|\\+[nr])*)"

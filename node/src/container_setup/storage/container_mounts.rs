@@ -28,7 +28,7 @@ pub(crate) async fn mounts(
     let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
     let volumes = volumes_by_name(pod);
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        // A container can have thousands of mounts, and each can read the kernel's list of mounts without waiting.
+        // A container can have thousands of mounts, and reading the kernel's list of mounts for each does not yield.
         tokio::task::coop::consume_budget().await;
         let volume = volumes.get(mount.name.as_str()).copied();
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;

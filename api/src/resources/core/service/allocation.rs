@@ -66,7 +66,7 @@ impl Hooks for Allocation {
 /// Allocates the addresses and ports that `new` has but `old` has not, and releases those no longer used after the write.
 async fn allocate(cx: &Cx<'_>, registry: &Registry, new: &mut Value, old: &Value) -> Result<Reservation, Status> {
     let service = name(new).to_owned();
-    // Each claim stores the name, which has not been validated yet. A truncated one is still too long to be that of a service.
+    // Each claim stores the name, which has not been validated yet. A truncated name still matches no valid service.
     let own = format!("{}/{}", cx.namespace, &service[..service.floor_char_boundary(SUBDOMAIN_BYTES_MAX)]);
     let Some(spec) = existing_mut(new, "spec") else { return Ok(Reservation::new()) };
     let mut write = Write { cx, registry, own, service, claims: Reservation::new() };
