@@ -159,6 +159,32 @@ fn a_node_that_does_not_exist_is_forgotten_with_its_last_pod() {
 }
 
 #[test]
+fn a_node_that_comes_back_has_its_pods_and_nominations() {
+    let mut bench = Bench::new(&["a cpu=3"], &["p cpu=1 node=a"]);
+    bench.cache.nominate(&pod("q cpu=1"), Some("a"));
+    assert_eq!(bench.feasible("r cpu=1"), "a");
+    bench.cache.remove_node("a");
+    assert_eq!(bench.feasible("r cpu=1"), "");
+    bench.cache.set_node(node("a cpu=3"));
+    assert_eq!([bench.feasible("r cpu=1"), bench.feasible("r cpu=2")], ["a", ""]);
+}
+
+#[test]
+fn a_nomination_that_moves_twice_between_two_cycles_counts_only_on_its_last_node() {
+    let (mut bench, waiting) = (Bench::new(&["a cpu=1", "b cpu=1", "c cpu=1"], &[]), pod("q cpu=1"));
+    let mut nominated_for = |nodes: &[&str]| {
+        for name in nodes {
+            bench.cache.nominate(&waiting, Some(*name));
+        }
+        bench.cache.refresh(&mut bench.snapshot);
+        [0, 1, 2].map(|position| bench.snapshot.has_nominated(position))
+    };
+    assert_eq!(nominated_for(&["a"]), [true, false, false]);
+    assert_eq!(nominated_for(&["b", "c"]), [false, false, true]);
+    assert_eq!(nominated_for(&["a", "c"]), [false, false, true]);
+}
+
+#[test]
 fn pods_that_come_and_go_between_two_cycles_leave_nothing_behind() {
     let mut cache = cluster(&[], &["p node=a"]);
     cache.nominate(&pod("q"), Some("a"));
@@ -174,9 +200,10 @@ fn huge_requests_fit_on_no_node_and_keep_the_sums_correct() {
     let more = r#"spec={"overhead":{"cpu":"9223372036854775807","memory":"99999999999999999999"}}"#;
     let pods = [format!("p {huge} {more} node=a"), format!("q {huge} node=a"), "r cpu=1 node=a".to_owned()];
     let mut cache = cluster(&["a"], &pods.each_ref().map(String::as_str));
+    let mut snapshot = Snapshot::default();
+    cache.refresh(&mut snapshot);
     cache.remove_pod("p");
     cache.remove_pod("q");
-    let mut snapshot = Snapshot::default();
     cache.refresh(&mut snapshot);
     assert_eq!(snapshot.node("a").unwrap().requested, pod("r cpu=1").requests);
     assert_eq!(Bench::new(&["a"], &[]).feasible(&format!("p {huge}")), "");
