@@ -194,7 +194,7 @@ impl<K: Cached> Shared<K> {
     /// that wait for this version.
     fn advance(&self, seen: Option<u64>) {
         if seen.is_some() {
-            // After the first list no task waits. A task that begins to wait later reads the new value first.
+            // Notifies only if a task waits, which none does after the first list. A task that subscribes later reads the new value.
             self.seen.send_if_modified(|own| {
                 *own = seen;
                 self.seen.receiver_count() > 0

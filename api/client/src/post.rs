@@ -17,7 +17,7 @@ const BODY_BYTES: usize = 1024;
 const RETRIED: [StatusCode; 3] =
     [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
 
-/// Sends a request to an API server in the same process, once. Only responses with errors need to have their body.
+/// Sends a request to an API server in the same process, without retries. It may omit the body of a successful response.
 pub type Direct = dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<Vec<u8>>, BoxError>> + Send + Sync;
 
 /// Posts objects. Unlike [`kube::Api::create`], it does not decode the response. Cheap to clone.
@@ -34,8 +34,8 @@ impl From<Client> for Poster {
 }
 
 impl Poster {
-    /// Makes the first attempt of each post with `direct`, which must have the identity of `client`. This avoids the queue of the
-    /// client and the copies for its retries, which take a tenth of the scheduler's CPU time.
+    /// Makes the first attempt of each post with `direct`, which must have the identity and the fence of `client`. This avoids
+    /// the queue of the client and the copies for its retries, which took a tenth of the scheduler's CPU time.
     pub fn with_direct(client: Client, direct: Arc<Direct>) -> Self {
         Self { client, direct: Some(direct) }
     }

@@ -48,6 +48,7 @@ impl<'a> NodeView<'a> {
     }
 
     /// The weights of the added pods minus those of the removed ones. `weigh` is called once for each pod and `query`.
+    /// `query` identifies `weigh`: the same number must not stand for another function while this view exists.
     pub fn weigh_differences(&self, query: usize, weigh: impl Fn(&PodInfo) -> i64) -> i64 {
         let Some(trial) = &self.trial else { return 0 };
         let mut weights = trial.weights.borrow_mut();

@@ -114,7 +114,7 @@ pub struct PodInfo {
     /// Terms of inter-pod affinity and anti-affinity.
     pub terms: Vec<Term>,
     pub label_bits: LabelBits,
-    /// The labels that every term demands of other pods.
+    /// The labels that all terms demand of other pods. A pod that lacks one of them matches no term.
     pub term_bits: LabelBits,
     uid: Arc<str>,
 }

@@ -15,7 +15,7 @@ pub(super) trait Fields: Default {
 }
 
 /// Implements [`Fields`]. Each entry is `"jsonName" => field`, optionally followed by `with FUNCTION` for a function that decodes
-/// the value. Other fields are skipped. The list ends with `..` unless it must name all fields of the struct.
+/// the value. Other fields are skipped. Without a final `..`, a list that lacks a field of the struct does not compile.
 macro_rules! fields {
     ($struct:ident { $($name:literal => $field:ident $(with $decode:path)?,)* .. }) => {
         $crate::cached::in_place::fields!(@impl $struct { $($name => $field $(with $decode)?,)* } ..);
@@ -70,7 +70,7 @@ pub(super) fn optional_list<'de, T: Fields, A: MapAccess<'de>>(
     json.next_value_seed(List(field, Option::get_or_insert_default))
 }
 
-/// Decodes an object into the place that the function creates in its owner. It is not called for `null`.
+/// Decodes a JSON object into a part of an `O`. The function returns that part, and may create it. For `null` it is not called.
 pub(super) struct Object<'a, O, T>(pub(super) &'a mut O, pub(super) fn(&mut O) -> &mut T);
 
 /// Like [`Object`], for a list of objects.

@@ -1,4 +1,6 @@
-//! Decodes the fields of a pod that informers keep. [`super::Cached::trim`] then removes what depends on the values.
+//! Decodes the fields of a pod that informers keep. [`super::Cached::trim`] then removes more, depending on the values.
+//!
+//! Only watch events are decoded here; the items of lists are decoded completely. A field that `trim` keeps must be listed here.
 
 use super::in_place::{Object, fields, list, object, optional, optional_list, skip};
 use k8s_openapi::api::core::v1::{
@@ -116,7 +118,7 @@ fields!(PodStatus {
     ..
 });
 
-/// A volume with only the sources that restrict the nodes of a pod.
+/// A volume with only the sources that restrict the nodes of a pod: claims, and the disks of [`crate::volumes::inline_disk`].
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct PartialVolume {

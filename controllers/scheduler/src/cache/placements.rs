@@ -8,7 +8,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Placements {
     by_uid: HashMap<Arc<str>, Placement>,
-    /// Uids of the changed pods, each with the node on which the snapshot has it.
+    /// Uids of the changed pods, each with its node in the snapshot; `None` if the snapshot lacks the pod.
     changed: BTreeMap<Arc<str>, Option<Arc<str>>>,
 }
 
@@ -18,7 +18,7 @@ pub(super) struct Placement {
     pub(super) node: Arc<str>,
 }
 
-/// The uid of a pod, the node that it has left, and its present state.
+/// The uid of a pod, the node from which the snapshot must remove it, and its current state; `None` if the pod is gone.
 type Change<'a> = (Arc<str>, Option<Arc<str>>, Option<&'a Placement>);
 
 impl Placements {

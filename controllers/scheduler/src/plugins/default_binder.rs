@@ -6,7 +6,7 @@ use crate::pod_info::PodInfo;
 use api_client::Poster;
 
 pub struct DefaultBinder {
-    /// Has the identity of the scheduler.
+    /// Posts with the identity of the scheduler.
     pub poster: Poster,
 }
 

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Changed nodes and pods from which on the snapshot is refreshed although no pod waits. Until then it keeps their old states.
+/// Number of changed nodes and pods at which the snapshot is refreshed even if no pod waits. This frees their old states.
 const OUTDATED_OBJECTS_MAX: usize = 256;
 
 pub(super) struct State {

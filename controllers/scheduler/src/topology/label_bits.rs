@@ -20,7 +20,7 @@ impl LabelBits {
         Self::of(selector.and_then(|selector| selector.match_labels.as_ref()))
     }
 
-    /// The bits that all sets have. If there are no sets, these are all bits.
+    /// The intersection of the sets. Without any set, all bits are set.
     pub fn common(sets: impl Iterator<Item = Self>) -> Self {
         Self(sets.fold(u64::MAX, |bits, set| bits & set.0))
     }

@@ -65,7 +65,7 @@ pub(super) fn on_own_thread(api: &Handle, requests: &Supervisor, name: &'static 
     fenced(server, name, fence)
 }
 
-/// Like [`on_own_thread`], with a shorter way for posts.
+/// Like [`on_own_thread`], but the first attempt of each post bypasses kube's client. It therefore checks the fence itself.
 pub(super) fn poster(api: &Handle, requests: &Supervisor, name: &'static str, fence: &Fence) -> Poster {
     let client = on_own_thread(api, requests, name, fence);
     let (local, requests, fence) = (api.local_service(user_of(name)), requests.clone(), fence.clone());
