@@ -71,7 +71,7 @@ enum Stage {
     Backoff(Instant),
     /// Waits for an event since this time.
     Unschedulable(Instant),
-    /// Returned by [`SchedulingQueue::pop`], and not yet rejected or removed. Events are kept for it.
+    /// Returned by [`SchedulingQueue::pop`], and not yet rejected or removed.
     InFlight,
 }
 
@@ -87,7 +87,7 @@ pub struct SchedulingQueue {
     /// The unschedulable pods that a new pod on a node may help.
     awaiting_pods: BTreeSet<(Instant, String)>,
     gated: HashSet<String>,
-    /// Pods that are being scheduled or bound.
+    /// The pods in flight for which events are kept: all whose binding has not started.
     in_flight: HashMap<String, InFlight>,
     arrivals: u64,
     /// Numbered events since the oldest pod in flight was returned by [`Self::pop`].
@@ -98,7 +98,7 @@ pub struct SchedulingQueue {
     dropped: u64,
 }
 
-/// A pod that is being scheduled or bound.
+/// A pod that is being scheduled.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     /// Number of the last event before [`SchedulingQueue::pop`] returned the pod.
@@ -200,7 +200,14 @@ impl SchedulingQueue {
 
     /// True if the pod is being scheduled or bound.
     pub fn is_in_flight(&self, uid: &str) -> bool {
-        self.in_flight.contains_key(uid)
+        self.pods.get(uid).is_some_and(|(_, stage)| matches!(stage, Stage::InFlight))
+    }
+
+    /// Stops keeping events for a pod in flight. A binding can wait minutes for volumes, and events hold old states of pods and
+    /// nodes. If the pod is rejected later, it is retried after a delay.
+    pub fn start_binding(&mut self, uid: &str) {
+        self.in_flight.remove(uid);
+        self.drop_old_events();
     }
 
     /// Time at which [`Self::pop`] may return a pod although no event happened.
@@ -213,16 +220,17 @@ impl SchedulingQueue {
     /// Records that no node was found, or that binding failed. In the second case `rejected_by` is empty, and the pod is
     /// retried after a delay.
     pub fn reject(&mut self, uid: &str, rejected_by: BTreeSet<&'static str>, now: Instant) {
-        let InFlight { since, is_updated } =
-            self.in_flight.get(uid).copied().unwrap_or(InFlight { since: self.events, is_updated: false });
+        let in_flight = self.in_flight.get(uid).copied();
         let Some(queued) = self.take(uid) else { return };
         // As in kube-scheduler, the pod loses its position. Enough pods with slow attempts would otherwise starve all newer ones.
         self.arrivals += 1;
         let queued = Queued { rejected_by, since: now, arrival: self.arrivals, ..queued };
-        let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
-        let missed_help = since < self.dropped
-            || is_updated && self.helps(&queued, &ClusterEvent::Updated)
-            || missed.any(|(_, event)| self.helps(&queued, event));
+        let missed_help = in_flight.is_none_or(|InFlight { since, is_updated }| {
+            let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
+            since < self.dropped
+                || is_updated && self.helps(&queued, &ClusterEvent::Updated)
+                || missed.any(|(_, event)| self.helps(&queued, event))
+        });
         if queued.rejected_by.is_empty() || missed_help {
             self.activate_or_back_off(queued, now, "ScheduleAttemptFailure");
         } else {
@@ -392,6 +400,19 @@ mod tests {
         }
         queue.handle_event(&event(), now);
         assert_eq!(queue.missed.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_events_are_kept_during_a_binding_and_its_failure_is_retried() {
+        let (mut queue, now) = (queue(), Instant::now());
+        queue.put(pod("p"), now);
+        queue.pop(now).unwrap();
+        queue.handle_event(&event(), now);
+        queue.start_binding("p");
+        queue.handle_event(&event(), now);
+        assert_eq!((queue.missed.len(), queue.is_in_flight("p")), (0, true));
+        queue.reject("p", ["VolumeBinding"].into(), now);
+        assert_eq!((queue.lengths(), queue.is_in_flight("p")), ((0, 1, 0, 0), false));
     }
 
     #[tokio::test(start_paused = true)]

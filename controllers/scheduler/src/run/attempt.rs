@@ -110,6 +110,7 @@ impl Attempt {
 
     async fn bind(&self, node: &str, waiting: Vec<Waiting>) {
         let pod = &self.pod;
+        self.scheduler.state.lock().queue.start_binding(pod.uid());
         if let Err(rejection) = self.profile.permitted(waiting).await {
             self.unreserve(node);
             return self.reject(self.rejected_on_node(&rejection)).await;
