@@ -6,8 +6,8 @@
 //! backoff        failed recently; by default waits 1 s, then twice as long each time, at most 10 s
 //! unschedulable  rejected by plugins; waits for an event that may help, at most 5 min
 //! ```
-//! The time is an argument, and no function waits. Only events check all unschedulable pods; the cost of other calls does
-//! not depend on the number of waiting pods.
+//! The time is an argument, and no function waits; the clock is read only to limit the time for hints. Only events check all
+//! unschedulable pods; the cost of other calls does not depend on the number of waiting pods.
 
 mod gang;
 mod rank;
@@ -26,6 +26,10 @@ const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Events kept for the pods in flight. A pod that missed more is retried as if one of them could help it.
 const MISSED_EVENTS_MAX: usize = 10_000;
+
+/// Time for the hints about one event or one rejected pod. Users choose the number and the size of pods, and all informers wait
+/// meanwhile. After this time the remaining pods are retried without asking the plugins.
+const HINTS_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Delays after failures (kube-scheduler: `podInitialBackoffSeconds`, `podMaxBackoffSeconds`).
 #[derive(Clone, Copy, Debug)]
@@ -229,7 +233,7 @@ impl SchedulingQueue {
             let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
             since < self.dropped
                 || is_updated && self.helps(&queued, &ClusterEvent::Updated)
-                || missed.any(|(_, event)| self.helps(&queued, event))
+                || missed.any(|(_, event)| self.may_help(&queued, event, now))
         });
         if queued.rejected_by.is_empty() || missed_help {
             self.activate_or_back_off(queued, now, "ScheduleAttemptFailure");
@@ -252,7 +256,7 @@ impl SchedulingQueue {
             if matches!(event, ClusterEvent::PodAdded(_)) { &self.awaiting_pods } else { &self.unschedulable };
         let waiting = waiting.iter().map(|(_, uid)| uid);
         let helped: Vec<String> = waiting
-            .filter(|uid| self.pods.get(*uid).is_some_and(|(queued, _)| self.helps(queued, event)))
+            .filter(|uid| self.pods.get(*uid).is_some_and(|(queued, _)| self.may_help(queued, event, now)))
             .cloned()
             .collect();
         for uid in helped {
@@ -266,6 +270,11 @@ impl SchedulingQueue {
     /// `scheduler_pending_pods`).
     pub fn lengths(&self) -> (usize, usize, usize, usize) {
         (self.active.len(), self.backoff.len(), self.unschedulable.len(), self.gated.len())
+    }
+
+    /// Like [`Self::helps`], but always true once [`HINTS_TIME_MAX`] has passed since `start`.
+    fn may_help(&self, queued: &Queued, event: &ClusterEvent, start: Instant) -> bool {
+        start.elapsed() > HINTS_TIME_MAX || self.helps(queued, event)
     }
 
     fn helps(&self, queued: &Queued, event: &ClusterEvent) -> bool {

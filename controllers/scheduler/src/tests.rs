@@ -318,6 +318,20 @@ async fn a_rejected_pod_waits_for_an_event_that_can_help() {
     assert_eq!(pop(&mut queue).as_deref(), Some("p"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn pods_are_retried_without_hints_when_the_time_for_an_event_is_over() {
+    let (mut queue, start) = (queue(), Instant::now());
+    queue.put(pod("p cpu=1"), start);
+    pop(&mut queue).unwrap();
+    queue.reject("p", ["NodeResourcesFit"].into(), start);
+    queue.handle_event(&ClusterEvent::Devices, start);
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(pop(&mut queue), None);
+    // As if the hints for other pods had taken a second.
+    queue.handle_event(&ClusterEvent::Devices, start);
+    assert_eq!(pop(&mut queue).as_deref(), Some("p"));
+}
+
 #[test]
 fn a_changed_node_retries_a_pod_only_if_it_may_fit_now() {
     let profile = Bench::new(&[], &[]).profiles.remove(0);

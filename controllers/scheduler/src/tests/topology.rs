@@ -116,8 +116,8 @@ fn soft_and_default_constraints_prefer_domains_with_few_pods() {
     assert_eq!(bench.schedule("p label=app:web"), "c");
 }
 
-#[test]
-fn only_a_matching_pod_retries_a_pod_that_waits_for_affinity() {
+#[tokio::test(start_paused = true)]
+async fn only_a_matching_pod_retries_a_pod_that_waits_for_affinity() {
     let (mut queue, now) = (queue(), Instant::now());
     queue.put(pod(&format!("p {}", required(NEAR, "zone", json!({})))), now);
     queue.pop(now).unwrap();
