@@ -7,6 +7,10 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+/// Labels of a node, in key order, that can be topology keys for the terms of its pods. A node chooses its labels and its mirror
+/// pods, and each such key adds two queries to every cycle.
+const TOPOLOGY_LABELS_MAX: usize = 500;
+
 /// State of a node, including assumed pods.
 #[derive(Debug, Default)]
 pub struct NodeInfo {
@@ -48,8 +52,7 @@ impl NodeInfo {
 
     /// Topology keys of the pods' affinity terms. Terms with a key that the node lacks have no effect.
     pub fn term_keys(&self) -> impl Iterator<Item = &str> {
-        // Users choose the number of terms, but not that of labels.
-        let labels = self.labels().filter(|_| self.has_terms()).into_iter().flatten();
+        let labels = self.labels().filter(|_| self.has_terms()).into_iter().flatten().take(TOPOLOGY_LABELS_MAX);
         labels.map(|(key, _)| key.as_str()).filter(|key| self.terms.contains_key(*key))
     }
 

@@ -197,6 +197,19 @@ fn terms_with_a_key_that_their_node_lacks_cause_no_queries() {
 }
 
 #[test]
+fn a_node_with_many_labels_causes_a_limited_number_of_queries() {
+    let labels: Vec<String> = (0..600).map(|key| format!("label=k{key}:v")).collect();
+    let terms: Vec<Value> = (0..600).map(|key| json!({"topologyKey": format!("k{key}")})).collect();
+    let spec = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}});
+    let mut bench = Bench::new(&[&format!("a {}", labels.join(" "))], &[&format!("p node=a spec={spec}")]);
+    bench.cache.refresh(&mut bench.snapshot);
+    assert_eq!(bench.snapshot.term_keys().count(), 500);
+    bench.cache.remove_pod("p");
+    bench.cache.refresh(&mut bench.snapshot);
+    assert_eq!(bench.snapshot.term_keys().count(), 0);
+}
+
+#[test]
 fn large_queries_are_not_kept() {
     let mut bench = Bench::new(NODES, &[]);
     bench.cache.refresh(&mut bench.snapshot);
