@@ -101,10 +101,12 @@ fn merged(all: &[Value]) -> Vec<Value> {
 
 /// True if `outer` tolerates all that `inner` does.
 fn includes(outer: &Value, inner: &Value) -> bool {
+    fn text<'a>(toleration: &'a Value, key: &str) -> &'a str {
+        toleration[key].as_str().unwrap_or_default()
+    }
     if outer == inner {
         return true;
     }
-    let text = |toleration: &Value, key: &str| value::str_or_empty(toleration, &[key]).to_owned();
     let (operator, effect) = (text(outer, "operator"), text(outer, "effect"));
     let is_any = text(outer, "key").is_empty() && operator == "Exists";
     if text(outer, "key") != text(inner, "key") && !is_any {
@@ -119,7 +121,7 @@ fn includes(outer: &Value, inner: &Value) -> bool {
     {
         return false;
     }
-    match operator.as_str() {
+    match operator {
         "Exists" => true,
         "" | "Equal" => text(inner, "operator") == "Equal" && text(inner, "value") == text(outer, "value"),
         _ => false,
@@ -148,6 +150,23 @@ mod tests {
         ] {
             let rejected = apply(&mut json!({ "spec": spec }), class).expect_err("it does not fit");
             assert!(rejected.starts_with(wanted), "{rejected}");
+        }
+    }
+
+    #[test]
+    fn a_toleration_includes_narrower_ones() {
+        let inner =
+            json!({"key": "a", "operator": "Equal", "value": "1", "effect": "NoExecute", "tolerationSeconds": 5});
+        for (outer, wanted) in [
+            (json!({"operator": "Exists"}), true),
+            (json!({"key": "b", "operator": "Exists"}), false),
+            (json!({"key": "a", "value": "1"}), true),
+            (json!({"key": "a", "value": "2"}), false),
+            (json!({"operator": "Exists", "effect": "NoSchedule"}), false),
+            (json!({"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}), true),
+            (json!({"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 4}), false),
+        ] {
+            assert_eq!(includes(&outer, &inner), wanted, "{outer}");
         }
     }
 
