@@ -81,6 +81,12 @@ fn validate(object: &Value, old: Option<&Value>) -> ErrorList {
     errors
 }
 
+/// Checks the name by which a pod refers to a bundle. The part before its last colon names the signer.
+pub(crate) fn reference_problems(name: &str) -> names::Problems {
+    let signer = name.rsplit_once(':').map_or("", |(signer, _)| signer);
+    name_problems(name, &signer.replace(':', "/"))
+}
+
 /// The name of a signer's bundle begins with that of the signer, as `example.com:signer:a`.
 fn name_problems(name: &str, signer: &str) -> names::Problems {
     if signer.is_empty() {

@@ -3,6 +3,7 @@
 use crate::resources::certificates::pod_request::{
     EXPIRATION_SECONDS_MIN, expiration_seconds_max, validate_user_annotations,
 };
+use crate::resources::certificates::trust_bundle::reference_problems;
 use crate::resources::check;
 use crate::resources::pod_spec::volume_files::{validate_downward_file, validate_key_file, validate_mode};
 use crate::resources::value::{has, int, list, text};
@@ -117,9 +118,7 @@ fn validate_trust_bundle(bundle: &Value, path: &Path, errors: &mut ErrorList) {
             errors.push(Error::invalid(path, bundle.clone(), "only one of name and signerName may be used"));
         }
         (true, false) => {
-            if text(bundle, "name").is_empty() {
-                errors.push(Error::required(&path.child("name"), "must be a valid object name"));
-            }
+            validate_bundle_name(text(bundle, "name"), &path.child("name"), errors);
             if has(bundle, "labelSelector") {
                 let text = "labelSelector must be unset if name is specified";
                 let selector = bundle["labelSelector"].clone();
@@ -127,9 +126,11 @@ fn validate_trust_bundle(bundle: &Value, path: &Path, errors: &mut ErrorList) {
             }
         }
         (false, true) => {
-            if text(bundle, "signerName").is_empty() {
-                errors.push(Error::required(&path.child("signerName"), "must be a valid signer name"));
+            let (signer, signer_path) = (text(bundle, "signerName"), path.child("signerName"));
+            if signer.is_empty() {
+                errors.push(Error::required(&signer_path, "must be a valid signer name"));
             }
+            check::signer_name(signer, &signer_path, errors);
             check::label_selector(&bundle["labelSelector"], &path.child("labelSelector"), errors);
         }
         (false, false) => errors.push(Error::required(path, "either name or signerName must be specified")),
@@ -138,6 +139,15 @@ fn validate_trust_bundle(bundle: &Value, path: &Path, errors: &mut ErrorList) {
         errors.push(Error::required(&path.child("path"), ""));
     }
     check::local_path(text(bundle, "path"), &path.child("path"), errors);
+}
+
+fn validate_bundle_name(name: &str, path: &Path, errors: &mut ErrorList) {
+    if name.is_empty() {
+        errors.push(Error::required(path, "must be a valid object name"));
+    }
+    for problem in reference_problems(name) {
+        errors.push(Error::invalid(path, name, format!("not a valid clustertrustbundlename: {problem}")));
+    }
 }
 
 fn validate_certificate(certificate: &Value, path: &Path, errors: &mut ErrorList) {

@@ -313,6 +313,25 @@ fn the_source_of_a_resource_claim_must_be_a_valid_name() {
 }
 
 #[test]
+fn the_names_of_projected_trust_bundles_are_validated() {
+    for (field, name, wanted) in [
+        ("name", "a", ""),
+        ("name", "example.com:signer:a", ""),
+        ("name", "", "name: Required value: must be a valid object name"),
+        ("name", "../a", "not a valid clustertrustbundlename: a lowercase RFC 1123 subdomain"),
+        ("name", "example.com:signer:A", "not a valid clustertrustbundlename: a lowercase RFC 1123 subdomain"),
+        ("name", ":a", "without signer name must not have"),
+        ("name", "example.com/signer:a", "must be named with prefix example.com:signer:"),
+        ("signerName", "example.com/signer", ""),
+        ("signerName", "", "signerName: Required value: must be a valid signer name"),
+        ("signerName", "signer", "must be a fully qualified domain and path"),
+    ] {
+        let found = volume(json!({"projected": {"sources": [{"clusterTrustBundle": {field: name, "path": "p"}}]}}));
+        assert!(found.contains(wanted) && found.is_empty() == wanted.is_empty(), "{name}: {found}");
+    }
+}
+
+#[test]
 fn projected_pod_certificates_are_validated() {
     let valid = json!({"signerName": "example.com/a", "keyType": "ED25519", "keyPath": "key"});
     let errors = |source: Value| volume(json!({"projected": {"sources": [source]}}));
