@@ -58,8 +58,10 @@ impl Attempt {
 
     /// Sends the requests. The pod stays in flight until they have ended, so it does not preempt twice at a time.
     pub(super) async fn finish(self, work: Work, slot: OwnedSemaphorePermit) {
-        // A permission can take minutes: other pods are bound in the meantime.
-        let _slot = Some(slot).filter(|_| !matches!(&work, Work::Bind(_, waiting) if !waiting.is_empty()));
+        // A permission can take minutes, and the writes of ResourceClaims have their own limit: other pods are bound in the meantime.
+        let has_claims = self.pod.spec().resource_claims.as_ref().is_some_and(|claims| !claims.is_empty());
+        let _slot =
+            Some(slot).filter(|_| !matches!(&work, Work::Bind(_, waiting) if has_claims || !waiting.is_empty()));
         let outcome = match work {
             Work::Bind(node, waiting) => return self.bind(&node, waiting).await,
             Work::Reject(outcome) => Ok(outcome),

@@ -11,9 +11,12 @@ use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Writes of one claim for one pod. Pods that share a claim are bound at the same time, and their writes conflict.
 const ATTEMPTS_MAX: usize = 8;
+/// Claims that are written at a time. Pods take turns after each claim, so one with many claims does not keep a slot.
+const WRITES_IN_FLIGHT_MAX: usize = 16;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A claim as the decision saw it, and the allocation that it has or gets.
@@ -27,11 +30,13 @@ pub struct Reservations {
     planned: Mutex<HashMap<String, Vec<Planned>>>,
     /// Responses to the writes, until the informer shows them.
     written: Mutex<Vec<ResourceClaim>>,
+    writes: Semaphore,
 }
 
 impl Reservations {
     pub fn new(client: Client, listers: Arc<Listers>) -> Self {
-        Self { client, listers, planned: Mutex::default(), written: Mutex::default() }
+        let writes = Semaphore::new(WRITES_IN_FLIGHT_MAX);
+        Self { client, listers, planned: Mutex::default(), written: Mutex::default(), writes }
     }
 
     /// The allocations that the informer may not show yet.
@@ -58,6 +63,7 @@ impl Reservations {
     pub(super) async fn write(&self, pod: &PodInfo) -> Result<(), Error> {
         let Some(planned) = self.planned.lock().get(pod.uid()).cloned() else { return Ok(()) };
         for one in &planned {
+            let _slot = self.writes.acquire().await?;
             // Boxed, because this future is part of the binding of every pod.
             let written = Box::pin(self.write_claim(pod, one)).await?;
             self.written.lock().push(written);

@@ -5,6 +5,7 @@ use crate::{Config, start};
 use api_client::{Informer, InformerFactory, Key};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -20,12 +21,14 @@ struct Cluster {
     nodes: Arc<Informer<Node>>,
     pods: Arc<Informer<Pod>>,
     groups: Arc<Informer<PodGroup>>,
+    claims: Arc<Informer<ResourceClaim>>,
     /// Method, path and body of each request.
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Cluster {
-    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings and has no objects.
+    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings and has no objects. Requests for a
+    /// single ResourceClaim hang.
     async fn start() -> Self {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&requests);
@@ -35,6 +38,9 @@ impl Cluster {
                 let (head, body) = request.into_parts();
                 let (path, body) = (head.uri.path(), body.collect_bytes().await.unwrap());
                 log.lock().push(format!("{} {path} {}", head.method, String::from_utf8_lossy(&body)));
+                if path.contains("/resourceclaims/") {
+                    std::future::pending::<()>().await;
+                }
                 let code: u16 = if path.ends_with("/binding") { 201 } else { 404 };
                 let status = json!({"kind": "Status", "status": "Failure", "code": code, "reason": "", "message": ""});
                 let response = http::Response::builder().status(code).body(Body::from(status.to_string().into_bytes()));
@@ -46,7 +52,8 @@ impl Cluster {
         start(client.into(), &informers, Config::default(), &term).await;
         let nodes = informers.informer::<Node>(&term);
         nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
-        Self { nodes, pods: informers.informer(&term), groups: informers.informer(&term), requests }
+        let claims = informers.informer(&term);
+        Self { nodes, pods: informers.informer(&term), groups: informers.informer(&term), claims, requests }
     }
 
     fn gang(&self, name: &str, min_count: u32) {
@@ -166,4 +173,17 @@ async fn a_gang_is_retried_when_labels_or_taints_move_a_member_that_fitted() {
         cluster.set_node(changed, 3);
         assert_eq!(cluster.settle().await.0, "g1 g2", "{changed}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_writes_of_resource_claims_do_not_delay_other_pods() {
+    let cluster = Cluster::start().await;
+    for number in 0..crate::run::WRITES_IN_FLIGHT_MAX {
+        let name = format!("p{number}");
+        cluster.claims.apply(object(json!({"metadata": {"namespace": "a", "name": name}, "spec": {}})));
+        cluster.add(&format!("{name} spec={}", json!({"resourceClaims": [{"name": "x", "resourceClaimName": name}]})));
+    }
+    assert_eq!(cluster.settle().await.1.matches("/resourceclaims/").count(), 16);
+    cluster.add("other");
+    assert_eq!(cluster.settle().await.0, "other");
 }
