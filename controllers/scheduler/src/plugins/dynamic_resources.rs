@@ -27,14 +27,16 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim};
 use parking_lot::Mutex;
 use request::Request;
-use reservations::Planned;
-use search::{Limits, Solution};
+use reservations::Chosen;
+use search::{Goal, Limits, Solution};
 use selector::Compiler;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Limit of the API for `status.reservedFor`.
 const CONSUMERS_MAX: usize = 256;
+/// Claims of one pod. Each is checked for every node, and written before the pod is bound.
+const CLAIMS_MAX: usize = 256;
 const UNAVAILABLE: &str = "resourceclaim not available on the node";
 
 pub struct DynamicResources(pub Arc<Reservations>);
@@ -44,7 +46,7 @@ pub struct DynamicResources(pub Arc<Reservations>);
 pub struct State {
     allocated: Vec<Arc<ResourceClaim>>,
     /// Claims whose allocation was chosen for another pod, and is not shown by the informer yet.
-    shared: Vec<Planned>,
+    shared: Vec<Chosen>,
     pending: Vec<Arc<ResourceClaim>>,
     /// The requests of all pending claims, each as a list of alternatives.
     requests: Vec<Vec<Request>>,
@@ -104,7 +106,7 @@ impl Plugin for DynamicResources {
         let Some(state) = self.read(pod).map_err(Rejection::unresolvable)? else { return Ok(()) };
         let node = self.0.listers.nodes.index().get(&Key::new("", node));
         let node = node.ok_or_else(|| Rejection::unresolvable("the selected node no longer exists"))?;
-        let allocations = self.solve(&state, &node)?.allocations;
+        let allocations = self.solve(&state, &node, Goal::Allocations)?.allocations.into_iter().map(Arc::new);
         self.0.reserve(pod, &state.allocated, state.pending.into_iter().zip(allocations).chain(state.shared));
         Ok(())
     }
@@ -147,7 +149,7 @@ impl DynamicResources {
                 if group_of(&pod.pod).is_none() {
                     return Err(format!("resource claim {key} is in the process of being allocated"));
                 }
-                state.shared.push((claim, chosen.clone()));
+                state.shared.push((claim, Arc::clone(chosen)));
             } else {
                 let classes = listers.device_classes.index();
                 request::read(&claim, state.pending.len(), classes, &mut state.compiler, &mut state.requests)?;
@@ -156,7 +158,8 @@ impl DynamicResources {
         }
         if !state.pending.is_empty() {
             let claims = listers.resource_claims.index().list();
-            state.usage = Usage::of(claims.iter().filter_map(|claim| allocation(claim)).chain(assumed.values()));
+            let assumed = assumed.values().map(Arc::as_ref);
+            state.usage = Usage::of(claims.iter().filter_map(|claim| allocation(claim)).chain(assumed));
         }
         Ok(Some(state))
     }
@@ -177,24 +180,28 @@ impl DynamicResources {
                 return Err(format!("ResourceClaim {key} was not created for pod {own} (pod is not owner)"));
             }
             claims.insert(key, claim);
+            if claims.len() > CLAIMS_MAX {
+                return Err(format!("the pod has more than {CLAIMS_MAX} ResourceClaims"));
+            }
         }
         Ok(claims)
     }
 
     fn rank(&self, state: &CycleState, view: &NodeView) -> Result<i64, Rejection> {
         let (Some(state), Some(node)) = (&state.devices, &view.info.node) else { return Ok(0) };
-        state.ranks.lock().entry(view.position).or_insert_with(|| Ok(self.solve(state, node)?.rank)).clone()
+        state.ranks.lock().entry(view.position).or_insert_with(|| Ok(self.solve(state, node, Goal::Rank)?.rank)).clone()
     }
 
-    fn solve(&self, state: &State, node: &Node) -> Result<Solution, Rejection> {
+    fn solve(&self, state: &State, node: &Node, goal: Goal) -> Result<Solution, Rejection> {
         let written = state.allocated.iter().filter_map(|claim| allocation(claim));
-        let chosen = state.shared.iter().map(|(_, chosen)| chosen);
+        let chosen = state.shared.iter().map(|(_, chosen)| chosen.as_ref());
         let mut selectors = written.chain(chosen).filter_map(|one| one.node_selector.as_ref());
         if !selectors.all(|selector| selects_node(selector, node)) {
             return Err(Rejection::unresolvable(UNAVAILABLE));
         }
         let (index, name) = (self.0.listers.resource_slices.index(), node.metadata.name.as_deref().unwrap_or_default());
         let slices = [index.on_node(name), index.on_node("")].concat();
-        search::solve(state, &inventory::of_node(&slices, node, &state.usage), name).map_err(Rejection::unresolvable)
+        search::solve(state, &inventory::of_node(&slices, node, &state.usage), name, goal)
+            .map_err(Rejection::unresolvable)
     }
 }

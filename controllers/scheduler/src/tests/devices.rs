@@ -135,3 +135,17 @@ fn a_selector_pays_for_the_worst_case_of_its_search() {
     let message = schedule_with(&[format!("'{0}'.replace('a', '{0}').matches('b{{1000}}')", "a".repeat(200))]);
     assert!(message.contains("cost limit exceeded"), "{message}");
 }
+
+#[test]
+fn the_number_of_claims_of_a_pod_is_limited() {
+    let mut bench = bench([devices(&[]), devices(&[])], &json!({}));
+    let mut entries = Vec::new();
+    for name in (0..257).map(|number| format!("c{number}")) {
+        bench.listers.resource_claims.apply(object(json!({"metadata": {"name": name, "namespace": "a"}, "spec": {}})));
+        entries.push(json!({"name": name, "resourceClaimName": name}));
+    }
+    let with = |entries: &[Value]| format!("p spec={}", json!({"resourceClaims": entries}));
+    assert_eq!(bench.feasible(&with(&entries[1..])), "a b");
+    let message = bench.schedule(&with(&entries));
+    assert!(message.contains("the pod has more than 256 ResourceClaims"), "{message}");
+}

@@ -19,8 +19,16 @@ const ATTEMPTS_MAX: usize = 8;
 const WRITES_IN_FLIGHT_MAX: usize = 16;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
-/// A claim as the decision saw it, and the allocation that it has or gets.
-pub(super) type Planned = (Arc<ResourceClaim>, AllocationResult);
+/// A claim as the decision saw it, and the allocation that it gets. Allocations can be large, so they are not copied for each pod.
+pub(super) type Chosen = (Arc<ResourceClaim>, Arc<AllocationResult>);
+/// Like [`Chosen`], with `None` for a claim that is already allocated.
+type Planned = (Arc<ResourceClaim>, Option<Arc<AllocationResult>>);
+
+struct Written {
+    claim: Key,
+    version: Option<u64>,
+    allocation: Arc<AllocationResult>,
+}
 
 /// State that all profiles share.
 pub struct Reservations {
@@ -28,8 +36,8 @@ pub struct Reservations {
     pub(super) listers: Arc<Listers>,
     /// Claims that are not written yet, by uid of the pod.
     planned: Mutex<HashMap<String, Vec<Planned>>>,
-    /// Responses to the writes, until the informer shows them.
-    written: Mutex<Vec<ResourceClaim>>,
+    /// New allocations, until the informer shows them.
+    written: Mutex<Vec<Written>>,
     writes: Semaphore,
 }
 
@@ -40,18 +48,18 @@ impl Reservations {
     }
 
     /// The allocations that the informer may not show yet.
-    pub(super) fn assumed(&self) -> HashMap<Key, AllocationResult> {
+    pub(super) fn assumed(&self) -> HashMap<Key, Arc<AllocationResult>> {
         let (planned, mut written) = (self.planned.lock(), self.written.lock());
-        let version = |claim: &ResourceClaim| claim.metadata.resource_version.as_ref()?.parse::<u64>().ok();
-        let shown = |claim: &ResourceClaim| self.listers.resource_claims.index().get(&Key::of(claim));
-        written.retain(|claim| shown(claim).is_some_and(|shown| version(&shown) < version(claim)));
-        let planned =
-            planned.values().flatten().map(|(claim, allocation)| (Key::of(claim.as_ref()), allocation.clone()));
-        planned.chain(written.iter().filter_map(|claim| Some((Key::of(claim), allocation(claim)?.clone())))).collect()
+        let claims = self.listers.resource_claims.index();
+        written.retain(|one| claims.get(&one.claim).is_some_and(|shown| version(&shown) < one.version));
+        let planned = planned.values().flatten();
+        let planned = planned.filter_map(|(claim, new)| new.clone().map(|new| (Key::of(claim.as_ref()), new)));
+        planned.chain(written.iter().map(|one| (one.claim.clone(), Arc::clone(&one.allocation)))).collect()
     }
 
-    pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Planned>) {
-        let allocated = allocated.iter().filter_map(|claim| Some((Arc::clone(claim), allocation(claim)?.clone())));
+    pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Chosen>) {
+        let allocated = allocated.iter().map(|claim| (Arc::clone(claim), None));
+        let new = new.map(|(claim, allocation)| (claim, Some(allocation)));
         self.planned.lock().insert(pod.uid().to_owned(), allocated.chain(new).collect());
     }
 
@@ -62,11 +70,14 @@ impl Reservations {
 
     pub(super) async fn write(&self, pod: &PodInfo) -> Result<(), Error> {
         let Some(planned) = self.planned.lock().get(pod.uid()).cloned() else { return Ok(()) };
-        for one in &planned {
+        for (seen, new) in planned {
+            let wanted = new.as_deref().or(allocation(&seen)).ok_or("the claim has no allocation")?;
             let _slot = self.writes.acquire().await?;
             // Boxed, because this future is part of the binding of every pod.
-            let written = Box::pin(self.write_claim(pod, one)).await?;
-            self.written.lock().push(written);
+            let written = Box::pin(self.write_claim(pod, &seen, wanted)).await?;
+            if let Some(allocation) = new {
+                self.written.lock().push(Written { claim: Key::of(&written), version: version(&written), allocation });
+            }
         }
         self.unreserve(pod);
         Ok(())
@@ -80,7 +91,12 @@ impl Reservations {
         })
     }
 
-    async fn write_claim(&self, pod: &PodInfo, (seen, wanted): &Planned) -> Result<ResourceClaim, Error> {
+    async fn write_claim(
+        &self,
+        pod: &PodInfo,
+        seen: &ResourceClaim,
+        wanted: &AllocationResult,
+    ) -> Result<ResourceClaim, Error> {
         let (api, name, parameters) = (self.api(seen), seen.name_any(), PostParams::default());
         for _ in 0..ATTEMPTS_MAX {
             let mut claim = api.get(&name).await?;
@@ -116,6 +132,10 @@ impl Reservations {
     }
 }
 
+fn version(claim: &ResourceClaim) -> Option<u64> {
+    claim.metadata.resource_version.as_ref()?.parse().ok()
+}
+
 /// True if a claim has the allocation that the decision saw, or the wanted one, which another member of a gang has written.
 fn is_expected(stored: Option<&AllocationResult>, seen: Option<&AllocationResult>, wanted: &AllocationResult) -> bool {
     // The API server can add or drop other fields.
@@ -127,8 +147,24 @@ fn is_expected(stored: Option<&AllocationResult>, seen: Option<&AllocationResult
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::object;
+    use crate::testing::{object, pod};
+    use kube::client::Body;
     use serde_json::json;
+
+    #[tokio::test]
+    async fn allocations_are_not_copied_for_each_pod_or_cycle() {
+        let no_server = tower::service_fn(|_: http::Request<Body>| async { Err::<http::Response<Body>, _>("offline") });
+        let reservations = Reservations::new(Client::new(no_server, "a"), Arc::new(Listers::detached()));
+        let claim = |name: &str, status: serde_json::Value| -> Arc<ResourceClaim> {
+            Arc::new(object(json!({"metadata": {"namespace": "a", "name": name}, "spec": {}, "status": status})))
+        };
+        let chosen = Arc::new(AllocationResult::default());
+        let new = std::iter::once((claim("new", json!({})), Arc::clone(&chosen)));
+        reservations.reserve(&pod("p"), &[claim("old", json!({"allocation": {}}))], new);
+        let assumed = reservations.assumed();
+        assert_eq!(assumed.len(), 1);
+        assert!(Arc::ptr_eq(&assumed[&Key::new("a", "new")], &chosen));
+    }
 
     #[test]
     fn a_claim_may_have_received_the_wanted_allocation_but_no_other() {

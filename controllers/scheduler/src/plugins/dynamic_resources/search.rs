@@ -35,25 +35,30 @@ impl Default for Limits {
     }
 }
 
+/// The required result of a search. Allocations copy the configuration of the claims, so they are built only for the selected node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    Rank,
+    Allocations,
+}
+
 pub(super) struct Solution {
-    /// One for each pending claim.
+    /// One for each pending claim; empty for [`Goal::Rank`].
     pub(super) allocations: Vec<AllocationResult>,
     /// Sum of the positions of the selected alternatives. Lower is better.
     pub(super) rank: i64,
 }
 
 /// The error is the reason against the node.
-pub(super) fn solve(state: &State, inventory: &Inventory, node: &str) -> Result<Solution, String> {
+pub(super) fn solve(state: &State, inventory: &Inventory, node: &str, goal: Goal) -> Result<Solution, String> {
     let counters = inventory.counters.clone();
     let mut search =
         Search { state, inventory, counters, candidates: HashMap::new(), chosen: Vec::new(), rank: 0, steps: 0 };
     if !search.satisfy(0)? {
         return Err("cannot allocate all claims".to_owned());
     }
-    Ok(Solution {
-        allocations: (0..state.pending.len()).map(|claim| search.allocation(claim, node)).collect(),
-        rank: search.rank,
-    })
+    let claims = if goal == Goal::Allocations { state.pending.len() } else { 0 };
+    Ok(Solution { allocations: (0..claims).map(|claim| search.allocation(claim, node)).collect(), rank: search.rank })
 }
 
 struct Search<'a> {
