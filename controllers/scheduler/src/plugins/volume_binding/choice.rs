@@ -15,6 +15,8 @@ const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affini
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NO_CAPACITY: &str = "node(s) did not have enough free storage";
 const VOLUME_GONE: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+/// Limit for the [`requirements`] of all waiting claims of a pod. Each is compared with the free volumes of every node.
+const REQUIREMENTS_MAX: usize = 512;
 
 /// The claims of a pod, sorted by what they require of a node.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +59,7 @@ impl PodClaims {
     /// # Errors
     /// The pod cannot run on any node yet. This is the reason.
     pub fn read(pod: &Pod, objects: &impl Objects) -> Result<Self, String> {
-        let mut claims = Self::default();
+        let (mut claims, mut required) = (Self::default(), 0);
         for PodClaim { claim: name, is_ephemeral, .. } in distinct_claims(pod) {
             let Some(claim) = objects.claim(&name) else {
                 return Err(match is_ephemeral {
@@ -89,6 +91,12 @@ impl PodClaims {
             let class = objects.class(class_of_claim(&claim)).filter(|class| waits_for_consumer(class));
             match class.filter(|_| volume.is_empty()) {
                 Some(class) => {
+                    required += requirements(&claim);
+                    if required > REQUIREMENTS_MAX {
+                        return Err(format!(
+                            "the unbound claims of the pod have more than {REQUIREMENTS_MAX} sizes, access modes and selector entries"
+                        ));
+                    }
                     let sufficient =
                         |all: Vec<Arc<_>>| all.into_iter().filter(|one| is_sufficient(one, &claim)).collect();
                     claims.capacities.push(objects.capacities(&class).map(sufficient));
@@ -135,7 +143,9 @@ impl PodClaims {
     }
 
     fn choose_waiting(&self, node: &Node) -> Option<Vec<Choice>> {
-        let mut free = self.free.clone();
+        // A volume that is reserved for a claim matters even if this node cannot use it.
+        let free = self.free.iter().filter(|volume| claim_of(volume).is_some() || fits_node(volume, node));
+        let mut free: Vec<_> = free.cloned().collect();
         let mut choices = Vec::with_capacity(self.waiting.len());
         for (claim, class) in &self.waiting {
             let selected = annotation(claim.as_ref(), SELECTED_NODE);
@@ -156,6 +166,15 @@ impl PodClaims {
         }
         Some(choices)
     }
+}
+
+/// Counts the size of a claim, its access modes, and the keys and values of its selector.
+fn requirements(claim: &PersistentVolumeClaim) -> usize {
+    let Some(spec) = &claim.spec else { return 1 };
+    let labels = spec.selector.iter().flat_map(|selector| &selector.match_labels).map(|labels| labels.len());
+    let expressions = spec.selector.iter().flat_map(|selector| &selector.match_expressions).flatten();
+    let expressions = expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len));
+    1 + spec.access_modes.as_ref().map_or(0, Vec::len) + labels.chain(expressions).sum::<usize>()
 }
 
 fn is_sufficient(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim) -> bool {
@@ -224,6 +243,7 @@ mod tests {
         let class = |provisioner: &str, mode: &str| json!({"provisioner": provisioner, "volumeBindingMode": mode});
         let bound = |volume: &str| json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": volume}});
         let of_class = |class: &str| json!({"spec": {"storageClassName": class}});
+        let long = json!({"key": "k", "operator": "NotIn", "values": vec!["v"; 300]});
         let selected =
             json!({"metadata": {"annotations": {SELECTED_NODE: "n2"}}, "spec": {"storageClassName": "dynamic"}});
         Cluster {
@@ -237,6 +257,8 @@ mod tests {
                 ("dynamic", of_class("dynamic")),
                 ("selected", selected),
                 ("own-foreign", bound("disk")),
+                ("modes", json!({"spec": {"storageClassName": "dynamic", "accessModes": vec!["ReadWriteOnce"; 300]}})),
+                ("values", json!({"spec": {"storageClassName": "dynamic", "selector": {"matchExpressions": [long]}}})),
             ]
             .into(),
             volumes: [("disk", local("n1", "x")), ("free", local("n1", "static"))].into(),
@@ -286,6 +308,14 @@ mod tests {
         check(&["static", "static-2"], [NO_VOLUME, NO_VOLUME]);
         check(&["dynamic", "static"], ["provision, use free", NO_VOLUME]);
         check(&["selected"], [NO_VOLUME, "provision"]);
+    }
+
+    #[test]
+    fn the_requirements_of_unbound_claims_are_limited() {
+        check(&["modes"], ["provision"; 2]);
+        check(&["values"], ["provision"; 2]);
+        let message = "the unbound claims of the pod have more than 512 sizes, access modes and selector entries";
+        check(&["modes", "values"], [message; 2]);
     }
 
     #[test]
