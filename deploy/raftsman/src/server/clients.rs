@@ -107,3 +107,46 @@ pub(super) fn controllers(api: &Handle, fence: &Fence) -> ClientFor {
         fenced(api.local_service(user), "kube-controller-manager", &fence)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::tests::config;
+    use crate::server::{ControlPlane, Stages, start_control_plane};
+    use api_client::leader::{self, Election, NotLeading, Term};
+    use serde_json::json;
+    use tokio_util::sync::CancellationToken;
+
+    /// The fence of a term that has ended.
+    async fn closed_fence() -> Fence {
+        let free_lease =
+            |_: Request<Body>| std::future::ready(Ok::<_, Infallible>(Response::new(Body::from(b"{}".to_vec()))));
+        let leases = kube::Api::namespaced(Client::new(tower::service_fn(free_lease), "default"), "default");
+        let (token, mut fence) = (CancellationToken::new(), None);
+        let end_at_once = |term: Term| {
+            fence = Some(term.fence);
+            token.cancel();
+            std::future::ready(())
+        };
+        leader::run(leases, Election { lease: "fence-test", identity: "a".to_owned() }, token.clone(), end_at_once)
+            .await;
+        fence.expect("a term")
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_poster_sends_nothing_after_the_end_of_its_term() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (config, stages) = (config(&folder.path().join("data")), Stages::default());
+        let ControlPlane { member, api, .. } = start_control_plane(&config, &stages).await.expect("a control plane");
+        let binding = json!({"metadata": {"name": "missing"}, "target": {"name": "node"}});
+        for (fence, is_sent) in [(Fence::open(), true), (closed_fence().await, false)] {
+            let poster = poster(&api, &stages.clients, "kube-scheduler", &fence);
+            match poster.post("/api/v1/namespaces/default/pods/missing/binding".to_owned(), &binding).await {
+                Err(kube::Error::Api(_)) if is_sent => {}
+                Err(kube::Error::Service(error)) if !is_sent => assert!(error.is::<NotLeading>(), "{error}"),
+                other => panic!("unexpected result with {fence:?}: {other:?}"),
+            }
+        }
+        stages.shut_down(&api, &member).await.expect("a clean stop");
+    }
+}
