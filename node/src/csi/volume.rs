@@ -27,7 +27,7 @@ pub(crate) struct Volume {
     pub(crate) source: CSIPersistentVolumeSource,
     /// Empty for an inline volume.
     pub(crate) spec: PersistentVolumeSpec,
-    /// `None` for an inline volume.
+    /// Only name, namespace, resourceVersion and conditions. `None` for an inline volume.
     pub(crate) claim: Option<PersistentVolumeClaim>,
 }
 

@@ -6,9 +6,13 @@ use crate::csi;
 use api_client::key::escape;
 use api_client::selector::matches_term;
 use api_client::volumes::{PodClaim, check_owner, claim_of, is_bound, volume_name};
-use k8s_openapi::api::core::v1::{NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Api, Client};
 use rustix::fs::{CWD, Mode, OFlags, openat};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -85,10 +89,24 @@ fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Boun
         return Ok(Bound::Remote(Remote::Nfs(nfs, spec.mount_options.unwrap_or_default())));
     }
     if let Some(source) = spec.csi.take() {
+        // The result is kept for each volume of a pod, and thousands of them can name the same claim. Its owner can make the
+        // claim large, and the access modes too, which provisioners copy.
+        let ObjectMeta { name, namespace, resource_version, .. } = claim.metadata;
+        let metadata = ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() };
+        let claim = PersistentVolumeClaim { metadata, spec: None, status: claim.status.map(only_conditions) };
+        let mut seen = BTreeSet::new();
+        if let Some(modes) = &mut spec.access_modes {
+            modes.retain(|mode| seen.insert(mode.clone()));
+            modes.shrink_to_fit();
+        }
         return Ok(Bound::Remote(Remote::Csi(Box::new(csi::Volume { source, spec, claim: Some(claim) }))));
     }
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     Err(format!("PV {name} has an unsupported type: only csi, nfs, local and hostPath are supported"))
+}
+
+fn only_conditions(status: PersistentVolumeClaimStatus) -> PersistentVolumeClaimStatus {
+    PersistentVolumeClaimStatus { conditions: status.conditions, ..PersistentVolumeClaimStatus::default() }
 }
 
 /// Mounts a volume on `target`, unless something is mounted there. `group` is the `fsGroup` of the pod.
@@ -139,6 +157,22 @@ mod tests {
         assert_eq!(source(json!({"hostPath": {"path": "/b", "type": "Directory"}})), Ok(Bound::OnNode(host)));
         let error = source(json!({"fc": {}})).unwrap_err();
         assert_eq!(error, "PV v has an unsupported type: only csi, nfs, local and hostPath are supported");
+    }
+
+    #[test]
+    fn a_csi_volume_keeps_only_the_needed_parts_of_its_claim() {
+        let needed = json!({"metadata": {"namespace": "n", "name": "c", "resourceVersion": "7"},
+            "status": {"conditions": [{"type": "Resizing", "status": "True"}]}});
+        let modes = json!(["ReadWriteOnce", "ReadOnlyMany", "ReadWriteOnce"]);
+        let volume = json!({"spec": {"accessModes": modes, "csi": {"driver": "d", "volumeHandle": "h"}}});
+        let mut claim = needed.clone();
+        claim["metadata"]["annotations"] = json!({"large": "text"});
+        claim["spec"] = json!({"accessModes": modes});
+        claim["status"]["accessModes"] = modes;
+        let found = source(serde_json::from_value(volume).unwrap(), serde_json::from_value(claim).unwrap());
+        let Ok(Bound::Remote(Remote::Csi(found))) = found else { panic!("no CSI volume") };
+        assert_eq!(found.claim, Some(serde_json::from_value(needed).unwrap()));
+        assert_eq!(found.spec.access_modes.unwrap(), ["ReadWriteOnce", "ReadOnlyMany"]);
     }
 
     #[test]
