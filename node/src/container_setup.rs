@@ -199,6 +199,9 @@ impl ContainerSetup {
         let mut mounts =
             storage::mounts(&self.settings.root, pod, container, lookup).await.map_err(ConfigError::Config)?;
         self.add_files(pod, container, &self.addresses(pod, &sandbox.ips), attempt, &mut mounts).await?;
+        // containerd creates the folder of a container's logs itself, but CRI-O does not.
+        let logs = self.settings.logs().path(&folders::name(pod)).join(&container.name);
+        blocking(move || fs::create_dir_all(logs)).await?;
         config.mounts = mounts;
         config.devices = storage::devices(&self.settings.root, pod, container).map_err(ConfigError::Config)?;
         config.envs = envs;

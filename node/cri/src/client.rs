@@ -326,7 +326,7 @@ impl Runtime for Client {
 
     async fn pull_image(&self, image: &str, credentials: Option<&Credentials>) -> Result<String> {
         let request = proto::PullImageRequest {
-            image: Some(proto::ImageSpec { image: image.to_owned() }),
+            image: Some(convert::image_spec(image)),
             auth: credentials.map(convert::credentials),
         };
         let response = call(request, PULL_TIMEOUT, async |call| self.images.clone().pull_image(call).await).await?;
@@ -334,7 +334,7 @@ impl Runtime for Client {
     }
 
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
-        let image = Some(proto::ImageSpec { image: image.to_owned() });
+        let image = Some(convert::image_spec(image));
         let request = proto::ImageStatusRequest { image, verbose: false };
         let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().image_status(call).await).await?;
         Ok(response.image.map(convert::image))
@@ -368,7 +368,7 @@ impl Runtime for Client {
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {
-        let request = proto::RemoveImageRequest { image: Some(proto::ImageSpec { image: id.to_owned() }) };
+        let request = proto::RemoveImageRequest { image: Some(convert::image_spec(id)) };
         ignore_not_found(call(request, CALL_TIMEOUT, async |call| self.images.clone().remove_image(call).await).await)
     }
 

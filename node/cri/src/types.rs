@@ -167,7 +167,10 @@ pub struct ContainerConfig {
     pub name: String,
     /// Number of earlier containers with this name in the pod.
     pub attempt: u32,
+    /// ID or name of the image.
     pub image: String,
+    /// Name of the image in the pod.
+    pub image_reference: String,
     /// Entry point; empty for that of the image.
     pub command: Vec<String>,
     /// Arguments; empty for those of the image.
@@ -203,8 +206,18 @@ pub struct Mount {
     pub host_path: String,
     pub readonly: bool,
     pub propagation: Propagation,
-    /// ID of an image and a path in it, which the runtime mounts instead of `host_path`.
-    pub image: Option<(String, String)>,
+    /// If set, the runtime mounts this instead of `host_path`.
+    pub image: Option<MountedImage>,
+}
+
+/// The image of an image volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MountedImage {
+    pub id: String,
+    /// Its name in the pod.
+    pub reference: String,
+    /// Path in the image; empty for all of it.
+    pub sub_path: String,
 }
 
 /// A device of the host that a container may open.

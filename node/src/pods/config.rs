@@ -80,6 +80,7 @@ pub fn container(pod: &Pod, container: &Container, attempt: u32) -> ContainerCon
         name: container.name.clone(),
         attempt,
         image: container.image.clone().unwrap_or_default(),
+        image_reference: container.image.clone().unwrap_or_default(),
         command: container.command.clone().unwrap_or_default(),
         args: container.args.clone().unwrap_or_default(),
         working_dir: container.working_dir.clone().unwrap_or_default(),

@@ -85,13 +85,18 @@ pub(super) fn sandbox_config(config: &SandboxConfig) -> proto::PodSandboxConfig 
     }
 }
 
+/// With a policy for signatures, CRI-O creates no container without `user_specified_image`.
+pub(super) fn image_spec(name: &str) -> proto::ImageSpec {
+    proto::ImageSpec { image: name.to_owned(), user_specified_image: name.to_owned() }
+}
+
 pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) -> proto::ContainerConfig {
     let mut labels = config.labels.clone();
     labels.insert(LABEL_POD_UID.to_owned(), pod.uid.clone());
     let env = |(key, value): &(String, String)| proto::KeyValue { key: key.clone(), value: value.clone() };
     proto::ContainerConfig {
         metadata: Some(proto::ContainerMetadata { name: config.name.clone(), attempt: config.attempt }),
-        image: Some(proto::ImageSpec { image: config.image.clone() }),
+        image: Some(proto::ImageSpec { image: config.image.clone(), ..image_spec(&config.image_reference) }),
         command: config.command.clone(),
         args: config.args.clone(),
         working_dir: config.working_dir.clone(),
@@ -232,7 +237,7 @@ fn mount(mount: &Mount, own_users: Option<IdRange>) -> proto::Mount {
         Propagation::HostToContainer => proto::MountPropagation::PropagationHostToContainer,
         Propagation::Bidirectional => proto::MountPropagation::PropagationBidirectional,
     };
-    let (image, sub_path) = mount.image.clone().unzip();
+    let image = mount.image.as_ref();
     proto::Mount {
         container_path: mount.container_path.clone(),
         host_path: mount.host_path.clone(),
@@ -240,8 +245,8 @@ fn mount(mount: &Mount, own_users: Option<IdRange>) -> proto::Mount {
         propagation: propagation.into(),
         uid_mappings: id_mappings(own_users),
         gid_mappings: id_mappings(own_users),
-        image: image.map(|image| proto::ImageSpec { image }),
-        image_sub_path: sub_path.unwrap_or_default(),
+        image: image.map(|image| proto::ImageSpec { image: image.id.clone(), ..image_spec(&image.reference) }),
+        image_sub_path: image.map(|image| image.sub_path.clone()).unwrap_or_default(),
     }
 }
 
@@ -335,6 +340,22 @@ mod tests {
             modes(HostNamespaces { network: true, pid: true, ipc: true, shared_pid: true, ..host }),
             [Node, Node, Node]
         );
+    }
+
+    #[test]
+    fn a_container_names_the_images_that_the_user_specified() {
+        let image = crate::MountedImage { id: "7".to_owned(), reference: "data:1".to_owned(), sub_path: String::new() };
+        let mounts = vec![Mount { image: Some(image), ..Mount::default() }];
+        let config = ContainerConfig {
+            image: "3".to_owned(),
+            image_reference: "web:1".to_owned(),
+            mounts,
+            ..ContainerConfig::default()
+        };
+        let converted = container_config(&config, &SandboxConfig::default());
+        assert_eq!(converted.image.unwrap().user_specified_image, "web:1");
+        let volume = converted.mounts[0].image.clone().unwrap();
+        assert_eq!([volume.image, volume.user_specified_image], ["7", "data:1"]);
     }
 
     #[test]

@@ -44,6 +44,15 @@ async fn a_private_image_is_not_available_to_other_namespaces() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_container_has_the_image_name_and_the_log_folder_that_cri_o_needs() {
+    let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
+    let (folder, _agent) = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 0)).await;
+    assert_eq!(runtime.created()[0].image_reference, "web");
+    assert!(folder.path().join("logs/a_p_p/c").is_dir());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_private_image_stays_private_if_the_agent_ends_during_its_pull() {
     let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
     runtime.inject("pull_image", Fault::Hangs);

@@ -5,7 +5,7 @@ use crate::container_setup::environment::expand;
 use crate::pods::observed::uid;
 use crate::volumes::{SUB_PATHS, mounts, pod_folder, sub_path};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
-use node_cri::{Mount, Propagation};
+use node_cri::{Mount, MountedImage, Propagation};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -34,10 +34,13 @@ pub(crate) async fn mounts(
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
         let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
         let (part, mut image) = (requested_sub_path(mount, lookup)?, None);
-        if volume.image.is_some() && !mounts::is_mounted(&host).map_err(|error| error.to_string())? {
+        if let Some(source) = &volume.image
+            && !mounts::is_mounted(&host).map_err(|error| error.to_string())?
+        {
             // The runtime mounts the image.
             let id = fs::read_to_string(host.with_added_extension("id")).map_err(|error| error.to_string())?;
-            (host, image) = (PathBuf::new(), Some((id, part.unwrap_or_default())));
+            let (reference, sub_path) = (source.reference.clone().unwrap_or_default(), part.unwrap_or_default());
+            (host, image) = (PathBuf::new(), Some(MountedImage { id, reference, sub_path }));
         } else if let Some(part) = part {
             let target = pod_folder(root, uid(pod)).join(SUB_PATHS).join(&mount.name);
             let target = target.join(&container.name).join(index.to_string());
