@@ -8,6 +8,7 @@ mod query;
 mod terms;
 
 pub use label_bits::LabelBits;
+pub(crate) use query::selector_size;
 pub use query::{Nodes, Pods, Query, Subject};
 pub use terms::{Effect, Term, with_label_keys};
 

@@ -125,7 +125,8 @@ impl Query {
     }
 }
 
-fn selector_size(selector: Option<&LabelSelector>) -> usize {
+/// Number of the labels, requirements and values of a selector.
+pub(crate) fn selector_size(selector: Option<&LabelSelector>) -> usize {
     let Some(selector) = selector else { return 0 };
     let expressions = selector.match_expressions.iter().flatten();
     selector.match_labels.as_ref().map_or(0, Labels::len)

@@ -1,6 +1,7 @@
 //! Decides on which nodes the claims of a pod are or can be bound. Pure.
 
 use crate::plugins::distinct_claims;
+use crate::topology::selector_size;
 use api_client::selector::matches_labels;
 use api_client::volumes::{
     NO_PROVISIONER, PodClaim, SELECTED_NODE, annotation, belongs_to, best_match, check_owner, claim_of, class_of_claim,
@@ -171,10 +172,7 @@ impl PodClaims {
 /// Counts the size of a claim, its access modes, and the keys and values of its selector.
 fn requirements(claim: &PersistentVolumeClaim) -> usize {
     let Some(spec) = &claim.spec else { return 1 };
-    let labels = spec.selector.iter().flat_map(|selector| &selector.match_labels).map(|labels| labels.len());
-    let expressions = spec.selector.iter().flat_map(|selector| &selector.match_expressions).flatten();
-    let expressions = expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len));
-    1 + spec.access_modes.as_ref().map_or(0, Vec::len) + labels.chain(expressions).sum::<usize>()
+    1 + spec.access_modes.as_ref().map_or(0, Vec::len) + selector_size(spec.selector.as_ref())
 }
 
 fn is_sufficient(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim) -> bool {
