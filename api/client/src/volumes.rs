@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::api::resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Annotation of a claim whose binding is complete.
@@ -54,6 +55,12 @@ pub fn claims_of_pod(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
         };
         Some(PodClaim { volume: &volume.name, claim, is_ephemeral })
     })
+}
+
+/// The PersistentVolumeClaims of a pod without repetitions. Thousands of its volumes can name the same large claim.
+pub fn distinct_claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
+    let mut seen = BTreeSet::new();
+    claims_of_pod(pod).filter(move |own| seen.insert((own.claim.clone(), own.is_ephemeral)))
 }
 
 /// Checks that an ephemeral claim was created for the pod.

@@ -24,15 +24,6 @@ pub mod volume_restrictions;
 pub mod volume_zone;
 
 use crate::framework::SCORE_MAX;
-use api_client::volumes::{PodClaim, claims_of_pod};
-use k8s_openapi::api::core::v1::Pod;
-use std::collections::BTreeSet;
-
-/// The PersistentVolumeClaims of a pod without repetitions. Thousands of its volumes can name the same large claim.
-pub(crate) fn distinct_claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
-    let mut seen = BTreeSet::new();
-    claims_of_pod(pod).filter(move |own| seen.insert((own.claim.clone(), own.is_ephemeral)))
-}
 
 /// Scales scores so that the highest becomes [`SCORE_MAX`]; with `reverse`, the highest becomes 0 (kube-scheduler:
 /// `DefaultNormalizeScore`).

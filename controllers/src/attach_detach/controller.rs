@@ -4,7 +4,7 @@ use super::plan::{UNMOUNT_WAIT_MAX, Volume};
 use crate::objects::{annotation, delete_exactly, is_finished, is_terminating, node_name, uid};
 use crate::{Context, Informers};
 use api_client::events::Level;
-use api_client::volumes::{belongs_to, check_owner, claims_of_pod, is_bound, volume_name};
+use api_client::volumes::{belongs_to, check_owner, claims_of_pod, distinct_claims, is_bound, volume_name};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -155,9 +155,7 @@ impl Controller {
     fn needed(&self, node: &str) -> Needed {
         let (mut needed, informers) = (Needed::default(), &self.informers);
         for pod in informers.pods.index().on_node(node).iter().filter(|pod| !is_finished(pod)) {
-            // Thousands of volumes can name the same large claim.
-            let mut seen = BTreeSet::new();
-            for own in claims_of_pod(pod).filter(|own| seen.insert((own.claim.clone(), own.is_ephemeral))) {
+            for own in distinct_claims(pod) {
                 let claim = informers
                     .claims
                     .index()

@@ -1,13 +1,12 @@
 //! NodeVolumeLimits: a node has at most as many volumes of a CSI driver as its CSINode allows.
 
-use super::distinct_claims;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
-use api_client::volumes::{claims_of_pod, class_of_claim, volume_name};
+use api_client::volumes::{claims_of_pod, class_of_claim, distinct_claims, volume_name};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

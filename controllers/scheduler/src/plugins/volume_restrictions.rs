@@ -1,6 +1,5 @@
 //! VolumeRestrictions: a claim with the mode `ReadWriteOncePod` has one user, and an inline disk has one writer per node.
 
-use super::distinct_claims;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
@@ -8,7 +7,7 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use crate::topology::{Pods, Query};
 use api_client::Key;
-use api_client::volumes::inline_disk;
+use api_client::volumes::{distinct_claims, inline_disk};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

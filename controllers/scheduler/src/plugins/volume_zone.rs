@@ -1,13 +1,12 @@
 //! VolumeZone: a volume with labels for zone or region is used only on nodes with the same labels.
 
-use super::distinct_claims;
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
-use api_client::volumes::volume_name;
+use api_client::volumes::{distinct_claims, volume_name};
 use std::sync::Arc;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
