@@ -61,8 +61,9 @@ pub(crate) async fn current<O>(
 where
     O: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
-    let mut candidates = index.owned_by(uid(owner.meta()));
-    candidates.extend(index.orphans_in(owner.meta().namespace.as_deref().unwrap_or_default()));
+    let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
+    let mut candidates = index.owned_by(namespace, uid(owner.meta()));
+    candidates.extend(index.orphans_in(namespace));
     let revisions = ownership::claim_all(owner, owners, Some(source.selector), candidates, api).await?;
     write_current(owner, find(owner, source, revisions), api).await
 }

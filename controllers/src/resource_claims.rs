@@ -42,7 +42,11 @@ pub fn start(context: &Context) {
         claims_of_pod(pod)
             .filter_map(|(_, name)| name.get())
             .for_each(|name| claim_keys.add(Key::new(&key.namespace, name)));
-        known.index().owned_by(uid(&pod.metadata)).iter().for_each(|claim| claim_keys.add(Key::of(claim.as_ref())));
+        known
+            .index()
+            .owned_by(&key.namespace, uid(&pod.metadata))
+            .iter()
+            .for_each(|claim| claim_keys.add(Key::of(claim.as_ref())));
         pod_keys.add(key);
     });
     let keys = claims.clone();

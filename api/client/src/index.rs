@@ -32,8 +32,8 @@ type Slot = usize;
 /// A property by which objects are found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Property<'a> {
-    /// Uid of the controller.
-    Owner(&'a str),
+    /// Namespace of the object, and uid of its controller.
+    Owner(&'a str, &'a str),
     /// Namespace of an object without a controller.
     Orphan(&'a str),
     Node(&'a str),
@@ -44,7 +44,7 @@ enum Property<'a> {
 fn properties<K: Cached>(object: &K) -> impl Iterator<Item = Property<'_>> {
     let meta = object.meta();
     let namespace = meta.namespace.as_deref().unwrap_or_default();
-    let owner = owner_uid(meta).map_or(Property::Orphan(namespace), Property::Owner);
+    let owner = owner_uid(meta).map_or(Property::Orphan(namespace), |uid| Property::Owner(namespace, uid));
     let labels = meta.labels.iter().flatten().filter(|_| K::HAS_LABEL_INDEX);
     let labels = labels.map(move |(key, value)| Property::Label(namespace, key, value));
     [owner].into_iter().chain(object.node().map(Property::Node)).chain(labels)
@@ -95,9 +95,9 @@ impl<K: Cached> Index<K> {
         slots.map(|slot| Arc::clone(inner.object(*slot))).collect()
     }
 
-    /// The objects whose controller reference has this uid.
-    pub fn owned_by(&self, uid: &str) -> Vec<Arc<K>> {
-        self.inner.read().find(&[Property::Owner(uid)])
+    /// The objects of a namespace whose controller reference has this uid. Users of other namespaces can write the same reference.
+    pub fn owned_by(&self, namespace: &str, uid: &str) -> Vec<Arc<K>> {
+        self.inner.read().find(&[Property::Owner(namespace, uid)])
     }
 
     /// The objects of a namespace without a controller reference, in name order.
@@ -266,9 +266,10 @@ mod tests {
         index.apply(&pod("a", "x", "1", json!({"owner": "u1"})));
         assert_eq!((index.orphans_in("a").len(), index.orphans_in("b").len()), (0, 1));
         index.apply(&pod("a", "x", "2", json!({"owner": "u2"})));
-        assert_eq!((index.owned_by("u1").len(), index.owned_by("u2").len()), (0, 1));
+        assert_eq!((index.owned_by("a", "u1").len(), index.owned_by("a", "u2").len()), (0, 1));
+        assert!(index.owned_by("b", "u2").is_empty());
         index.delete(&Key::new("a", "x"));
-        assert!(index.owned_by("u2").is_empty());
+        assert!(index.owned_by("a", "u2").is_empty());
     }
 
     #[test]

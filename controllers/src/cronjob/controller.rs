@@ -93,7 +93,7 @@ impl Controller {
         }
         let is_rescheduled = self.rescheduled.lock().remove(&key);
         let Some(cron_job) = self.context.informers.cron_jobs.index().get(&key) else { return Ok(Next::Wait) };
-        let jobs = self.context.informers.jobs.index().owned_by(uid(&cron_job.metadata));
+        let jobs = self.context.informers.jobs.index().owned_by(&key.namespace, uid(&cron_job.metadata));
         let missing = self.missing(&cron_job, &jobs).await?;
         let local = TimeZone::system();
         let observed = Observed { cron_job: &cron_job, jobs: &jobs, missing: &missing, now, local: &local };

@@ -90,7 +90,9 @@ impl Controller {
         let Some(deployment) = self.context.informers.deployments.index().get(&key) else { return Ok(Next::Wait) };
         let sets = self.claim(&deployment, &key).await?;
         let pods = if recreates(&deployment) {
-            sets.iter().flat_map(|set| self.context.informers.pods.index().owned_by(uid(&set.metadata))).collect()
+            sets.iter()
+                .flat_map(|set| self.context.informers.pods.index().owned_by(&key.namespace, uid(&set.metadata)))
+                .collect()
         } else {
             Vec::new()
         };
@@ -109,7 +111,7 @@ impl Controller {
     async fn claim(&self, deployment: &Deployment, key: &Key) -> Result<Vec<Arc<ReplicaSet>>, kube::Error> {
         let index = self.context.informers.replica_sets.index();
         let selector = Some(&deployment.spec.selector);
-        let mut candidates = index.owned_by(uid(&deployment.metadata));
+        let mut candidates = index.owned_by(&key.namespace, uid(&deployment.metadata));
         candidates.extend(index.orphans_in(&key.namespace));
         let deployments = Api::namespaced(self.client.clone(), &key.namespace);
         ownership::claim_all(deployment, &deployments, selector, candidates, &self.sets(deployment)).await

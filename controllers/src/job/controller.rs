@@ -164,7 +164,7 @@ impl Controller {
     async fn claim(&self, job: &Job, key: &Key) -> Result<Vec<Arc<Pod>>, kube::Error> {
         let index = self.context.informers.pods.index();
         let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        let mut candidates = index.owned_by(uid(&job.metadata));
+        let mut candidates = index.owned_by(&key.namespace, uid(&job.metadata));
         candidates.extend(index.orphans_in(&key.namespace));
         let jobs = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = Api::namespaced(self.client.clone(), &key.namespace);

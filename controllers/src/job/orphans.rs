@@ -39,7 +39,8 @@ impl Orphans {
 
     /// Adds the pods of a Job that is gone or finished.
     pub(super) fn add_pods_of(&self, job: &Job) {
-        for pod in self.informers.pods.index().owned_by(uid(&job.metadata)) {
+        let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
+        for pod in self.informers.pods.index().owned_by(namespace, uid(&job.metadata)) {
             self.add_if_orphan(&pod);
         }
     }

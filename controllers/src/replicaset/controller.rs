@@ -150,7 +150,7 @@ impl<K: Kind> Controller<K> {
         let selector = Some(&set.spec.selector);
         let matches = |pod: &Arc<Pod>| matches_labels(selector, pod.metadata.labels.as_ref());
         // Pods that are finished or being deleted are neither adopted nor released.
-        let mut candidates = index.owned_by(uid(&set.metadata));
+        let mut candidates = index.owned_by(&key.namespace, uid(&set.metadata));
         candidates.retain(|pod| is_active(pod) || matches(pod));
         candidates.extend(index.orphans_in(&key.namespace).into_iter().filter(|pod| is_active(pod) && matches(pod)));
         let owners = Api::namespaced(self.client.clone(), &key.namespace);
@@ -161,8 +161,10 @@ impl<K: Kind> Controller<K> {
     /// The pods of all sets that have the same owner as this set.
     fn related(&self, set: &ReplicaSet, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
         let Some(owner) = controller_of(&set.metadata) else { return pods.to_vec() };
-        let siblings = self.informer.index().owned_by(&owner.uid);
-        siblings.iter().flat_map(|sibling| self.context.informers.pods.index().owned_by(uid(sibling.meta()))).collect()
+        let (namespace, index) =
+            (set.metadata.namespace.as_deref().unwrap_or_default(), self.context.informers.pods.index());
+        let siblings = self.informer.index().owned_by(namespace, &owner.uid);
+        siblings.iter().flat_map(|sibling| index.owned_by(namespace, uid(sibling.meta()))).collect()
     }
 
     async fn update_status(&self, object: &K, status: ReplicaSetStatus) -> Result<(), kube::Error> {

@@ -69,9 +69,9 @@ impl Controller {
 
     /// The names of the claims that were created for a pod, by the name of their entry.
     fn generated_claims(&self, pod: &Pod) -> HashMap<String, String> {
-        let owned = self.informers.resource_claims.index().owned_by(uid(&pod.metadata));
-        let own =
-            owned.iter().rev().map(|claim| &claim.metadata).filter(|meta| meta.namespace == pod.metadata.namespace);
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let owned = self.informers.resource_claims.index().owned_by(namespace, uid(&pod.metadata));
+        let own = owned.iter().rev().map(|claim| &claim.metadata);
         own.filter_map(|meta| Some((annotation(meta, POD_CLAIM_NAME)?.to_owned(), name(meta).to_owned()))).collect()
     }
 

@@ -152,3 +152,18 @@ async fn changes_of_a_large_set_and_of_its_pods_are_collected() {
         assert_eq!(began.elapsed().as_millis(), 2 * milliseconds, "{pods} pods");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_of_another_namespace_is_no_replica() {
+    let server = Server::with([(SET, set("s", 1))]);
+    let context = testing::context(&server.client());
+    context.informers.replica_sets.apply(testing::typed(set("s", 1)));
+    let mut foreign = pod("foreign", Some("s"), 1);
+    foreign["metadata"]["namespace"] = json!("b");
+    foreign["metadata"]["annotations"] = json!({"controller.kubernetes.io/pod-deletion-cost": "1"});
+    show(&context.informers.pods, foreign);
+    show(&context.informers.pods, pod("own", Some("s"), 2));
+    Controller::<ReplicaSet>::new(&context).reconcile(key()).await.unwrap();
+    assert_eq!(server.writes(), [format!("PUT {SET}/status")]);
+    assert_eq!(server.get(SET).unwrap()["status"]["replicas"], 1);
+}
