@@ -3,9 +3,9 @@
 use super::plan::{self, ACCOUNT_NAME, Claims, Step};
 use crate::objects::{annotation, ignore_gone_or_changed, name};
 use crate::{Context, Informers, Options};
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue};
+use api_machinery::names::is_dns1123_subdomain;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, Client, Error};
@@ -100,8 +100,12 @@ impl Controller {
     }
 
     async fn live_account(&self, key: &Key) -> Result<Option<Arc<ServiceAccount>>, Error> {
+        // The annotation can be any text. A request that always fails would keep the key in the queue, even without the Secret.
+        if !is_dns1123_subdomain(&key.name).is_empty() {
+            return Ok(None);
+        }
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &key.namespace);
-        Ok(accounts.get_opt(&escape(&key.name)).await?.map(Arc::new))
+        Ok(accounts.get_opt(&key.name).await?.map(Arc::new))
     }
 
     async fn fill(&self, secret: &Secret, account: &ServiceAccount, token: bool) -> Result<(), Error> {

@@ -95,6 +95,12 @@ async fn the_token_of_a_recreated_account_is_kept() {
 async fn the_name_of_an_account_cannot_start_a_watch() {
     let server = Server::default();
     let outcome = Controller::new(&testing::context(&server.client())).reconcile(&Key::new("a", "?watch=1")).await;
-    assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/serviceaccounts/%3Fwatch%3D1"]);
+    assert_eq!(server.requests(), [""; 0]);
     outcome.unwrap();
+}
+
+#[tokio::test]
+async fn a_name_that_does_not_fit_into_a_url_is_not_retried() {
+    let controller = Controller::new(&testing::context(&Server::default().client()));
+    controller.reconcile(&Key::new("a", "x".repeat(200_000))).await.unwrap();
 }
