@@ -440,23 +440,7 @@ fn row_bytes(command: &Command) -> usize {
 
 /// Converts an error of the state to the one that clients get.
 pub(crate) fn client_error(error: store_mvcc::Error) -> Error {
-    use store_mvcc::Error as StateError;
-    match error {
-        StateError::Compacted => Error::COMPACTED,
-        StateError::FutureRevision => Error::FUTURE_REVISION,
-        StateError::KeyNotFound => Error::KEY_NOT_FOUND,
-        StateError::EmptyKey => Error::EMPTY_KEY,
-        StateError::ValueProvided => Error::VALUE_PROVIDED,
-        StateError::LeaseProvided => Error::LEASE_PROVIDED,
-        StateError::TooManyOps => Error::TOO_MANY_OPS,
-        StateError::DuplicateKey => Error::DUPLICATE_KEY,
-        StateError::InvalidSortOption => Error::INVALID_SORT_OPTION,
-        StateError::LeaseNotFound => Error::LEASE_NOT_FOUND,
-        StateError::LeaseExists => Error::LEASE_EXISTS,
-        StateError::LeaseTtlTooLarge => Error::LEASE_TTL_TOO_LARGE,
-        StateError::NoSpace => Error::NO_SPACE,
-        StateError::Corrupt => Error::CORRUPT,
-    }
+    error.into()
 }
 
 /// A failure of the backend as clients see it; the member itself is about to stop.

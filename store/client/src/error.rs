@@ -145,6 +145,8 @@ impl From<store_mvcc::Error> for Error {
             Rejection::LeaseTtlTooLarge => Self::LEASE_TTL_TOO_LARGE,
             Rejection::NoSpace => Self::NO_SPACE,
             Rejection::Corrupt => Self::CORRUPT,
+            // With this code, clients neither retry the request nor assume that nothing was written.
+            Rejection::ReadsTooLarge => Self::new(Code::Unknown, format!("etcdserver: {error}")),
         }
     }
 }

@@ -44,6 +44,10 @@ pub enum Error {
     /// A CORRUPT alarm is active.
     #[error("corrupt cluster")]
     Corrupt,
+    /// The ranges of a transaction have used up their memory. Unlike the other errors, this one only replaces the
+    /// response: the writes are applied.
+    #[error("the ranges of the txn read too much data; its writes were applied")]
+    ReadsTooLarge,
 }
 
 /// A failure of the backend. The member must stop, because the command may have succeeded on others.

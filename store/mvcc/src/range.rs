@@ -13,6 +13,10 @@ use store_types::etcdserverpb as pb;
 use store_types::etcdserverpb::range_request::{SortOrder, SortTarget};
 use store_types::{KeyRange, KeyValue};
 
+/// Memory of the rows that the ranges of one transaction have read, after which its further ranges are not run. Each range
+/// can read the whole store, and all members run those of a transaction with writes, also again after a restart.
+pub(crate) const TXN_READ_BYTES_MAX: usize = 256 << 20;
+
 /// A range read in progress.
 #[derive(Clone, Debug)]
 pub struct RangePlan {
@@ -166,13 +170,22 @@ impl RangePlan {
     }
 
     /// Fetches the chosen rows and returns the response. Its header contains only the revision.
-    pub fn fetch<V: Values>(mut self, values: &V) -> Result<pb::RangeResponse, FetchError<V::Error>> {
+    pub fn fetch<V: Values>(self, values: &V) -> Result<pb::RangeResponse, FetchError<V::Error>> {
+        self.fetch_counting(values, &mut 0)
+    }
+
+    /// Like [`Self::fetch`], and adds the memory of the rows to `read_bytes`, also of those that are only read to be sorted.
+    pub(crate) fn fetch_counting<V: Values>(
+        mut self,
+        values: &V,
+        read_bytes: &mut usize,
+    ) -> Result<pb::RangeResponse, FetchError<V::Error>> {
         let by_value = self.target == SortTarget::Value;
         if !by_value {
             self.sort_chosen();
             self.chosen.truncate(self.limit_with_more());
         }
-        let mut kvs = Vec::new();
+        let mut kvs: Vec<KeyValue> = Vec::new();
         if self.keys_only && !by_value {
             kvs.extend(self.chosen.iter().map(|chosen| key_without_value(chosen.key.clone(), &chosen.mark)));
         } else {
@@ -182,6 +195,7 @@ impl RangePlan {
                 return Err(FetchError::Missing(*missing));
             }
         }
+        *read_bytes += kvs.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + kv.value.len()).sum::<usize>();
         if by_value {
             match self.order {
                 SortOrder::None | SortOrder::Ascend => kvs.sort_by(|one, two| one.value.cmp(&two.value)),

@@ -5,7 +5,7 @@ use crate::apply::txn::{self, Path, PathIter};
 use crate::error::{Error, Fatal};
 use crate::history::Mark;
 use crate::mvcc::Mvcc;
-use crate::range::{FetchError, RangePlan};
+use crate::range::{FetchError, RangePlan, TXN_READ_BYTES_MAX};
 use crate::revision::Revision;
 use crate::values::Values;
 use bytes::Bytes;
@@ -81,18 +81,23 @@ impl<S: Shared> Reader<'_, S> {
             _ => Ok(()),
         };
         txn::check_path(request, &mut path.iter().copied(), &check).map_err(Stop::Rejected)?;
-        let mut response = self.run(request, &mut path.iter().copied())?;
+        let mut response = self.run(request, &mut path.iter().copied(), &mut 0)?;
         response.header = Some(pb::ResponseHeader { revision: self.at, ..Default::default() });
         Ok(response)
     }
 
-    fn run(&self, request: &pb::TxnRequest, path: &mut PathIter<'_>) -> Part<pb::TxnResponse, S> {
+    fn run(
+        &self,
+        request: &pb::TxnRequest,
+        path: &mut PathIter<'_>,
+        read_bytes: &mut usize,
+    ) -> Part<pb::TxnResponse, S> {
         let succeeded = txn::next(path);
         let mut responses = Vec::new();
         for op in txn::branch(request, succeeded) {
             let response = match &op.request {
-                Some(Request::RequestRange(range)) => Some(Response::ResponseRange(self.range(range)?)),
-                Some(Request::RequestTxn(nested)) => Some(Response::ResponseTxn(self.run(nested, path)?)),
+                Some(Request::RequestRange(range)) => Some(Response::ResponseRange(self.range(range, read_bytes)?)),
+                Some(Request::RequestTxn(nested)) => Some(Response::ResponseTxn(self.run(nested, path, read_bytes)?)),
                 Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => None,
             };
             responses.push(pb::ResponseOp { response });
@@ -137,12 +142,15 @@ impl<S: Shared> Reader<'_, S> {
         value.ok_or_else(|| self.missing(revision, self.at))
     }
 
-    fn range(&self, request: &pb::RangeRequest) -> Part<pb::RangeResponse, S> {
+    fn range(&self, request: &pb::RangeRequest, read_bytes: &mut usize) -> Part<pb::RangeResponse, S> {
+        if *read_bytes > TXN_READ_BYTES_MAX {
+            return Err(Stop::Rejected(Error::ReadsTooLarge));
+        }
         let mut plan = RangePlan::new(request, self.at);
         // The revision was checked before, so an error means that it was compacted in the meantime.
         while !self.state.step(|mvcc| plan.choose(mvcc, STEP_KEYS_MAX)).map_err(|_| Stop::Compacted)? {}
         let at = plan.at();
-        plan.fetch(&self.state.values()).map_err(|error| match error {
+        plan.fetch_counting(&self.state.values(), read_bytes).map_err(|error| match error {
             FetchError::Missing(revision) => self.missing(revision, at),
             FetchError::Values(error) => Stop::Fatal(Fatal::Values(error)),
         })

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use store_mvcc::read_txn::{Shared, read_txn};
 use store_mvcc::restore::RestoreError;
 use store_mvcc::{Applied, Error, LeaseRecord, LeaseWrite, Meta, Mvcc, Pending, Record, Restore, Revision};
 use store_types::command::{Command, CommandResponse, Operation};
@@ -82,6 +83,18 @@ impl Member {
     fn history(&self, revision: i64) -> Vec<(bool, i64)> {
         let rows = self.rows.range(Revision::new(revision, 0)..);
         rows.map(|(revision, record)| (matches!(record, Record::Tombstone { .. }), revision.main)).collect()
+    }
+}
+
+impl Shared for Member {
+    type Values = BTreeMap<Revision, Record>;
+
+    fn step<T>(&self, step: impl FnOnce(&Mvcc) -> T) -> T {
+        step(&self.mvcc)
+    }
+
+    fn values(&self) -> Self::Values {
+        self.rows.clone()
     }
 }
 
@@ -267,4 +280,25 @@ fn commands_of_one_batch_see_each_other_before_the_batch_is_stored() {
         pending.extend(applied.changes);
     }
     assert_eq!(pending.into_changes().len(), 3);
+}
+
+#[test]
+fn a_transaction_that_reads_too_much_fails_but_its_writes_are_applied() {
+    let mut member = Member::default();
+    let large = pb::PutRequest { key: "large".into(), value: vec![0; 4 << 20].into(), ..Default::default() };
+    member.apply(Operation::Put(large));
+    let plain = pb::RangeRequest { key: "large".into(), ..Default::default() };
+    // It reads the value without returning it, and the key keeps the whole row in memory.
+    let sort_target = pb::range_request::SortTarget::Value as i32;
+    let sorted = pb::RangeRequest { keys_only: true, sort_target, ..plain.clone() };
+    for (range, count, fails) in [(&plain, 50, false), (&plain, 100, true), (&sorted, 100, true)] {
+        let read = pb::RequestOp { request: Some(Request::RequestRange(range.clone())) };
+        let mut request = pb::TxnRequest { success: vec![read; count], ..Default::default() };
+        assert_eq!(read_txn(&member, &request).unwrap().is_err(), fails);
+        let write = pb::PutRequest { key: "k".into(), ..Default::default() };
+        request.success.push(pb::RequestOp { request: Some(Request::RequestPut(write)) });
+        let before = member.mvcc.revision();
+        let applied = member.apply(Operation::Txn(request));
+        assert_eq!((applied.response.is_err(), applied.changes.len(), applied.revision), (fails, 1, before + 1));
+    }
 }

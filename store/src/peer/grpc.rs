@@ -87,7 +87,7 @@ impl GrpcTransport {
             1 => endpoints.remove(0).connect_lazy(),
             _ => Channel::balance_list(endpoints.into_iter()),
         };
-        // A transaction can read any amount, and its response comes after it was applied: rejected now, it would look like a
+        // A transaction can read very much, and its response comes after it was applied: rejected now, it would look like a
         // failure. A client of the leader gets the same response without a limit.
         let response_bytes_max = if lane == Lane::Clients { usize::MAX } else { MESSAGE_BYTES_MAX };
         let client = PeerClient::new(channel)

@@ -71,6 +71,9 @@ impl<V: Values> Write<'_, V> {
             return Ok(Err(rejection));
         }
         let mut response = self.run(request, &mut path.iter().copied())?;
+        if self.has_skipped_range {
+            return Ok(Err(Error::ReadsTooLarge));
+        }
         response.header = self.header();
         Ok(Ok(response))
     }
@@ -97,7 +100,7 @@ impl<V: Values> Write<'_, V> {
         let mut responses = Vec::with_capacity(operations.len());
         for op in operations {
             let response = match &op.request {
-                Some(Request::RequestRange(range)) => Some(Response::ResponseRange(self.range(range)?)),
+                Some(Request::RequestRange(range)) => self.range(range)?.map(Response::ResponseRange),
                 Some(Request::RequestPut(put)) => Some(Response::ResponsePut(self.put(put)?)),
                 Some(Request::RequestDeleteRange(delete)) => {
                     Some(Response::ResponseDeleteRange(self.delete_range(delete)?))

@@ -4,7 +4,7 @@ use crate::change::Change;
 use crate::error::{Error, Fatal};
 use crate::history::Mark;
 use crate::mvcc::Mvcc;
-use crate::range::{FetchError, RangePlan};
+use crate::range::{FetchError, RangePlan, TXN_READ_BYTES_MAX};
 use crate::revision::Revision;
 use crate::values::{Values, find};
 use bytes::Bytes;
@@ -18,6 +18,10 @@ pub(super) struct Write<'a, V> {
     pub(super) mvcc: &'a mut Mvcc,
     values: &'a V,
     changes: &'a mut Vec<Change>,
+    /// Memory of the rows that its ranges have read.
+    read_bytes: usize,
+    /// True if a range was not run because of [`TXN_READ_BYTES_MAX`].
+    pub(super) has_skipped_range: bool,
 }
 
 /// The stored values together with the changes of the running command.
@@ -38,7 +42,7 @@ impl<V: Values> Values for View<'_, V> {
 
 impl<'a, V: Values> Write<'a, V> {
     pub(super) fn new(mvcc: &'a mut Mvcc, values: &'a V, changes: &'a mut Vec<Change>) -> Self {
-        Self { mvcc, values, changes }
+        Self { mvcc, values, changes, read_bytes: 0, has_skipped_range: false }
     }
 
     /// Applies a put outside of a transaction. Like etcd, it checks the lease before the key.
@@ -122,15 +126,22 @@ impl<'a, V: Values> Write<'a, V> {
         Ok(true)
     }
 
-    /// Reads keys inside a command, including the changes that the command has made so far.
-    pub(super) fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Fatal<V::Error>> {
+    /// Reads keys inside a command, including the changes that the command has made so far. `None` if it has read too much.
+    pub(super) fn range(&mut self, request: &pb::RangeRequest) -> Result<Option<pb::RangeResponse>, Fatal<V::Error>> {
+        if self.read_bytes > TXN_READ_BYTES_MAX {
+            self.has_skipped_range = true;
+            return Ok(None);
+        }
         let mut plan = RangePlan::new(request, self.current_revision());
         while !plan
             .choose(self.mvcc, usize::MAX)
             .expect("the command's revisions were checked before its first change, and nothing compacts meanwhile")
         {
         }
-        plan.fetch(&self.view()).map_err(|error| match error {
+        let mut read_bytes = 0;
+        let response = plan.fetch_counting(&self.view(), &mut read_bytes);
+        self.read_bytes += read_bytes;
+        response.map(Some).map_err(|error| match error {
             FetchError::Missing(revision) => Fatal::Missing(revision),
             FetchError::Values(error) => Fatal::Values(error),
         })
