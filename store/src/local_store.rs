@@ -238,6 +238,7 @@ impl Store for LocalStore {
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
         self.check_size(prost::Message::encoded_len(&request))?;
+        store_mvcc::check::txn_size(&request).map_err(client_error)?;
         if only_reads(&request) {
             store_mvcc::check::txn(&request).map_err(client_error)?;
             self.check_intact()?;

@@ -11,6 +11,10 @@ use store_types::etcdserverpb::request_op::Request;
 /// Maximum number of operations or compares on one path through a transaction. More fail with [`Error::TooManyOps`].
 pub const TXN_OPERATIONS_MAX: usize = 128;
 
+/// Maximum number of operations and compares in all branches of a transaction. etcd has no such limit. Here an operation can
+/// take eleven times more bytes in the log than in the request, and the search for keys that are written twice is quadratic.
+const TXN_TOTAL_OPERATIONS_MAX: usize = 10_000;
+
 /// Maximum encoded length of a write request. Larger ones are rejected before they are proposed.
 pub const REQUEST_BYTES_MAX: usize = 1_536 * 1024;
 
@@ -63,6 +67,19 @@ pub fn txn(request: &pb::TxnRequest) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Checks the size of a new transaction. This is no part of [`txn`], because logs of earlier releases may have larger ones.
+pub fn txn_size(request: &pb::TxnRequest) -> Result<(), Error> {
+    if total_operations(request) > TXN_TOTAL_OPERATIONS_MAX { Err(Error::TooManyOps) } else { Ok(()) }
+}
+
+fn total_operations(request: &pb::TxnRequest) -> usize {
+    let operations = request.success.iter().chain(&request.failure).map(|op| match &op.request {
+        Some(Request::RequestTxn(nested)) => 1 + total_operations(nested),
+        _ => 1,
+    });
+    request.compare.len() + operations.sum::<usize>()
 }
 
 fn require(key: &[u8]) -> Result<(), Error> {

@@ -211,3 +211,20 @@ async fn a_port_in_use_is_one_clear_error() {
     let error = start(config, &daemon::Supervisor::new()).await.err().unwrap();
     assert!(error.to_string().starts_with("cannot listen on http://127.0.0.1:"), "{error}");
 }
+
+#[tokio::test]
+async fn nested_transactions_have_a_limit_for_all_their_operations() {
+    use pb::request_op::Request;
+    let repeat = |request: Request, count: usize| pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(request) }; count],
+        ..Default::default()
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let member = start_single(directory.path()).await;
+    let store = member.client();
+    let two_levels = |count| repeat(Request::RequestTxn(repeat(Request::RequestRange(get("a")), count)), count);
+    assert_eq!(store.txn(two_levels(64)).await.err(), None);
+    let three_levels = repeat(Request::RequestTxn(two_levels(40)), 40);
+    assert_eq!(store.txn(three_levels).await.err(), Some(Error::TOO_MANY_OPS));
+    member.shut_down().await;
+}
