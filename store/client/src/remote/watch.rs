@@ -1,4 +1,7 @@
 //! Watches over gRPC. Each watch has its own stream, so that other watches cannot delay it.
+//!
+//! etcd puts up to 1,000 revisions of any size into one response. So every watch requests fragments, and delivers the complete
+//! revisions of each fragment before it reads the next one.
 
 use super::services::watch_client::WatchClient;
 use super::{error, into_result};
@@ -7,6 +10,8 @@ use crate::watch::{WatchEvent, WatchHandle};
 use bytes::Bytes;
 use futures::stream;
 use std::collections::VecDeque;
+use std::sync::Arc;
+use store_types::Event;
 use store_types::etcdserverpb as pb;
 use store_types::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
@@ -23,14 +28,15 @@ struct Reader {
     /// Events of the last response, in order. At most two: a rejected watch is created and canceled in one response.
     ready: VecDeque<WatchEvent>,
     ended: bool,
-    /// Events of a revision that the server sends in fragments, until the last fragment arrives.
-    fragments: Vec<store_types::Event>,
+    /// Events of a revision that the next fragment may continue.
+    fragments: Vec<Event>,
     /// Keeps the request stream open while the watch is read.
     _requests: mpsc::Sender<pb::WatchRequest>,
 }
 
 pub(super) async fn open(mut client: WatchClient<Channel>, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
     let (sender, receiver) = mpsc::channel(REQUESTS_PENDING_MAX);
+    let request = pb::WatchCreateRequest { fragment: true, ..request };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
     sender.try_send(create).map_err(|_| Error::new(Code::Internal, "the new request queue is full"))?;
     let mut stream = tonic::Request::new(ReceiverStream::new(receiver));
@@ -79,12 +85,47 @@ impl Reader {
                 response.cancel_reason
             };
             self.ready.push_back(WatchEvent::Canceled { compact_revision, reason: Bytes::from(reason) });
-        } else if !self.fragments.is_empty() && !response.fragment {
-            let events = std::mem::take(&mut self.fragments).into();
+        } else if let Some(events) = take_complete(&mut self.fragments, response.fragment) {
             self.ready.push_back(WatchEvent::Events { revision, events });
         } else if !response.created && !response.fragment {
             self.ready.push_back(WatchEvent::Progress { revision });
         }
         Ok(())
+    }
+}
+
+/// Removes the events of complete revisions; `None` if there are none. After a fragment, the last revision may be incomplete.
+fn take_complete(events: &mut Vec<Event>, is_fragment: bool) -> Option<Arc<[Event]>> {
+    let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+    let last = revision(events.last()?);
+    if !is_fragment {
+        return Some(std::mem::take(events).into());
+    }
+    let complete = events.partition_point(|event| revision(event) < last);
+    (complete > 0).then(|| events.drain(..complete).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store_types::KeyValue;
+
+    fn events(revisions: &[i64]) -> Vec<Event> {
+        let kv = |mod_revision| Some(KeyValue { mod_revision, ..Default::default() });
+        revisions.iter().map(|revision| Event { kv: kv(*revision), ..Default::default() }).collect()
+    }
+
+    #[test]
+    fn complete_revisions_are_delivered_before_the_last_fragment() {
+        let mut kept = Vec::new();
+        let mut receive = |revisions: &[i64], is_fragment: bool| {
+            kept.extend(events(revisions));
+            take_complete(&mut kept, is_fragment).map(|events| events.to_vec())
+        };
+        assert_eq!(receive(&[2, 3, 4], true), Some(events(&[2, 3])));
+        assert_eq!(receive(&[4, 4], true), None);
+        assert_eq!(receive(&[4, 5], true), Some(events(&[4, 4, 4, 4])));
+        assert_eq!(receive(&[5, 6], false), Some(events(&[5, 5, 6])));
+        assert_eq!(receive(&[], false), None);
     }
 }
