@@ -40,6 +40,9 @@ pub const PROBLEMS_MAX: usize = 100;
 /// Maximum number of bytes of a body that an error message shows.
 const SUMMARY_BYTES_MAX: usize = 30;
 
+/// A decoded response may have the memory of a client's request, or this many times that of the request that it belongs to.
+const RESPONSE_GROWTH_MAX: usize = 2;
+
 static DECODES: AtomicU64 = AtomicU64::new(0);
 
 /// Number of bodies that this process has decoded.
@@ -117,6 +120,16 @@ pub fn decode_stored(body: &[u8]) -> Result<Decoded, DecodeError> {
 pub fn decode_within(body: &[u8], memory_bytes_max: usize) -> Result<Decoded, DecodeError> {
     DECODES.fetch_add(1, Ordering::Relaxed);
     json::decode(body, &Budget::of(memory_bytes_max))
+}
+
+/// Decodes the JSON response to a request that this server has sent. [`DECODED_BYTES_MAX`] is too low for one that only returns
+/// what was sent: a single object can reach that limit, and has got defaults and managedFields since.
+pub fn decode_response(body: &[u8], request: &[u8]) -> Result<Value, DecodeError> {
+    let decoded = match decode(Format::Json, body) {
+        Err(DecodeError::TooLarge) => decode_within(body, RESPONSE_GROWTH_MAX * decode_stored(request)?.memory_bytes),
+        decoded => decoded,
+    };
+    Ok(decoded?.value)
 }
 
 /// Encodes a value as compact JSON, with maps in key order.

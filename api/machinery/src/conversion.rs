@@ -9,9 +9,6 @@ use crate::{codec, meta};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-/// A decoded response may have the memory of a client's request, or this many times that of the review that was sent.
-const GROWTH_MAX: usize = 2;
-
 const KIND: &str = "ConversionReview";
 
 /// One call of a conversion webhook.
@@ -36,7 +33,7 @@ impl Review<'_> {
     /// # Errors
     /// A message that continues the sentence "conversion webhook for KIND". Some objects may have been replaced.
     pub fn accept(&self, request: &[u8], response: &[u8], objects: &mut [&mut Value]) -> Result<(), String> {
-        let mut review = decode(response, request).map_err(|error| format!("failed: {error}"))?;
+        let mut review = codec::decode_response(response, request).map_err(|error| format!("failed: {error}"))?;
         self.check(&review).map_err(|error| format!("failed: {error}"))?;
         let converted = value::items_mut(&mut review, &["response", "convertedObjects"]);
         if converted.len() != objects.len() {
@@ -83,19 +80,6 @@ pub fn conform(object: &mut Value, api_version: &str, kind: &str, structure: &No
     structure.prune(object).map(drop)
 }
 
-/// Decodes a response. The limit of a client's request is too low for one that only returns what was sent: a single object can
-/// reach that limit, and has got defaults and managedFields since.
-fn decode(body: &[u8], request: &[u8]) -> Result<Value, codec::DecodeError> {
-    let decoded = match codec::decode(codec::Format::Json, body) {
-        Err(codec::DecodeError::TooLarge) => {
-            let request_bytes = codec::decode_stored(request)?.memory_bytes;
-            codec::decode_within(body, GROWTH_MAX * request_bytes)
-        }
-        decoded => decoded,
-    };
-    Ok(decoded?.value)
-}
-
 /// Replaces an object with its converted form. Of the metadata, a webhook can change only labels and annotations.
 fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(), String> {
     if meta::api_version(&converted) != desired {
@@ -126,22 +110,6 @@ fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn maps(count: usize) -> Vec<u8> {
-        format!("[{}{{}}]", "{},".repeat(count)).into()
-    }
-
-    #[test]
-    fn a_response_may_need_more_memory_than_a_request_unless_it_has_grown_much() {
-        assert!(decode(&maps(60_000), &maps(60_000)).is_ok());
-        assert_eq!(decode(&maps(60_000), &maps(20_000)).err(), Some(codec::DecodeError::TooLarge));
-    }
-
-    #[test]
-    fn a_long_request_does_not_lift_the_memory_limit_of_its_response() {
-        let request = codec::encode(&json!("x".repeat(200_000)));
-        assert_eq!(decode(&maps(60_000), &request).err(), Some(codec::DecodeError::TooLarge));
-    }
 
     #[test]
     fn a_webhook_can_change_labels_but_no_other_metadata() {

@@ -214,3 +214,19 @@ fn an_empty_map_that_can_get_defaults_counts_as_a_map_with_a_field() {
     assert!(bytes(json!({"httpGet": {}})) > bytes(json!({"httpGet": 0})) + 500);
     assert_eq!(bytes(json!({".": {}, "f:name": {}})), bytes(json!({".": 0, "f:name": 0})));
 }
+
+fn maps(count: usize) -> Vec<u8> {
+    format!("[{}{{}}]", "{},".repeat(count)).into()
+}
+
+#[test]
+fn a_response_may_need_more_memory_than_a_request_unless_it_has_grown_much() {
+    assert!(decode_response(&maps(60_000), &maps(60_000)).is_ok());
+    assert_eq!(decode_response(&maps(60_000), &maps(20_000)).err(), Some(DecodeError::TooLarge));
+}
+
+#[test]
+fn a_long_request_does_not_lift_the_memory_limit_of_its_response() {
+    let request = encode(&json!("x".repeat(200_000)));
+    assert_eq!(decode_response(&maps(60_000), &request).err(), Some(DecodeError::TooLarge));
+}

@@ -88,12 +88,17 @@ async fn serve(listener: TcpListener) {
         let request: Value = serde_json::from_slice(&body).unwrap();
         let response = match head.split(' ').nth(1).unwrap() {
             _ if request["Pod"]["metadata"]["name"] == "bad" => json!({"error": "broken"}),
+            "/many-maps/filter" => json!({"NodeNames": ["a"], "more": vec![json!({"a": 0}); 60_000]}),
+            "/long-error/filter" => json!({"Error": "x".repeat(100_000)}),
+            "/long-reason/filter" => json!({"FailedNodes": {"a": "x".repeat(100_000)}}),
+            "/long-body/bind" => json!({"more": "x".repeat(100_000)}),
             "/x/filter" => json!({"nodenames": ["b", "c"], "failedNodes": {"a": "too warm"}}),
             "/x/score" => json!([{"Host": "c", "Score": 10}]),
             "/x/preempt" => json!({"NodeNameToMetaVictims": {"b": request["NodeNameToMetaVictims"]["b"]}}),
             path => json!({"Error": format!("{path} {}", request["Node"])}),
         };
-        stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{response}").as_bytes()).await.unwrap();
+        // The scheduler closes the connection if the response is too long.
+        let _ = stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{response}").as_bytes()).await;
     }
 }
 
@@ -116,6 +121,32 @@ async fn extenders_filter_score_preempt_and_bind() {
         assert_eq!(bench.decide("bad").await, format!("failed filter with extender at URL {url}: broken"));
         assert!(bench.profiles[0].bind(&pod("p"), "c").await.unwrap_err().message.ends_with("/x/bind \"c\""));
         assert_eq!(start(true).await.decide("bad").await, "a");
+    };
+    tokio::select! {
+        () = serve(listener) => panic!("the extender has ended"),
+        () = checks => {}
+    }
+}
+
+/// A scheduler with the node a, and an extender that filters and binds.
+async fn with_extender(url: &str) -> Bench {
+    let extender = json!({"urlPrefix": url, "filterVerb": "filter", "bindVerb": "bind", "nodeCacheCapable": true,
+        "httpTimeout": "90s"});
+    Bench::with(parse(&format!("extenders: [{extender}]")).await.unwrap(), &["a"], &[])
+}
+
+#[tokio::test]
+async fn the_responses_of_extenders_have_memory_limits() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let checks = async {
+        for (path, expected) in [("many-maps", "bytes of memory"), ("long-error", "xxx"), ("long-reason", "xxx")] {
+            let message = with_extender(&format!("http://{address}/{path}")).await.decide("p").await;
+            assert!(message.contains(expected) && message.len() < 2_000, "{path}: {message:.200}");
+        }
+        let bench = with_extender(&format!("http://{address}/long-body")).await;
+        let failure = bench.profiles[0].bind(&pod("p"), "a").await.unwrap_err();
+        assert!(failure.message.ends_with("length limit exceeded"), "{failure:?}");
     };
     tokio::select! {
         () = serve(listener) => panic!("the extender has ended"),
