@@ -10,6 +10,7 @@ use crate::framework::{Failure, Plugin, Rejection, SCORE_MAX, Step};
 use crate::plugins::default_preemption::Candidate;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
+use api_machinery::codec;
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
@@ -18,8 +19,12 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A response can contain hundreds of whole nodes.
+/// A response can contain hundreds of whole nodes. The call fails if it is longer.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// The same limit for bindings. Many of them run at the same time, and their responses contain only an error.
+const BIND_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Longer errors and reasons are cut, because they are copied to logs, events and the status of pods.
+const MESSAGE_BYTES_MAX: usize = 1024;
 /// Highest score of an extender.
 const PRIORITY_MAX: i64 = 10;
 
@@ -62,7 +67,7 @@ impl Extender {
         };
         for position in std::mem::take(&mut found.feasible) {
             let name = snapshot.nodes()[position].name();
-            let reason = |list| field(&response, list)[name].as_str().map(str::to_owned);
+            let reason = |list| field(&response, list)[name].as_str().map(shortened);
             let rejection = (!accepted.contains(name)).then(|| {
                 reason("FailedAndUnresolvableNodes")
                     .map(Rejection::unresolvable)
@@ -155,15 +160,17 @@ impl Extender {
 
     async fn post(&self, verb: &str, arguments: Value) -> Result<Value, Box<dyn std::error::Error + Send + Sync>> {
         let request = http::Request::post(format!("/{verb}")).header("content-type", "application/json");
-        let response = self.client.send(request.body(serde_json::to_vec(&arguments)?.into())?).await?;
+        let sent = codec::encode(&arguments);
+        let response = self.client.send(request.body(sent.clone().into())?).await?;
         if response.status() != http::StatusCode::OK {
             return Err(format!("code {}", response.status().as_u16()).into());
         }
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-        let response: Value = serde_json::from_slice(&body)?;
+        let bytes_max = if verb == self.settings.bind_verb { BIND_RESPONSE_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+        let body = Limited::new(response.into_body(), bytes_max).collect().await?.to_bytes();
+        let response = codec::decode_response(&body, &sent)?;
         match field(&response, "Error").as_str() {
             None | Some("") => Ok(response),
-            Some(error) => Err(error.into()),
+            Some(error) => Err(shortened(error).into()),
         }
     }
 }
@@ -193,4 +200,8 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn shortened(message: &str) -> String {
+    message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned()
 }
