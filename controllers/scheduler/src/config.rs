@@ -4,12 +4,13 @@ mod args;
 mod registry;
 mod selection;
 
-use crate::extender::{self, Extender};
+use crate::extender::{self, Binder, Extender};
 use crate::framework::profile::Weighted;
 use crate::framework::{DEFAULT_PROFILE, ExtensionPoint, Profile};
 use crate::listers::Listers;
 use crate::queue::Backoff;
 use api_client::Poster;
+use api_client::leader::Fence;
 use api_machinery::codec::{self, Format};
 use args::{Args, PluginConfig};
 use futures::FutureExt;
@@ -94,14 +95,15 @@ impl Config {
         Self::read(text, connect).map(|config| config.map_err(ConfigError)).boxed()
     }
 
-    pub(crate) fn profiles(&self, poster: &Poster, listers: &Arc<Listers>) -> Vec<Profile> {
+    pub(crate) fn profiles(&self, poster: &Poster, fence: &Fence, listers: &Arc<Listers>) -> Vec<Profile> {
         let shared = registry::Shared::new(poster, listers);
         let profile = |config: &ProfileConfig| {
             let plugins = registry::PLUGINS.iter().map(|entry| (entry.name, (entry.create)(&config.args, &shared)));
             let plugins: BTreeMap<_, _> = plugins.collect();
             let mut profile = Profile::new(config.name, |point| {
                 let binders = self.extenders.iter().filter(|_| point == ExtensionPoint::Bind);
-                let binders = binders.map(|extender| Weighted { plugin: Arc::<Extender>::clone(extender), weight: 0 });
+                let binders = binders.map(|extender| Binder { extender: Arc::clone(extender), fence: fence.clone() });
+                let binders = binders.map(|binder| Weighted { plugin: Arc::new(binder), weight: 0 });
                 let enabled = config.plugins[&point].iter();
                 binders
                     .chain(enabled.map(|&(name, weight)| Weighted { plugin: Arc::clone(&plugins[name]), weight }))

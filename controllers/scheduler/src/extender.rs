@@ -10,12 +10,14 @@ use crate::framework::{Failure, Plugin, Rejection, SCORE_MAX, Step};
 use crate::plugins::default_preemption::Candidate;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
+use api_client::leader::Fence;
 use api_machinery::codec;
 use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use serde_json::{Map, Value, json};
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +27,8 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const BIND_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Longer errors and reasons are cut, because they are copied to logs, events and the status of pods.
 const MESSAGE_BYTES_MAX: usize = 1024;
+/// The name of all extenders in rejections and errors.
+const NAME: &str = "Extender";
 /// Highest score of an extender.
 const PRIORITY_MAX: i64 = 10;
 
@@ -74,7 +78,7 @@ impl Extender {
                     .or_else(|| reason("FailedNodes").map(Rejection::resolvable))
                     .unwrap_or_else(|| Rejection::unresolvable("node(s) were rejected by an extender"))
             });
-            found.record(position, rejection.map(|rejection| (self.name(), rejection)).as_ref());
+            found.record(position, rejection.map(|rejection| (NAME, rejection)).as_ref());
         }
         Ok(())
     }
@@ -175,20 +179,28 @@ impl Extender {
     }
 }
 
-impl Plugin for Extender {
+/// Binds pods through an extender during one term of leadership. The extender writes with its own client, which has no fence.
+pub(crate) struct Binder {
+    pub(crate) extender: Arc<Extender>,
+    pub(crate) fence: Fence,
+}
+
+impl Plugin for Binder {
     fn name(&self) -> &'static str {
-        "Extender"
+        NAME
     }
 
     fn bind<'a>(&'a self, pod: &'a PodInfo, node: &'a str) -> Option<Step<'a>> {
-        if !self.settings.binds() || !self.is_interested(pod) {
+        let Self { extender, fence } = self;
+        if !extender.settings.binds() || !extender.is_interested(pod) {
             return None;
         }
         let arguments =
             json!({ "PodName": pod.name(), "PodNamespace": pod.namespace(), "PodUID": pod.uid(), "Node": node });
-        Some(Box::pin(
-            async move { self.call(&self.settings.bind_verb, arguments).await.map(drop).map_err(Failure::new) },
-        ))
+        Some(Box::pin(async move {
+            fence.check().map_err(|error| Failure::new(error.to_string()))?;
+            extender.call(&extender.settings.bind_verb, arguments).await.map(drop).map_err(Failure::new)
+        }))
     }
 }
 

@@ -16,6 +16,7 @@ use crate::metrics::metrics;
 use crate::pod_info::PodInfo;
 use crate::queue::SchedulingQueue;
 use crate::snapshot::Snapshot;
+use api_client::leader::Fence;
 use api_client::{Delta, InformerFactory, Poster, Recorder};
 use attempt::{Attempt, Work};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -38,20 +39,27 @@ const WRITES_IN_FLIGHT_MAX: usize = 64;
 /// After a decision that took longer, the pending requests are sent before the next decision. They share its thread.
 const SLOW_DECISION: Duration = Duration::from_millis(10);
 
-/// Starts the scheduler; it runs until the supervisor's token is cancelled.
+/// Starts the scheduler; it runs until the supervisor's token is cancelled. `fence` must be that of `poster`.
 pub fn start<'a>(
     poster: Poster,
+    fence: Fence,
     informers: &'a InformerFactory,
     config: Config,
     supervisor: &'a Supervisor,
 ) -> BoxFuture<'a, ()> {
     // Boxed, because each crate that awaits an `async fn` compiles it again with all that it calls.
-    start_scheduler(poster, informers, config, supervisor).boxed()
+    start_scheduler(poster, fence, informers, config, supervisor).boxed()
 }
 
-async fn start_scheduler(poster: Poster, informers: &InformerFactory, config: Config, supervisor: &Supervisor) {
+async fn start_scheduler(
+    poster: Poster,
+    fence: Fence,
+    informers: &InformerFactory,
+    config: Config,
+    supervisor: &Supervisor,
+) {
     let listers = Arc::new(Listers::start(informers, supervisor).await);
-    let profiles = config.profiles(&poster, &listers);
+    let profiles = config.profiles(&poster, &fence, &listers);
     let queue = SchedulingQueue::new(profiles.clone(), config.backoff);
     let scheduler = Arc::new(Scheduler {
         client: poster.client().clone(),

@@ -10,6 +10,7 @@ use crate::plugins::default_preemption::Candidate;
 use crate::pod_info::PodInfo;
 use crate::queue::{Backoff, SchedulingQueue};
 use crate::snapshot::Snapshot;
+use api_client::leader::Fence;
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::client::Body;
@@ -119,6 +120,7 @@ pub(crate) struct Bench {
     pub(crate) algorithm: Algorithm,
     pub(crate) listers: Arc<Listers>,
     pub(crate) profiles: Vec<Profile>,
+    pub(crate) fence: Fence,
     config: Config,
 }
 
@@ -133,9 +135,10 @@ impl Bench {
         let _entered = Handle::try_current().is_err().then(|| IDLE.enter());
         let listers = Arc::new(Listers::detached());
         let no_server = tower::service_fn(|_: http::Request<Body>| async { Err::<http::Response<Body>, _>("offline") });
-        let profiles = config.profiles(&kube::Client::new(no_server, "a").into(), &listers);
+        let fence = Fence::open();
+        let profiles = config.profiles(&kube::Client::new(no_server, "a").into(), &fence, &listers);
         let (snapshot, algorithm) = Default::default();
-        Self { cache: cluster(nodes, pods), snapshot, algorithm, listers, profiles, config }
+        Self { cache: cluster(nodes, pods), snapshot, algorithm, listers, profiles, fence, config }
     }
 
     /// Names of the nodes on which the pod fits.

@@ -50,16 +50,17 @@ impl Fence {
         Fenced { service, fence: self.clone() }
     }
 
+    /// Rejects writes from now on.
+    pub fn close(&self) {
+        self.extend(Instant::now());
+    }
+
     pub(super) fn end(&self) -> Option<Instant> {
         *self.valid_until.lock()
     }
 
     pub(super) fn extend(&self, end: Instant) {
         *self.valid_until.lock() = Some(end);
-    }
-
-    pub(super) fn close(&self) {
-        self.extend(Instant::now());
     }
 }
 

@@ -83,6 +83,8 @@ impl Settings {
         let kubeconfig = Kubeconfig::from_yaml(&kubeconfig.to_string())?;
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
         config.proxy_url = None;
+        // A repeated binding would not pass the fence. kube-scheduler does not repeat calls either.
+        config.default_retry = false;
         Ok(connect(config)?)
     }
 }

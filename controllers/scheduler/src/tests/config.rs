@@ -3,6 +3,7 @@
 use crate::Config;
 use crate::config::Connect;
 use crate::testing::{Bench, pod};
+use api_client::leader::NotLeading;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -152,4 +153,12 @@ async fn the_responses_of_extenders_have_memory_limits() {
         () = serve(listener) => panic!("the extender has ended"),
         () = checks => {}
     }
+}
+
+#[tokio::test]
+async fn a_former_leader_binds_no_pods_through_an_extender() {
+    let bench = with_extender("http://127.0.0.1:1").await;
+    bench.fence.close();
+    let failure = bench.profiles[0].bind(&pod("p"), "a").await.unwrap_err();
+    assert!(failure.message.ends_with(&NotLeading.to_string()), "{failure:?}");
 }

@@ -67,7 +67,7 @@ pub(super) async fn start(
     elections.with_terms_on(&stages.scheduler).compete(SCHEDULER, "kube-scheduler", move |term, fence| {
         let (poster, informers) = (clients::poster(&handle, &requests, SCHEDULER, &fence), informers.clone());
         let settings = settings.clone();
-        async move { scheduler::start(poster, &informers, settings, &term).await }
+        async move { scheduler::start(poster, fence, &informers, settings, &term).await }
     });
     Ok(())
 }
