@@ -264,7 +264,9 @@ impl App {
         let left = limit.map(|limit| limit.saturating_sub(slot.waited()));
         let response = contain::read(left, pin!(self.authorized(cx, request))).await;
         slot.begin_stream();
-        Ok(response.map(|body| if limit.is_none() { body.long_running(slot) } else { body.ready(slot) }))
+        // A rejected watch has a whole body. It must not count as a watch until its client reads that.
+        let is_stream = limit.is_none() && !response.body().is_whole();
+        Ok(response.map(|body| if is_stream { body.long_running(slot) } else { body.ready(slot) }))
     }
 
     /// Runs a write. It takes its capacity when its body is complete, and keeps it until it ends, even if its client

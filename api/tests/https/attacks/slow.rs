@@ -138,6 +138,21 @@ async fn a_client_that_does_not_read_its_response_loses_the_connection() {
     assert!(response.into_body().collect().await.is_err(), "the server closes the connection");
 }
 
+/// The gauge and the count by which writes get their seats end together.
+#[tokio::test]
+async fn a_forbidden_watch_is_not_counted_while_its_response_is_unread() {
+    let server = server().await;
+    let mut sender = connect(&server, Some(&server.ca.client("jane", "dev")), 0).await;
+    // Metrics are global, so no other test may watch this resource.
+    let watch = request(Method::GET, "/api/v1/podtemplates?watch=1", whole(""));
+    let unread = sender.send_request(watch).await.expect("a response");
+    assert_eq!(unread.status(), 403);
+    let metrics = server.admin().await.get("/metrics").await.text;
+    let is_gauge = |line: &&str| line.starts_with("apiserver_longrunning_requests") && line.contains("podtemplates");
+    let gauge = metrics.lines().find(is_gauge).expect("the gauge");
+    assert!(gauge.ends_with(" 0"), "{gauge}");
+}
+
 #[tokio::test]
 async fn a_watch_continues_after_its_client_has_read_nothing_for_an_hour() {
     let server = server().await;
