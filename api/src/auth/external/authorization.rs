@@ -17,6 +17,9 @@ use std::time::Duration;
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Longer reasons are cut, because they are cached.
 const REASON_CHARS_MAX: usize = 1024;
+/// Requirements of a field selector in a review; each takes about 1 KiB while the call waits. Further ones are left out, so the
+/// webhook decides about more objects than the request selects.
+const REQUIREMENTS_MAX: usize = 32;
 
 /// An authorizer. The first one with an opinion decides.
 #[derive(Debug)]
@@ -246,7 +249,7 @@ fn spec(attributes: &Attributes<'_>) -> Value {
         && !selector.is_everything()
     {
         let requirements = selector.requirements().iter().map(|one| json!({"key": one.field, "operator": if one.negated { "NotIn" } else { "In" }, "values": [one.value]}));
-        spec["resourceAttributes"]["fieldSelector"]["requirements"] = requirements.collect();
+        spec["resourceAttributes"]["fieldSelector"]["requirements"] = requirements.take(REQUIREMENTS_MAX).collect();
     }
     spec
 }

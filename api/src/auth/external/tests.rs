@@ -333,3 +333,14 @@ async fn access_reviews_do_not_delay_the_requests_of_their_caller() {
         is_allowed = authorizer.permits(&request) => assert!(is_allowed),
     }
 }
+
+#[tokio::test]
+async fn the_authorization_webhook_gets_only_a_part_of_a_long_field_selector() {
+    let (server, webhook) = webhook_that_hangs_for_accounts().await;
+    let (user, selector) = (UserInfo::new("jane", ["dev"]), "a=,".repeat(1000));
+    let list = Attributes { field_selector: &selector, ..Attributes::on_object(&user, "list", "", "pods", "") };
+    assert_eq!(webhook.authorize(&list).await.allows, Some(true));
+    let seen = server.take();
+    let requirements = &seen[0].body["spec"]["resourceAttributes"]["fieldSelector"]["requirements"];
+    assert_eq!(requirements.as_array().unwrap().len(), 32);
+}
