@@ -4,9 +4,13 @@ use crate::http::RequestBody;
 use crate::http::request_body::ReadError;
 use api_machinery::status::Status;
 use bytes::Bytes;
+use std::time::Duration;
 
 /// The largest request body (kube-apiserver's value). Larger ones get 413.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// Time for which a handler, which has seats, waits for a body. Then the client gets 429. A body is not buffered before if its
+/// permission or its kind is newer than the request.
+const UNBUFFERED_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Reads the whole body now, so that [`read`] returns it to the handler without waiting.
 pub async fn buffer(body: RequestBody) -> RequestBody {
@@ -16,9 +20,13 @@ pub async fn buffer(body: RequestBody) -> RequestBody {
 /// Reads the whole body.
 ///
 /// # Errors
-/// 413 above [`BODY_BYTES_MAX`]; 400 if the client disconnects before the end of the body.
+/// 413 above [`BODY_BYTES_MAX`]; 400 if the client disconnects before the end of the body; 429 after
+/// `UNBUFFERED_WAIT_MAX`.
 pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
-    body.read(BODY_BYTES_MAX).await.map_err(|error| match error {
+    let Ok(outcome) = tokio::time::timeout(UNBUFFERED_WAIT_MAX, body.read(BODY_BYTES_MAX)).await else {
+        return Err(Status::too_many_requests("timed out reading the request body, please try again", 1));
+    };
+    outcome.map_err(|error| match error {
         ReadError::TooLarge { .. } => Status::request_entity_too_large(error),
         ReadError::Broken(_) => Status::bad_request(error.to_string()),
     })
@@ -37,5 +45,13 @@ mod tests {
         let error = read(body(BODY_BYTES_MAX + 1)).await.expect_err("too large");
         assert_eq!(error.http_code(), 413);
         assert_eq!(error.message, "Request entity too large: limit is 3145728");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_handler_does_not_wait_long_for_a_body_that_was_not_buffered() {
+        let frames = futures::stream::pending::<Result<http_body::Frame<Bytes>, std::io::Error>>();
+        let body = RequestBody::boxed(http_body_util::StreamBody::new(frames));
+        let outcome = tokio::time::timeout(Duration::from_secs(10), read(body)).await;
+        assert_eq!(outcome.expect("the read ends").expect_err("there is no body").http_code(), 429);
     }
 }

@@ -91,6 +91,13 @@ impl RequestBody {
     }
 }
 
+impl Default for RequestBody {
+    /// An empty body.
+    fn default() -> Self {
+        Self(State::Read { outcome: Ok(Bytes::new()), _held: None })
+    }
+}
+
 impl fmt::Debug for RequestBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RequestBody")

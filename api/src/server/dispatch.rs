@@ -258,8 +258,18 @@ impl App {
         cx: &RequestContext,
         claim: &Claim<'_>,
         limit: Option<Duration>,
-        request: Request<RequestBody>,
+        mut request: Request<RequestBody>,
     ) -> Result<Response<Body>, Rejected> {
+        // Extensions also get the body of a read.
+        if let Some(limit) = limit
+            && self.handlers.extension(cx).is_some()
+        {
+            let body = std::mem::take(request.body_mut());
+            let Ok(buffered) = Box::pin(tokio::time::timeout(limit, body_limit::buffer(body))).await else {
+                return Ok(deadline::exceeded());
+            };
+            *request.body_mut() = buffered;
+        }
         let mut slot = claim.enter(limit).await?;
         let left = limit.map(|limit| limit.saturating_sub(slot.waited()));
         let response = contain::read(left, pin!(self.authorized(cx, request))).await;

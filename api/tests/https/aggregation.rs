@@ -1,5 +1,6 @@
 //! Extension API servers, and the metrics API.
 
+use crate::attacks::slow;
 use crate::backend::{self, UPGRADED, response};
 use crate::client::{Connection, Reply};
 use crate::pki::Ca;
@@ -187,4 +188,19 @@ async fn metrics_come_from_the_nodes_unless_a_metrics_server_is_available() {
     add_service(admin, NAME).await;
     assert!(admin.get(PODS).await.text.contains("x-remote-user"));
     assert_eq!(discovered(admin, "metrics.k8s.io").await["version"], "v1beta1");
+}
+
+#[tokio::test]
+async fn a_read_of_an_extension_takes_no_seat_while_its_body_is_incomplete() {
+    let (server, port) = start().await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.g.io", port).await;
+    add_service(admin, "v1.g.io").await;
+    let mut sender = slow::connect(&server, Some(&server.ca.client("jane", "dev")), 65_535).await;
+    let _waiting = sender.send_request(slow::request(Method::GET, "/apis/g.io/v1", slow::unfinished()));
+    // The server accepts requests in order, so it has accepted the first one when it responds to this one.
+    let last = sender.send_request(slow::request(Method::GET, "/version", slow::whole("")));
+    assert_eq!(last.await.expect("a response").status(), 200);
+    let seated = admin.get("/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1").await.text;
+    assert!(seated.contains("dump_requests") && !seated.contains("/apis/g.io/v1"), "{seated}");
 }

@@ -48,7 +48,7 @@ pub(crate) fn whole(text: &str) -> BoxBody<Bytes, Infallible> {
 }
 
 /// A body that never ends: the first byte of an object.
-fn unfinished() -> BoxBody<Bytes, Infallible> {
+pub(crate) fn unfinished() -> BoxBody<Bytes, Infallible> {
     let first = futures::stream::iter([Ok(Frame::data(Bytes::from_static(b"{")))]);
     BoxBody::new(StreamBody::new(first.chain(futures::stream::pending())))
 }
