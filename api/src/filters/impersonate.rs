@@ -45,6 +45,11 @@ pub async fn apply(
     if wanted.name.is_empty() {
         return Ok(user);
     }
+    // Clients without credentials take no capacity, so they must not cause calls of an authorization webhook.
+    if user.name == ANONYMOUS {
+        let denied = Attributes::on_object(&user, "impersonate", "", "users", &wanted.name);
+        return Err(Status::not_authorized(&denied.for_status(), ""));
+    }
     if let Err(status) = wanted.check(authorizer, &user, "impersonate", "").boxed().await
         && !wanted.is_granted_for(authorizer, &user, info).boxed().await
     {

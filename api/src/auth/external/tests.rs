@@ -4,8 +4,8 @@ use crate::auth::authz::Attributes;
 use crate::auth::authz::escalation::check_role;
 use crate::auth::keys::SigningKey;
 use crate::auth::objects::LiveObjects;
-use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
+use crate::filters::{authorize, impersonate};
 use crate::http::RequestContext;
 use crate::outbound::testing::Server;
 use crate::outbound::turns::USER_QUEUE_MAX;
@@ -343,4 +343,17 @@ async fn the_authorization_webhook_gets_only_a_part_of_a_long_field_selector() {
     let seen = server.take();
     let requirements = &seen[0].body["spec"]["resourceAttributes"]["fieldSelector"]["requirements"];
     assert_eq!(requirements.as_array().unwrap().len(), 32);
+}
+
+#[tokio::test]
+async fn impersonation_without_credentials_causes_no_calls_of_the_authorization_webhook() {
+    let (server, webhook) = webhook_that_hangs_for_accounts().await;
+    let authorizer = crate::auth::authz::Authorizer::default();
+    authorizer.set_chain(Some(vec![Link::Webhook(webhook)]));
+    let info = RequestInfo::new(&::http::Method::GET, &::http::Uri::from_static("/livez")).unwrap();
+    let mut headers = ::http::HeaderMap::new();
+    headers.insert("impersonate-user", ::http::HeaderValue::from_static("random"));
+    let outcome = impersonate::apply(&authorizer, Arc::new(UserInfo::anonymous()), &info, &mut headers).await;
+    assert!(server.take().is_empty());
+    assert_eq!(outcome.unwrap_err().code, 403);
 }
