@@ -25,7 +25,8 @@ use tokio::sync::Semaphore;
 const REMEMBERED_MAX: usize = 16 * 1024;
 /// A longer `deletionTimestamp` is invalid.
 const TIMESTAMP_BYTES_MAX: usize = 64;
-/// Concurrent reads of the store. Authentication happens before the limits of requests in flight, so it needs its own limit.
+/// Concurrent reads of the store, and updates that record the use of a token. Further ones wait. Authentication happens before the
+/// limits of requests in flight, so it needs its own limit.
 const READS_MAX: usize = 64;
 
 const TOKEN: EncodingKey = EncodingKey("auth/token");
@@ -199,6 +200,7 @@ impl Objects for LiveObjects {
         if known.is_some_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
             return Ok(());
         }
+        let _permit = self.reads.acquire().await.map_err(|error| error.to_string())?;
         let preconditions = Preconditions::default();
         let update =
             self.secrets.guaranteed_update(Some(namespace), secret, &preconditions, None, |current, mut value| {
@@ -245,6 +247,19 @@ mod tests {
 
         objects.reads.close();
         assert!(objects.presence(Bound::Secret, "n", "a", "1").await.is_err());
+        assert!(objects.token_used("n", "a", Date::constant(2026, 1, 1)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn recording_the_use_of_a_token_counts_as_a_read_of_the_store() {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let objects = LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap();
+        let secret = json!({"metadata": {"name": "a", "namespace": "n", "uid": "1"}});
+        let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+        objects.secrets.create(Some("n"), "a", new, None).await.unwrap();
+        objects.secrets.catch_up().await.unwrap();
+
+        objects.reads.close();
         assert!(objects.token_used("n", "a", Date::constant(2026, 1, 1)).await.is_err());
     }
 }
