@@ -27,7 +27,7 @@ use kube::{Api, Client};
 use node_cri::Runtime;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,8 +38,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
 const SERVER: TaskKind = TaskKind { name: "node server", on_error: OnError::Log };
-/// Maximum number of concurrent connections. Above this, [`least_needed`] selects one to close.
+/// Maximum number of concurrent connections of each [`Trust`]. Above this, [`least_needed`] selects one to close.
 const CONNECTIONS_MAX: usize = 256;
+/// Addresses of clients with access that are remembered. Above this, all are forgotten and collected again.
+const KNOWN_ADDRESSES_MAX: usize = 1024;
 /// Concurrent requests of an HTTP/2 connection, and the bytes of their bodies. They are in memory while their review waits.
 const STREAMS_MAX: u32 = 32;
 const WINDOW_BYTES: u32 = 64 * 1024;
@@ -101,6 +103,7 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
     let mut connections = JoinSet::new();
     // Oldest first.
     let mut open: VecDeque<(AbortHandle, Arc<Caller>)> = VecDeque::new();
+    let mut known: HashSet<IpAddr> = HashSet::new();
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -111,14 +114,20 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
             }
         };
         while connections.try_join_next().is_some() {}
-        open.retain(|(task, _)| !task.is_finished());
-        if open.len() >= CONNECTIONS_MAX {
-            let least_needed = least_needed(open.iter().map(|(_, caller)| &**caller));
-            least_needed.and_then(|at| open.remove(at)).iter().for_each(|(task, _)| task.abort());
+        if known.len() > KNOWN_ADDRESSES_MAX {
+            known.clear();
         }
-        let caller = Arc::new(Caller { address: Some(peer.ip()), ..Caller::default() });
+        let with_access = open.iter().filter(|(_, caller)| caller.trust() == Trust::Access);
+        known.extend(with_access.filter_map(|(_, caller)| caller.address));
+        open.retain(|(task, _)| !task.is_finished());
+        // The agent's tunnel and an API server on this machine connect from the address that they dial.
+        let is_known = known.contains(&peer.ip()) || stream.local_addr().is_ok_and(|own| own.ip() == peer.ip());
+        let caller = Arc::new(Caller { address: Some(peer.ip()), is_known, ..Caller::default() });
         let served = serve(stream, Arc::clone(&certificates), router.clone(), Arc::clone(&caller));
         open.push_back((connections.spawn(served), caller));
+        while let Some(at) = least_needed(open.iter().map(|(_, caller)| &**caller), CONNECTIONS_MAX) {
+            open.remove(at).iter().for_each(|(task, _)| task.abort());
+        }
     }
 }
 
@@ -126,6 +135,8 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
 #[derive(Default)]
 pub struct Caller {
     address: Option<IpAddr>,
+    /// True if the address is that of this machine, or of an earlier client with access.
+    is_known: bool,
     /// Set if it has a valid certificate.
     subject: OnceLock<Subject>,
     /// True once it has proved its access.
@@ -136,15 +147,35 @@ pub struct Caller {
     session: Mutex<Option<BoxFuture<'static, std::io::Result<()>>>>,
 }
 
-/// Selects the connection to close when there are too many. Those without access come first: the oldest one of the address with
-/// the most, so that a flood from a pod does not end the handshakes of the API server.
+/// The classes of connections. Each has its own limit, so that a flood in one class closes no connection of another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trust {
+    Stranger,
+    KnownAddress,
+    Access,
+}
+
+impl Caller {
+    fn trust(&self) -> Trust {
+        match (self.is_allowed.load(Ordering::Relaxed), self.is_known) {
+            (true, _) => Trust::Access,
+            (false, true) => Trust::KnownAddress,
+            (false, false) => Trust::Stranger,
+        }
+    }
+}
+
+/// Selects the connection to close if a class has more than `max`. Without access it is the oldest one of the address with the
+/// most, so that a flood from a pod does not end the handshakes of others.
 ///
-/// If all have access, it is the oldest one of the namespace with the most. The API server has a connection for each
+/// With access it is the oldest one of the namespace with the most. The API server has a connection for each
 /// `kubectl logs --follow`, so a user of one namespace could otherwise block the logs of all others.
-fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone) -> Option<usize> {
-    let without_access = callers.clone().enumerate().filter(|(_, caller)| !caller.is_allowed.load(Ordering::Relaxed));
-    first_of_largest_group(without_access.map(|(at, caller)| (at, caller.address)))
-        .or_else(|| first_of_largest_group(callers.map(|caller| caller.namespace.get()).enumerate()))
+fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone, max: usize) -> Option<usize> {
+    let class = |trust: Trust| callers.clone().enumerate().filter(move |(_, caller)| caller.trust() == trust);
+    match [Trust::Stranger, Trust::KnownAddress, Trust::Access].into_iter().find(|trust| class(*trust).count() > max)? {
+        Trust::Access => first_of_largest_group(class(Trust::Access).map(|(at, caller)| (at, caller.namespace.get()))),
+        trust => first_of_largest_group(class(trust).map(|(at, caller)| (at, caller.address))),
+    }
 }
 
 /// The first position whose key is the most frequent one. Positions are ascending.
@@ -206,7 +237,9 @@ async fn pods(State(backend): State<Arc<Backend>>) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tls::tests::{Authority, connect, reloading};
+    use tls::tests::{Authority, connect, handshake, reloading};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpSocket;
 
     #[tokio::test]
     async fn stalled_connections_do_not_block_the_api_server() {
@@ -229,6 +262,41 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_flood_from_many_addresses_does_not_end_the_handshakes_of_known_clients() {
+        let authority = Authority::new();
+        let certificates = Arc::new(reloading(&authority));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let dial = async |source: [u8; 4]| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(SocketAddr::from((source, 0))).unwrap();
+            socket.connect(address).await.unwrap()
+        };
+        let request = async |tcp: TcpStream| {
+            let mut stream = handshake(&authority, Some(authority.leaf("system:masters")), tcp).await;
+            stream.write_all(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n").await.unwrap();
+            assert_eq!(stream.read_u8().await.unwrap(), b'H');
+        };
+        let clients = async {
+            request(dial([127, 0, 0, 2]).await).await;
+            let (known, local) = (dial([127, 0, 0, 2]).await, dial([127, 0, 0, 1]).await);
+            let mut flood = Vec::new();
+            for host in 0..=u8::MAX {
+                flood.push(dial([127, 0, 1, host]).await);
+                tokio::task::yield_now().await;
+            }
+            // Connections are accepted in order, so the server has seen the whole flood after this request.
+            request(dial([127, 0, 0, 3]).await).await;
+            request(known).await;
+            request(local).await;
+        };
+        tokio::select! {
+            () = clients => {}
+            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+        }
+    }
+
     #[test]
     fn a_namespace_with_many_log_streams_blocks_no_other_one() {
         let caller = |is_allowed: bool, namespace: &str| Caller {
@@ -237,10 +305,9 @@ mod tests {
             ..Caller::default()
         };
         let mut callers = [caller(true, "b"), caller(true, "a"), caller(true, "a"), caller(true, "c")];
-        assert_eq!(least_needed(callers.iter()), Some(1));
+        assert_eq!(least_needed(callers.iter(), 3), Some(1));
         callers[3] = caller(false, "");
-        assert_eq!(least_needed(callers.iter()), Some(3));
-        assert_eq!(least_needed([].iter()), None);
+        assert_eq!(least_needed(callers.iter(), 3), None);
     }
 
     #[test]
@@ -251,7 +318,7 @@ mod tests {
             ..Caller::default()
         };
         let callers = [caller(1, true), caller(1, true), caller(1, false), caller(2, false), caller(2, false)];
-        assert_eq!(least_needed(callers.iter()), Some(3));
+        assert_eq!(least_needed(callers.iter(), 2), Some(3));
     }
 
     #[tokio::test]

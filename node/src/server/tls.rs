@@ -237,6 +237,14 @@ pub(crate) mod tests {
         client: Option<(String, String)>,
         address: SocketAddr,
     ) -> tokio_rustls::client::TlsStream<TcpStream> {
+        handshake(server, client, TcpStream::connect(address).await.unwrap()).await
+    }
+
+    pub(crate) async fn handshake(
+        server: &Authority,
+        client: Option<(String, String)>,
+        tcp: TcpStream,
+    ) -> tokio_rustls::client::TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
         roots.add(rustls_pemfile::certs(&mut server.2.as_bytes()).next().unwrap().unwrap()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -252,7 +260,6 @@ pub(crate) mod tests {
                 config.with_client_auth_cert(chain, key).unwrap()
             }
         };
-        let tcp = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("node").unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
     }
