@@ -15,7 +15,8 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-/// Limits for UDP queries in progress, and separately for TCP connections. Further ones are dropped.
+/// Limits for UDP queries in progress, and separately for TCP connections. Further ones are dropped, or replace one
+/// of a client that has more.
 const QUERIES_MAX: usize = 2048;
 const QUERIES_PER_CLIENT_MAX: usize = 256;
 const QUERY_BYTES_MAX: usize = 1232;
@@ -52,7 +53,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: 
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        let Some(slot) = quota.take(client.ip()) else {
+        let Some(slot) = quota.take_or_evict(client.ip()) else {
             // Slow forwarded queries hold the slots. Names of the cluster need none, since their response is ready at once.
             let response = pin!(resolver.respond(&buffer[..length], Transport::Udp));
             if let Poll::Ready(Some(response)) = response.poll(&mut Context::from_waker(Waker::noop())) {
@@ -61,13 +62,13 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: 
             continue;
         };
         let (query, socket, resolver) = (buffer[..length].to_vec(), Arc::clone(&socket), Arc::clone(&resolver));
-        spawn(&supervisor, "DNS query", async move {
-            let _slot = slot;
+        let work = async move {
             if let Some(response) = resolver.respond(&query, Transport::Udp).await {
                 // The client repeats its query if the response gets lost.
                 let _ = socket.send_to(&response, client).await;
             }
-        });
+        };
+        spawn(&supervisor, "DNS query", slot.hold(work));
     }
 }
 
@@ -76,10 +77,9 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, supervisor: S
     loop {
         let (mut stream, slot) = accept(&listener, &quota).await;
         let resolver = Arc::clone(&resolver);
-        spawn(&supervisor, "DNS connection", async move {
-            let _slot = slot;
-            while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver)).await {}
-        });
+        let work =
+            async move { while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver)).await {} };
+        spawn(&supervisor, "DNS connection", slot.hold(work));
     }
 }
 

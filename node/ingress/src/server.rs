@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
-/// Limits for each of the two ports. Further connections are closed.
+/// Limits for each of the two ports. Further connections are closed, or replace one of a client that has more.
 const CONNECTIONS_MAX: usize = 4096;
 const CONNECTIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for the TLS handshake, and for the headers of the next request.
@@ -89,11 +89,12 @@ async fn listen(
         let (stream, slot) = accept(&listener, &quota).await;
         let peer = Peer { address: slot.client(), is_tls: tls.is_some(), port: address.port() };
         let connection = serve(stream, tls.clone(), peer, Arc::clone(&forwarder));
-        spawn(&supervisor, "Ingress connection", async move {
+        let work = async move {
             if let Err(error) = connection.await {
-                tracing::debug!(client = %slot.client(), %error, "a connection to an Ingress failed");
+                tracing::debug!(client = %peer.address, %error, "a connection to an Ingress failed");
             }
-        });
+        };
+        spawn(&supervisor, "Ingress connection", slot.hold(work));
     }
 }
 

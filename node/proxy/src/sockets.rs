@@ -17,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio_util::sync::DropGuard;
 
-/// Limits for TCP connections and UDP flows together. Further ones are closed or dropped.
+/// Limits for TCP connections and UDP flows together. Further ones are rejected, or replace one of a client that has more.
 const FLOWS_MAX: usize = 16_384;
 const FLOWS_PER_CLIENT_MAX: usize = 2048;
 /// Maximum number of frontends with a socket, so that open files are left for the store.

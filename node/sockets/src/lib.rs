@@ -62,12 +62,12 @@ pub async fn bind_when_free<T>(address: SocketAddr, bind: impl Fn(SocketAddr) ->
     }
 }
 
-/// Returns the next connection that is within the quota, and closes those that are not.
+/// Returns the next connection that is within the quota, and closes those that are not. Serve it in [`Slot::hold`].
 pub async fn accept(listener: &TcpListener, quota: &Quota) -> (TcpStream, Slot) {
     loop {
         match listener.accept().await {
             Ok((stream, client)) => {
-                if let Some(slot) = quota.take(client.ip().to_canonical())
+                if let Some(slot) = quota.take_or_evict(client.ip().to_canonical())
                     && configure(&stream).is_ok()
                 {
                     return (stream, slot);
@@ -95,4 +95,27 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
     stream.set_nodelay(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpSocket;
+
+    #[tokio::test]
+    async fn clients_that_hold_all_slots_do_not_lock_out_another_one() {
+        let (listener, quota): (_, Quota) = (listen(([127, 0, 0, 1], 0).into()).unwrap(), Quota::new(4, 2));
+        let mut open = Vec::new();
+        for host in [2_u8, 2, 3, 3, 4] {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(SocketAddr::from(([127, 0, 0, host], 0))).unwrap();
+            let mut client = socket.connect(listener.local_addr().unwrap()).await.unwrap();
+            let accepted = tokio::select! {
+                accepted = accept(&listener, &quota) => accepted,
+                _ = client.read_u8() => panic!("the connection of client {host} was closed"),
+            };
+            open.push((client, accepted));
+        }
+    }
 }

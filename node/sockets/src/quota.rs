@@ -1,11 +1,12 @@
 //! Limits concurrent work in total and per client address, so that one client cannot lock out the others.
 
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// A number of slots. Clones share them.
 #[derive(Clone, Debug)]
@@ -22,13 +23,17 @@ pub struct Quota<K = IpAddr> {
 pub struct Slot<K: Clone + Eq + Hash = IpAddr> {
     client: K,
     group: K,
+    id: u64,
+    evicted: Arc<Notify>,
     used: Arc<Mutex<Used<K>>>,
 }
 
 #[derive(Debug)]
 struct Used<K> {
     total: usize,
-    by_client: HashMap<K, usize>,
+    next_id: u64,
+    /// The slots of each client by their ID, each with the signal of its eviction.
+    by_client: HashMap<K, BTreeMap<u64, Arc<Notify>>>,
 }
 
 impl Quota {
@@ -44,20 +49,43 @@ impl Quota {
 
 impl<K: Clone + Eq + Hash> Quota<K> {
     pub fn new(total_max: usize, per_client_max: usize) -> Self {
-        let used = Arc::new(Mutex::new(Used { total: 0, by_client: HashMap::new() }));
+        let used = Arc::new(Mutex::new(Used { total: 0, next_id: 0, by_client: HashMap::new() }));
         Self { total_max, per_client_max, group: |client| client, used }
     }
 
     /// Returns `None` if one of the limits is reached.
     pub fn take(&self, client: K) -> Option<Slot<K>> {
+        self.take_slot(client, false)
+    }
+
+    /// Like [`Self::take`], but if all slots are used, the client with the most loses its oldest one, unless it would then have
+    /// fewer than this client. All work of such a quota must run in [`Slot::hold`].
+    pub fn take_or_evict(&self, client: K) -> Option<Slot<K>> {
+        self.take_slot(client, true)
+    }
+
+    fn take_slot(&self, client: K, may_evict: bool) -> Option<Slot<K>> {
         let group = (self.group)(client.clone());
         let mut used = self.used.lock();
-        if used.total >= self.total_max || used.by_client.get(&group) >= Some(&self.per_client_max) {
+        let own = used.by_client.get(&group).map_or(0, BTreeMap::len);
+        if own >= self.per_client_max {
             return None;
         }
-        used.total += 1;
-        *used.by_client.entry(group.clone()).or_default() += 1;
-        Some(Slot { client, group, used: Arc::clone(&self.used) })
+        if used.total < self.total_max {
+            used.total += 1;
+        } else if may_evict {
+            let most = used.by_client.values_mut().max_by_key(|slots| slots.len())?;
+            if most.len() <= own + 1 {
+                return None;
+            }
+            most.pop_first()?.1.notify_one();
+        } else {
+            return None;
+        }
+        let (id, evicted) = (used.next_id, Arc::new(Notify::new()));
+        used.next_id += 1;
+        used.by_client.entry(group.clone()).or_default().insert(id, Arc::clone(&evicted));
+        Some(Slot { client, group, id, evicted, used: Arc::clone(&self.used) })
     }
 }
 
@@ -65,16 +93,27 @@ impl Slot {
     pub fn client(&self) -> IpAddr {
         self.client
     }
+
+    /// Runs the work until it ends or another client gets the slot.
+    pub async fn hold(self, work: impl Future<Output = ()>) {
+        tokio::select! {
+            () = self.evicted.notified() => {}
+            () = work => {}
+        }
+    }
 }
 
 impl<K: Clone + Eq + Hash> Drop for Slot<K> {
     fn drop(&mut self) {
-        let mut used = self.used.lock();
-        used.total -= 1;
-        if let Entry::Occupied(mut count) = used.by_client.entry(self.group.clone()) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+        let mut guard = self.used.lock();
+        let used = &mut *guard;
+        // An evicted slot is no longer listed.
+        if let Entry::Occupied(mut slots) = used.by_client.entry(self.group.clone())
+            && slots.get_mut().remove(&self.id).is_some()
+        {
+            used.total -= 1;
+            if slots.get().is_empty() {
+                slots.remove();
             }
         }
     }
@@ -92,6 +131,18 @@ mod tests {
         assert_eq!(slots.each_ref().map(Option::is_some), [true, true, false, true, false]);
         drop(slots);
         assert!(quota.used.lock().by_client.is_empty() && take(1).is_some());
+    }
+
+    #[tokio::test]
+    async fn the_client_with_the_most_slots_loses_its_oldest_one() {
+        let quota: Quota = Quota::new(3, 3);
+        let take = |client: u8| quota.take_or_evict([10, 0, 0, client].into());
+        let [oldest, others @ ..] = [1, 1, 1, 2, 2].map(take);
+        assert_eq!(others.each_ref().map(Option::is_some), [true, true, true, false]);
+        oldest.unwrap().hold(std::future::pending()).await;
+        assert_eq!(quota.used.lock().total, 3);
+        drop(others);
+        assert!(quota.used.lock().by_client.is_empty());
     }
 
     #[test]

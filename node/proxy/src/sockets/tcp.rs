@@ -21,12 +21,13 @@ pub(super) async fn serve(listener: Arc<Listener>) {
     let socket = bind_when_free(listener.address, listen).await;
     loop {
         let (stream, slot) = accept(&socket, &listener.quota).await;
-        let shared = Arc::clone(&listener);
-        spawn(&listener.supervisor, "service connection", async move {
-            if let Err(error) = handle(&shared, stream, slot.client()).await {
+        let (shared, client) = (Arc::clone(&listener), slot.client());
+        let work = async move {
+            if let Err(error) = handle(&shared, stream, client).await {
                 tracing::debug!(address = %shared.address, %error, "a connection to a Service failed");
             }
-        });
+        };
+        spawn(&listener.supervisor, "service connection", slot.hold(work));
     }
 }
 

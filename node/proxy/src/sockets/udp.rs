@@ -6,7 +6,7 @@ use rustix::net::SocketType;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 use tokio_util::sync::DropGuard;
@@ -17,7 +17,8 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 
 struct Flow {
     backend: SocketAddr,
-    socket: Arc<UdpSocket>,
+    /// The task for the replies owns it, so that it is closed when the flow loses its slot.
+    socket: Weak<UdpSocket>,
     is_used: bool,
     _replies: DropGuard,
 }
@@ -38,9 +39,11 @@ pub(super) async fn serve(listener: Arc<Listener>) {
             tokio::time::sleep(ERROR_PAUSE).await;
             continue;
         };
-        let known = flows.remove(&client).filter(|flow| listener.balancer.lock().allows(client.ip(), flow.backend));
+        let known = flows.remove(&client).filter(|flow| flow.socket.strong_count() > 0);
+        let known = known.filter(|flow| listener.balancer.lock().allows(client.ip(), flow.backend));
         if let Some(flow) = known.or_else(|| start_flow(&listener, &socket, client))
-            && flow.socket.send(&datagram).await.is_ok()
+            && let Some(to_backend) = flow.socket.upgrade()
+            && to_backend.send(&datagram).await.is_ok()
         {
             flows.insert(client, Flow { is_used: true, ..flow });
         }
@@ -48,13 +51,12 @@ pub(super) async fn serve(listener: Arc<Listener>) {
 }
 
 fn start_flow(listener: &Listener, frontend: &Arc<UdpSocket>, client: SocketAddr) -> Option<Flow> {
-    let slot = listener.quota.take(client.ip())?;
+    let slot = listener.quota.take_or_evict(client.ip())?;
     let backend = listener.balancer.lock().select(client.ip(), Instant::now())?;
     let socket = Arc::new(open(any_address_for(backend)).ok()?);
     rustix::net::connect(&*socket, &backend).ok()?;
     let (replies, from, to) = (listener.supervisor.child(), Arc::clone(&socket), Arc::clone(frontend));
-    spawn(&replies, "service flow", async move {
-        let _slot = slot;
+    let work = async move {
         loop {
             match receive(&from).await {
                 // Datagrams may get lost.
@@ -62,8 +64,14 @@ fn start_flow(listener: &Listener, frontend: &Arc<UdpSocket>, client: SocketAddr
                 Err(_) => tokio::time::sleep(ERROR_PAUSE).await,
             }
         }
-    });
-    Some(Flow { backend, socket, is_used: true, _replies: replies.token().clone().drop_guard() })
+    };
+    spawn(&replies, "service flow", slot.hold(work));
+    Some(Flow {
+        backend,
+        socket: Arc::downgrade(&socket),
+        is_used: true,
+        _replies: replies.token().clone().drop_guard(),
+    })
 }
 
 fn open(address: SocketAddr) -> io::Result<UdpSocket> {
