@@ -32,6 +32,11 @@ fn filled(head: &str, item: &str, tail: &str) -> String {
     format!("{head}{}{tail}", item.repeat(count))
 }
 
+/// YAML with a long list in 60 nested maps that have this key.
+fn below_keys(key: &str) -> String {
+    format!("{}{{a: [{}a]}}{}", format!("{{{key}: ").repeat(60), "a,".repeat(50_000), "}".repeat(60))
+}
+
 fn pod() -> GroupVersionKind {
     GroupVersionKind::new("", "v1", "Pod")
 }
@@ -73,6 +78,9 @@ fn bodies() {
         filled("", "- a: 0\n", ""),
         // After a key that is a number, the parser keeps the rest of the document.
         filled("1: 0\nb:\n", "- a\n", ""),
+        // It keeps another copy for each such key, or merge key, around a value.
+        below_keys("1"),
+        below_keys("<<"),
         format!("a: &a {}\nb:\n{}", "x".repeat(16_000), "- *a\n".repeat(900)),
     ];
     let bodies = json.iter().map(|body| (Format::Json, body)).chain(yaml.iter().map(|body| (Format::Yaml, body)));

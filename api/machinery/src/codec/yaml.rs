@@ -1,6 +1,8 @@
 //! YAML decoder and encoder. Only the first document is read, as in kube-apiserver. The size of repeated content is limited,
 //! because a few bytes of aliases can expand to gigabytes.
 
+mod copies;
+
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
@@ -40,6 +42,9 @@ pub(super) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeErro
     let text = first_document(text);
     if text.trim().is_empty() {
         return Ok(Decoded { value: Value::Null, duplicates: Vec::new(), memory_bytes: 0 });
+    }
+    if copies::exceed_limit(text) {
+        return Err(DecodeError::TooLarge);
     }
     let findings = Findings::new(budget);
     let parsed =
