@@ -70,7 +70,11 @@ impl FieldSelector {
 
     /// True if an object matches. `lookup` returns the value of a field; an absent field counts as empty.
     pub fn matches<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.requirements.iter().all(|one| (lookup(&one.field).unwrap_or_default() == one.value) != one.negated)
+        // The lookup of a long value is slow. Parsing sorts the conditions, so those of a field are adjacent.
+        self.requirements.chunk_by(|a, b| a.field == b.field).all(|conditions| {
+            let value = lookup(&conditions[0].field).unwrap_or_default();
+            conditions.iter().all(|one| (value == one.value) != one.negated)
+        })
     }
 
     /// The only value that the selector allows for a field, if there is one.

@@ -205,3 +205,16 @@ fn a_long_key_is_not_copied_for_each_invalid_value() {
     let error = Requirement::new(&"k".repeat(4_000_000), Operator::In, values).unwrap_err();
     assert!(error.starts_with("key: Invalid value: ") && !error.contains("values[0]"));
 }
+
+#[test]
+fn a_field_is_looked_up_once_for_all_its_conditions() {
+    let selector = FieldSelector::parse("type!=a,reason=x,type!=b,type=c").unwrap();
+    for (found, is_match) in [("c", true), ("d", false)] {
+        let lookups = std::cell::Cell::new(0);
+        let lookup = |field: &str| {
+            lookups.set(lookups.get() + 1);
+            Some(if field == "type" { found } else { "x" })
+        };
+        assert_eq!((selector.matches(lookup), lookups.get()), (is_match, 2));
+    }
+}
