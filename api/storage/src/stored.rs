@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 const SPLICED_BYTES_MAX: usize = "\"resourceVersion\":\"\",".len() + 20;
 
 /// An object with more labels gets an index of them on the first lookup: selectors look up labels for every watch.
-const LABELS_SCANNED_MAX: usize = 64;
+const LABELS_SCANNED_MAX: usize = 16;
 /// Converted forms that are kept with an object. A further one replaces the oldest.
 const VIEWS_MAX: usize = 3;
 

@@ -38,6 +38,8 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
+/// The task also yields when the number of its steps, with or without items, times the conditions of its selectors reaches this.
+const TURN_CONDITIONS_MAX: usize = 500;
 
 /// An open watch. Dropping it ends it.
 pub struct Watch {
@@ -52,6 +54,8 @@ pub struct Watch {
     bookmark_due: bool,
     /// See [`Self::unshared_bytes`].
     unshared_bytes: usize,
+    /// Work since the last yield for [`TURN_CONDITIONS_MAX`].
+    turn_conditions: usize,
 }
 
 /// The watched resource and scope; shared by all states.
@@ -106,6 +110,7 @@ impl Watch {
             timer: Timer::new(options.bookmarks, options.timeout),
             bookmark_due: false,
             unshared_bytes: 0,
+            turn_conditions: 0,
         })
     }
 
@@ -139,13 +144,16 @@ impl Watch {
             }
         }
         for _ in 0..FRUITLESS_STEPS_MAX {
-            match self.step(context, items) {
-                Poll::Ready(true) if items.len() == before => {}
-                Poll::Ready(true) => return Poll::Ready(true),
-                Poll::Ready(false) => return Poll::Ready(items.len() > before),
-                Poll::Pending => return Poll::Pending,
+            if self.turn_conditions >= TURN_CONDITIONS_MAX {
+                break;
+            }
+            let goes_on = std::task::ready!(self.step(context, items));
+            self.turn_conditions += self.source.scope.predicate.conditions();
+            if !goes_on || items.len() > before {
+                return Poll::Ready(items.len() > before);
             }
         }
+        self.turn_conditions = 0;
         context.waker().wake_by_ref();
         Poll::Pending
     }

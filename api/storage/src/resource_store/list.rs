@@ -15,7 +15,7 @@ const CHUNK_OBJECTS: i64 = 500;
 /// Largest page size of store reads. Pages grow up to it when a selector matches few objects; `maxLimit` of kube-apiserver.
 const CHUNK_OBJECTS_MAX: i64 = 10_000;
 
-/// Number of cached objects that are visited before the task yields. Each condition of a selector counts as another object.
+/// Number of objects that are visited before the task yields. Each condition of a selector counts as another object.
 pub(super) const TURN_OBJECTS: usize = 4_096;
 
 /// A list request after its token and revision have been decoded.
@@ -28,6 +28,17 @@ struct Query<'a> {
     /// True if this is not the first page.
     continued: bool,
     options: &'a ListOptions,
+}
+
+impl Query<'_> {
+    /// Counts the visit of an object, and yields at [`TURN_OBJECTS`].
+    async fn count_visit(&self, visits: &mut usize) {
+        *visits += 1 + self.scope.predicate.conditions();
+        if *visits >= TURN_OBJECTS {
+            *visits = 0;
+            tokio::task::yield_now().await;
+        }
+    }
 }
 
 impl ResourceStore {
@@ -114,14 +125,9 @@ impl ResourceStore {
         let mut page = ListPage { resource_version: snapshot.revision, ..Default::default() };
         let everything = query.scope.predicate.matches_all();
         let mut objects = snapshot.objects.range::<_, [u8]>(bounds(&query.rest)).map(|(_, object)| object);
-        let cost = 1 + query.scope.predicate.conditions();
-        let mut turn = 0;
+        let mut visits = 0;
         while let Some(object) = objects.next() {
-            turn += cost;
-            if turn >= TURN_OBJECTS {
-                turn = 0;
-                tokio::task::yield_now().await;
-            }
+            query.count_visit(&mut visits).await;
             if !everything && !query.scope.predicate.matches(object) {
                 continue;
             }
@@ -150,7 +156,7 @@ impl ResourceStore {
         };
         // Only this server reads resources without a cache.
         let mut reading = self.cache().map(|_| self.hub.lists.begin());
-        let reader = self.reader();
+        let (reader, mut visits) = (self.reader(), 0);
         loop {
             let range = range_request(rest.clone(), chunk, revision);
             let read = match &reading {
@@ -178,6 +184,7 @@ impl ResourceStore {
                 reading.add(response.kvs.iter().map(|kv| kv.value.len()).sum())?;
             }
             for (index, kv) in response.kvs.iter().enumerate() {
+                query.count_visit(&mut visits).await;
                 let object = reader.read(kv)?;
                 if !query.scope.predicate.matches(&object) {
                     continue;

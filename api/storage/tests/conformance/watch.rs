@@ -184,3 +184,24 @@ async fn changes_of_one_revision_arrive_together() {
         assert_eq!(items[0].revision(), items[2].revision());
     }
 }
+
+#[tokio::test]
+async fn a_watch_with_a_long_selector_yields_between_batches_of_changes() {
+    let fixture = Fixture::cached();
+    fixture.pods.catch_up().await.unwrap();
+    let start = WatchStart::From(fixture.create("first").await.resource_version());
+    for number in 0..200 {
+        fixture.create(&format!("p{number}")).await;
+    }
+    fixture.pods.catch_up().await.unwrap();
+    let selector: Vec<String> = (0..1_000).map(|label| format!("!l{label}")).collect();
+    let options = WatchOptions { start, ..selecting(None, by_label(&selector.join(","))) };
+    let mut watch = fixture.watch_with(options).await;
+    let (mut items, mut pauses) = (Vec::new(), 0);
+    while items.len() < 200 {
+        let polled = futures::poll!(std::future::poll_fn(|context| watch.poll_batch(context, &mut items)));
+        pauses += usize::from(polled.is_pending());
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(pauses, 3, "the window returns 64 changes at a time");
+}
