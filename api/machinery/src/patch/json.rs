@@ -267,7 +267,7 @@ fn fits(path: &str, depth: usize) -> Option<()> {
 }
 
 /// The number of values in a value, counted up to a little more than `limit`.
-fn count(value: &Value, limit: usize) -> usize {
+pub(super) fn count(value: &Value, limit: usize) -> usize {
     let add = |sum: usize, value: &Value| if sum > limit { sum } else { sum + count(value, limit - sum) };
     match value {
         Value::Array(items) => items.iter().fold(1, add),

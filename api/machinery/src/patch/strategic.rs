@@ -13,6 +13,7 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 
+use super::json::count;
 use crate::gotext::plain;
 use crate::schema::{Definition, Field, Schema, Shape};
 use crate::status::Status;
@@ -25,7 +26,7 @@ const SET_ELEMENT_ORDER: &str = "$setElementOrder";
 
 /// List items that one patch may process; more is a 413. The largest patch of the largest object stays below the limit
 /// if it names every item once. Without a limit, a patch that names an item with a long list thousands of times would
-/// take minutes.
+/// take minutes. Each value within an item counts as an item, because a merge key can be a large tree that is copied.
 const ITEMS_PASSED_MAX: usize = 2_000_000;
 /// Encoded bytes of an item that count as a further item, because long strings take long to hash.
 const BYTES_PER_ITEM: usize = 64;
@@ -75,7 +76,7 @@ struct Work<'s> {
 
 impl<'s> Work<'s> {
     fn pass_over(&self, items: &[Value]) -> Result<(), StrategicError> {
-        let passed = items.iter().map(|item| 1 + encoded_bytes(item) / BYTES_PER_ITEM).sum();
+        let passed = items.iter().map(|item| count(item, usize::MAX) + encoded_bytes(item) / BYTES_PER_ITEM).sum();
         self.items_left.set(self.items_left.get().checked_sub(passed).ok_or(StrategicError::TooLong)?);
         Ok(())
     }

@@ -446,3 +446,12 @@ fn long_items_of_a_list_count_more_than_short_ones_in_the_work_of_a_strategic_pa
         assert_eq!(rejected.map_err(|(code, _)| code), Err(413), "{field}");
     }
 }
+
+#[test]
+fn each_value_within_an_item_counts_in_the_work_of_a_strategic_patch() {
+    let original = pod(json!({"containers": [{"name": "a"}]}));
+    let mut containers = vec![json!({"name": "a", "env": []}); 2_500];
+    containers[0]["env"] = json!([{"name": vec![0; 1_000]}]);
+    let rejected = strategic(original, pod(json!({"containers": containers}))).map(drop);
+    assert_eq!(rejected.map_err(|(code, _)| code), Err(413));
+}
