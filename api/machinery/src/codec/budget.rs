@@ -8,6 +8,8 @@ use std::mem::size_of;
 
 use serde_json::{Map, Value};
 
+use super::PROBLEMS_MAX;
+
 /// Memory limit for the decoded form of one request; larger ones get status 413. It is what the largest object that can be
 /// stored (1.5 MiB of JSON) needs if it consists of maps with one short field each, such as an OpenAPI schema without
 /// descriptions.
@@ -24,7 +26,10 @@ const NODE_FIELDS_MIN: usize = 5;
 /// Capacity that a list allocates for its first item.
 const LIST_CAPACITY_MIN: usize = 4;
 
-/// The memory limit was reached.
+/// Maximum number of duplicate fields that are examined. At most [`PROBLEMS_MAX`] different ones are reported.
+const DUPLICATES_MAX: usize = 10 * PROBLEMS_MAX;
+
+/// A limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exceeded;
 
@@ -32,6 +37,8 @@ pub(crate) struct Exceeded;
 pub(crate) struct Budget {
     limit: usize,
     left: Cell<usize>,
+    /// Shared by all JSON documents within a protobuf body.
+    duplicates_left: Cell<usize>,
 }
 
 impl Budget {
@@ -41,12 +48,18 @@ impl Budget {
     }
 
     pub(crate) fn of(limit: usize) -> Budget {
-        Budget { limit, left: Cell::new(limit) }
+        Budget { limit, left: Cell::new(limit), duplicates_left: Cell::new(DUPLICATES_MAX) }
     }
 
     /// Number of bytes counted so far.
     pub(crate) fn used(&self) -> usize {
         self.limit - self.left.get()
+    }
+
+    /// Counts a duplicate field, whose path is about to be built.
+    pub(super) fn duplicate(&self) -> Result<(), Exceeded> {
+        self.duplicates_left.set(self.duplicates_left.get().checked_sub(1).ok_or(Exceeded)?);
+        Ok(())
     }
 
     /// Counts a string or a field name.

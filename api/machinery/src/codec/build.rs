@@ -14,16 +14,12 @@ use super::{NESTING_DEPTH_MAX, PROBLEMS_MAX};
 /// the key of an annotation, has 317 bytes.
 const NAME_BYTES_MAX: usize = 320;
 
-/// Maximum number of duplicate fields that are examined. At most [`PROBLEMS_MAX`] different ones are reported.
-const DUPLICATES_MAX: usize = 10 * PROBLEMS_MAX;
-
 /// Results of one decode besides the value.
 pub(super) struct Findings<'a> {
     budget: &'a Budget,
     /// Distinct paths of duplicate fields, such as `spec.containers[0].name`, in document order.
     duplicates: RefCell<Vec<String>>,
     seen: RefCell<HashSet<String>>,
-    duplicates_left: Cell<usize>,
     stopped: Cell<Option<Stop>>,
 }
 
@@ -38,13 +34,7 @@ pub(super) enum Stop {
 
 impl<'a> Findings<'a> {
     pub(super) fn new(budget: &'a Budget) -> Self {
-        Findings {
-            budget,
-            duplicates: RefCell::default(),
-            seen: RefCell::default(),
-            duplicates_left: Cell::new(DUPLICATES_MAX),
-            stopped: Cell::default(),
-        }
+        Findings { budget, duplicates: RefCell::default(), seen: RefCell::default(), stopped: Cell::default() }
     }
 
     pub(super) fn into_duplicates(self) -> Vec<String> {
@@ -72,10 +62,9 @@ impl<'a> Findings<'a> {
     /// Records a duplicate field. Its path is built only here, and only for as many fields as are reported.
     fn duplicate(&self, place: &Place<'_>) {
         let mut duplicates = self.duplicates.borrow_mut();
-        if duplicates.len() >= PROBLEMS_MAX || self.duplicates_left.get() == 0 {
+        if duplicates.len() >= PROBLEMS_MAX || self.budget.duplicate().is_err() {
             return;
         }
-        self.duplicates_left.set(self.duplicates_left.get() - 1);
         let path = place.path();
         if self.seen.borrow_mut().insert(path.clone()) {
             duplicates.push(path);

@@ -230,3 +230,11 @@ fn a_long_request_does_not_lift_the_memory_limit_of_its_response() {
     let request = encode(&json!("x".repeat(200_000)));
     assert_eq!(decode_response(&maps(60_000), &request).err(), Some(DecodeError::TooLarge));
 }
+
+#[test]
+fn the_documents_of_one_body_share_the_limit_of_examined_duplicates() {
+    let body = format!(r#"{{"a":0{}}}"#, r#","a":0"#.repeat(1_000));
+    let budget = Budget::of_request();
+    let reported = || super::json::decode(body.as_bytes(), &budget).unwrap().duplicates.len();
+    assert_eq!([reported(), reported()], [1, 0]);
+}
