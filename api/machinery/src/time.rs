@@ -98,7 +98,7 @@ fn problem(text: &str, layout: Layout) -> Problem<'_> {
     match (rest.strip_prefix('Z'), rest.as_bytes()) {
         (Some(""), _) => Problem::Range("day"),
         (Some(after), _) => Problem::Extra(after),
-        (None, [b'+' | b'-', _, _, b':', _, _, ..]) if rest.len() > 6 => Problem::Extra(&rest[6..]),
+        (None, [b'+' | b'-', _, _, b':', _, b'0'..=b'9', ..]) if rest.len() > 6 => Problem::Extra(&rest[6..]),
         _ => Problem::Part { rest, part: "Z07:00" },
     }
 }
@@ -191,6 +191,11 @@ mod tests {
             ("2020-02-30T00:00:00Z", Layout::Seconds, ": day out of range".to_owned()),
             ("2020-01-01", Layout::Seconds, format!(" as {seconds}: cannot parse \"\" as \"T\"")),
             ("2020-01-01T00:00:00", Layout::Seconds, format!(" as {seconds}: cannot parse \"\" as \"Z07:00\"")),
+            (
+                "2020-01-01T00:00:00+00:0é",
+                Layout::Seconds,
+                format!(" as {seconds}: cannot parse \"+00:0é\" as \"Z07:00\""),
+            ),
             ("2020-01-01T00:00:00Zx", Layout::Seconds, ": extra text: \"x\"".to_owned()),
             ("2020-01-01T00:00:00Z", Layout::Micros, format!(" as {micros}: cannot parse \"Z\" as \".000000\"")),
             ("2020-01-01T00:00:00.5Z", Layout::Micros, format!(" as {micros}: cannot parse \".5Z\" as \".000000\"")),
