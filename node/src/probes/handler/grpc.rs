@@ -1,7 +1,11 @@
 //! Probes a server with the gRPC health checking protocol (<https://grpc.io/docs/guides/health-checking/>).
 
 use super::{Outcome, bracketed};
+use futures::future::BoxFuture;
+use hyper::rt::Executor;
+use hyper_util::rt::TokioExecutor;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -49,12 +53,24 @@ impl State {
     }
 }
 
+/// Runs the tasks of a connection until the token is cancelled. By themselves they end only after they have sent all data, so a
+/// server that does not read would keep one socket open for each probe.
+struct Tasks(CancellationToken);
+
+impl Executor<BoxFuture<'static, ()>> for Tasks {
+    fn execute(&self, task: BoxFuture<'static, ()>) {
+        TokioExecutor::new().execute(self.0.clone().run_until_cancelled_owned(task));
+    }
+}
+
 /// Runs the probe once. `timeout` is for the connection and the call together.
 pub(super) async fn health(host: &str, port: u16, service: &str, timeout: Duration) -> Outcome {
     let address = format!("{}:{port}", bracketed(host));
     let deadline = tokio::time::Instant::now() + timeout;
     let seconds = timeout.as_secs();
-    let channel = match tokio::time::timeout_at(deadline, connect(&address)).await {
+    let ended = CancellationToken::new();
+    let _cancel = ended.clone().drop_guard();
+    let channel = match tokio::time::timeout_at(deadline, connect(&address, Tasks(ended))).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Outcome::Failure(format!("error: failed to connect service at {address:?}: {error}")),
         Err(_) => {
@@ -75,8 +91,8 @@ pub(super) async fn health(host: &str, port: u16, service: &str, timeout: Durati
     }
 }
 
-async fn connect(address: &str) -> Result<Channel, tonic::transport::Error> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.user_agent(super::USER_AGENT)?;
+async fn connect(address: &str, tasks: Tasks) -> Result<Channel, tonic::transport::Error> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.user_agent(super::USER_AGENT)?.executor(tasks);
     loop {
         match endpoint.connect().await {
             Ok(channel) => return Ok(channel),
@@ -194,5 +210,23 @@ mod tests {
         let rejected = "timeout: failed to connect service \"127.0.0.1:PORT\" within 1s: context deadline exceeded";
         let outcome = health("127.0.0.1", port, "", Duration::from_secs(1)).await;
         assert_eq!(outcome, Outcome::Failure(rejected.replace("PORT", &port.to_string())));
+    }
+
+    #[tokio::test]
+    async fn the_connection_to_a_server_that_does_not_read_ends_with_the_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            // SETTINGS_INITIAL_WINDOW_SIZE and WINDOW_UPDATE allow more than the buffers of the sockets hold.
+            let window = (1_u32 << 30).to_be_bytes();
+            frame(&mut stream, 4, 0, 0, &[&[0, 4], window.as_slice()].concat()).await;
+            frame(&mut stream, 8, 0, 0, &window).await;
+            stream
+        };
+        let service = "x".repeat(32 << 20);
+        let (_, mut stream) = tokio::join!(health("127.0.0.1", port, &service, Duration::from_secs(2)), serve);
+        let closed = async { while stream.write_all(&[0; 4096]).await.is_ok() {} };
+        tokio::time::timeout(Duration::from_secs(60), closed).await.expect("the probe closes its socket");
     }
 }
