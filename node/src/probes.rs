@@ -6,14 +6,14 @@
 pub mod handler;
 
 use crate::events::Recorder;
-use crate::pods::observed::Observed;
+use crate::pods::observed::{Observed, reported};
 use crate::pods::plan::{Failed, Health};
 use handler::{Outcome, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Probe};
 use node_cri::{ContainerState, Runtime};
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -98,14 +98,15 @@ impl Probes {
         let mut alive = BTreeSet::new();
         let Some(spec) = &pod.spec else { return };
         let is_leaving = pod.metadata.deletion_timestamp.is_some();
+        let statuses: BTreeMap<&str, &ContainerStatus> = reported(pod).collect();
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
             let Some(current) = observed.current(&container.name) else { continue };
             if current.state != ContainerState::Running {
                 continue;
             }
             alive.insert(current.id.clone());
-            if !self.known.contains(&current.id) {
-                self.restore(pod, container, &current.id);
+            if let Some(status) = statuses.get(current.id.as_str()).filter(|_| !self.known.contains(&current.id)) {
+                self.restore(status, container, &current.id);
             }
             let result = |kind| self.results.lock().get(&(current.id.clone(), kind)).copied().flatten();
             let name = container.name.clone();
@@ -171,18 +172,12 @@ impl Probes {
 
     /// Restores the probe results of a running container from its status after a restart of the agent: it stays ready, and
     /// its startup probe does not run again. A container that this agent started has no status yet.
-    fn restore(&self, pod: &Pod, container: &Container, id: &str) {
-        let Some(status) = &pod.status else { return };
-        let mut reported = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-        let is_this = |one: &&ContainerStatus| {
-            one.container_id.as_deref().is_some_and(|text| text.ends_with(&format!("://{id}")))
-        };
-        let Some(reported) = reported.find(is_this) else { return };
+    fn restore(&self, status: &ContainerStatus, container: &Container, id: &str) {
         let mut results = self.results.lock();
-        if container.startup_probe.is_some() && reported.started == Some(true) {
+        if container.startup_probe.is_some() && status.started == Some(true) {
             results.insert((id.to_owned(), ProbeKind::Startup), Some(true));
         }
-        if container.readiness_probe.is_some() && reported.ready {
+        if container.readiness_probe.is_some() && status.ready {
             results.insert((id.to_owned(), ProbeKind::Readiness), Some(true));
         }
     }
@@ -364,5 +359,34 @@ mod tests {
             outcome = handler::http_get(&target, &container, &get, Duration::from_secs(60)) => assert!(outcome.is_err()),
             _ = server.accept() => panic!("the hook has reached the node"),
         }
+    }
+
+    /// A sandbox with running containers `0`, `1` and so on. Their IDs are their names.
+    async fn running_containers(count: usize) -> (Arc<dyn Runtime>, Observed) {
+        let runtime = FakeRuntime::new(fake::Options::default());
+        let sandbox = SandboxConfig { uid: "u".into(), ..SandboxConfig::default() };
+        let sandbox_id = runtime.run_pod_sandbox(&sandbox).await.unwrap();
+        let id = runtime.create_container(&sandbox_id, &ContainerConfig::default(), &sandbox).await.unwrap();
+        runtime.start_container(&id).await.unwrap();
+        let mut observed = Observed::read(&runtime, "u").await.unwrap();
+        let first = observed.containers.remove(0);
+        let named = |name: String| node_cri::ContainerStatus { id: name.clone(), name, ..first.clone() };
+        observed.containers.extend((0..count).map(|number| named(number.to_string())));
+        (Arc::new(runtime), observed)
+    }
+
+    #[tokio::test]
+    async fn the_status_of_a_pod_is_not_searched_for_each_container() {
+        let (runtime, observed) = running_containers(4_000).await;
+        let mut pod = Pod::clone(&running_pod("fake://another"));
+        let containers =
+            observed.containers.iter().map(|one| Container { name: one.name.clone(), ..Container::default() });
+        pod.spec.as_mut().unwrap().containers = containers.collect();
+        let statuses = pod.status.as_mut().unwrap().container_statuses.as_mut().unwrap();
+        *statuses = vec![statuses[0].clone(); 200_000];
+        let (mut probes, mut health, mut unready) = (Probes::default(), Health::default(), BTreeSet::new());
+        let (pod, recorder, wake) = (Arc::new(pod), Recorder::disconnected(), Arc::default());
+        probes.apply(&pod, &observed, &runtime, &recorder, &wake, &mut health, &mut unready);
+        assert_eq!(probes.known.len(), 4_000);
     }
 }
