@@ -65,6 +65,8 @@ type Results = Arc<Mutex<HashMap<Key, Option<bool>>>>;
 #[derive(Default)]
 pub struct Probes {
     host_ip: String,
+    /// The pod for the events of all tasks. Tasks start at different times, and each would otherwise keep another version.
+    pod: Option<Arc<Pod>>,
     results: Results,
     tasks: HashMap<Key, AbortHandle>,
     /// IDs of the containers that were running at the last call of [`Self::apply`].
@@ -138,7 +140,7 @@ impl Probes {
                 }
                 let task = ProbeTask {
                     started_at: current.started_at.unwrap_or(current.created_at),
-                    pod: Arc::clone(pod),
+                    pod: Arc::clone(self.pod.get_or_insert_with(|| Arc::clone(pod))),
                     container: container.clone(),
                     target: Target {
                         container_id: current.id.clone(),
@@ -388,5 +390,20 @@ mod tests {
         let (pod, recorder, wake) = (Arc::new(pod), Recorder::disconnected(), Arc::default());
         probes.apply(&pod, &observed, &runtime, &recorder, &wake, &mut health, &mut unready);
         assert_eq!(probes.known.len(), 4_000);
+    }
+
+    #[tokio::test]
+    async fn the_probes_of_a_pod_keep_one_version_of_it() {
+        let (runtime, observed) = running_containers(2).await;
+        let (mut probes, mut health, mut unready) = (Probes::default(), Health::default(), BTreeSet::new());
+        let (recorder, wake) = (Recorder::disconnected(), Arc::default());
+        let versions = ["0", "1"].map(|name| {
+            let mut pod = Pod::clone(&running_pod(""));
+            pod.spec.as_mut().unwrap().containers[0].name = name.to_owned();
+            let pod = Arc::new(pod);
+            probes.apply(&pod, &observed, &runtime, &recorder, &wake, &mut health, &mut unready);
+            pod
+        });
+        assert_eq!(Arc::strong_count(&versions[1]), 1);
     }
 }
