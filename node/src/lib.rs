@@ -36,6 +36,7 @@ pub mod stats;
 mod tasks;
 #[cfg(test)]
 mod testing;
+mod threads;
 mod user_namespaces;
 pub mod volumes;
 

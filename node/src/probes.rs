@@ -143,6 +143,7 @@ impl Probes {
                     pod: Arc::clone(self.pod.get_or_insert_with(|| Arc::clone(pod))),
                     container: container.clone(),
                     target: Target {
+                        namespace: pod.metadata.namespace.clone().unwrap_or_default(),
                         container_id: current.id.clone(),
                         pod_ip: address(observed, &self.host_ip),
                         runtime: Arc::clone(runtime),
@@ -318,7 +319,12 @@ mod tests {
             probe: container.readiness_probe.clone().unwrap(),
             pod,
             container,
-            target: Target { container_id: id.clone(), pod_ip: String::new(), runtime: Arc::new(fake.clone()) },
+            target: Target {
+                namespace: "n".into(),
+                container_id: id.clone(),
+                pod_ip: String::new(),
+                runtime: Arc::new(fake.clone()),
+            },
             kind: ProbeKind::Readiness,
             results,
             recorder: Recorder::disconnected(),
@@ -354,8 +360,12 @@ mod tests {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let get = serde_json::from_value(json!({"port": server.local_addr().unwrap().port()})).unwrap();
         let runtime = Arc::new(FakeRuntime::new(fake::Options::default()));
-        let target =
-            Target { container_id: String::new(), pod_ip: address(&Observed::default(), "127.0.0.1"), runtime };
+        let target = Target {
+            namespace: "n".into(),
+            container_id: String::new(),
+            pod_ip: address(&Observed::default(), "127.0.0.1"),
+            runtime,
+        };
         let container = Container::default();
         tokio::select! {
             outcome = handler::http_get(&target, &container, &get, Duration::from_secs(60)) => assert!(outcome.is_err()),

@@ -363,8 +363,9 @@ impl Worker {
         }
     }
 
-    fn target(&self, observed: &Observed, id: &str) -> Target {
+    fn target(&self, pod: &Pod, observed: &Observed, id: &str) -> Target {
         Target {
+            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
             container_id: id.to_owned(),
             pod_ip: probes::address(observed, &self.shared.options.node_ip.to_string()),
             runtime: Arc::clone(&self.shared.runtime),

@@ -5,13 +5,14 @@ mod http;
 mod url;
 
 use crate::container_setup::environment;
-use daemon::Resolver;
+use crate::threads::Threads;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use node_cri::{ErrorKind, Runtime};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, LazyLock};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -20,12 +21,13 @@ const TEXT_BYTES_MAX: usize = 10 << 10;
 /// The kubelet's user agent, by which servers recognize probes.
 const USER_AGENT: &str = "kube-probe/1.37";
 /// Concurrent lookups of host names by all probes and hooks.
-const LOOKUPS_MAX: usize = 16;
+const LOOKUPS_MAX: usize = 64;
 
-static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| Resolver::new(LOOKUPS_MAX));
+static LOOKUPS: Threads = Threads::new(LOOKUPS_MAX);
 
 /// The container to probe.
 pub struct Target {
+    pub namespace: String,
     pub container_id: String,
     pub pod_ip: String,
     /// Runs the commands.
@@ -69,7 +71,7 @@ pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeou
     if let Some(socket) = &probe.tcp_socket {
         let host = socket.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip);
         let Some(port) = port(&socket.port, container) else { return Outcome::Unknown(unknown_port(&socket.port)) };
-        return match connect(host, port, timeout).await {
+        return match connect(target, host, port, timeout).await {
             Ok(_) => Outcome::Success,
             Err(error) => Outcome::Failure(error),
         };
@@ -111,9 +113,9 @@ pub async fn http_get(
     http::status(target, container, get, timeout).await.map(drop)
 }
 
-async fn connect(host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
+async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
     let dial = format!("dial tcp {}:{port}", bracketed(host));
-    let connected = async { TcpStream::connect(RESOLVER.resolve(host, port).await?.as_slice()).await };
+    let connected = async { TcpStream::connect(resolve(&target.namespace, host, port).await?.as_slice()).await };
     match tokio::time::timeout(timeout, connected).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -122,6 +124,14 @@ async fn connect(host: &str, port: u16, timeout: Duration) -> Result<TcpStream, 
         Ok(Err(error)) => Err(format!("{dial}: connect: {error}")),
         Err(_) => Err(format!("{dial}: i/o timeout")),
     }
+}
+
+async fn resolve(namespace: &str, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(ip) = host.parse::<IpAddr>() {
+        return Ok(vec![SocketAddr::new(ip, port)]);
+    }
+    let address = (host.to_owned(), port);
+    LOOKUPS.run(namespace, move || address.to_socket_addrs().map(Vec::from_iter)).await
 }
 
 /// Truncates the output of a server or command for an event.
@@ -170,7 +180,12 @@ mod tests {
             ips: 1,
             seed: 0,
         };
-        Target { container_id: "c".into(), pod_ip: "127.0.0.1".into(), runtime: Arc::new(FakeRuntime::new(options)) }
+        Target {
+            namespace: "n".into(),
+            container_id: "c".into(),
+            pod_ip: "127.0.0.1".into(),
+            runtime: Arc::new(FakeRuntime::new(options)),
+        }
     }
 
     async fn run(settings: serde_json::Value) -> Outcome {

@@ -96,7 +96,7 @@ impl Worker {
         let container = find(pod, &one.name).filter(|_| is_first && self.shared.setup.is_some() && !grace.is_zero());
         let hook = container.and_then(|container| Some((container, container.lifecycle.as_ref()?.pre_stop.as_ref()?)));
         if let Some((container, hook)) = hook
-            && let Err(error) = hooks::run(&self.target(observed, &one.id), container, hook, grace).await
+            && let Err(error) = hooks::run(&self.target(pod, observed, &one.id), container, hook, grace).await
         {
             tracing::debug!(pod = pod.metadata.name, container = one.name, error, "preStop hook failed");
             let message = "PreStopHook failed".to_owned();
@@ -119,7 +119,7 @@ impl Worker {
     ) -> Result<Option<String>, Failure> {
         let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
         let Some(hook) = hook.filter(|_| self.shared.setup.is_some()) else { return Ok(None) };
-        let target = self.target(observed, id);
+        let target = self.target(pod, observed, id);
         let run = hooks::run(&target, container, hook, hooks::POST_START_MAX);
         let Err(error) = self.unless_deleted(run).await? else { return Ok(None) };
         tracing::debug!(pod = pod.metadata.name, container = container.name, error, "postStart hook failed");

@@ -39,7 +39,7 @@ pub(super) async fn status(
     let deadline = Instant::now() + timeout;
     for _ in 0..REQUESTS_MAX {
         let failed = |error: &str| format!("Get \"{url}\": {error}");
-        let response = match tokio::time::timeout_at(deadline, send(get, &url, timeout)).await {
+        let response = match tokio::time::timeout_at(deadline, send(target, get, &url, timeout)).await {
             Ok(response) => response.map_err(|error| failed(&error))?,
             Err(_) => {
                 let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
@@ -54,9 +54,9 @@ pub(super) async fn status(
     Err(format!("Get \"{url}\": stopped after {REQUESTS_MAX} redirects"))
 }
 
-async fn send(get: &HTTPGetAction, url: &Url, timeout: Duration) -> Result<Response, String> {
+async fn send(target: &Target, get: &HTTPGetAction, url: &Url, timeout: Duration) -> Result<Response, String> {
     let request = request(get, url)?;
-    let stream = connect(&url.host, url.port, timeout).await?;
+    let stream = connect(target, &url.host, url.port, timeout).await?;
     if !url.is_secure {
         return exchange(stream, &request).await;
     }
