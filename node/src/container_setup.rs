@@ -203,7 +203,7 @@ impl ContainerSetup {
         let logs = self.settings.logs().path(&folders::name(pod)).join(&container.name);
         blocking(move || fs::create_dir_all(logs)).await?;
         config.mounts = mounts;
-        config.devices = storage::devices(&self.settings.root, pod, container).map_err(ConfigError::Config)?;
+        config.devices = storage::devices(&self.settings.root, pod, container).await.map_err(ConfigError::Config)?;
         config.envs = envs;
         self.hardware.configure(pod, container, &mut config).await.map_err(ConfigError::Config)?;
         Ok(config)

@@ -14,7 +14,13 @@ pub mod payload;
 pub mod sub_path;
 pub mod tokens;
 
+use crate::threads::Threads;
 use std::path::{Path, PathBuf};
+
+/// Concurrent work in volumes whose contents a pod controls. It can take hours, and never ends if an NFS server does not respond.
+const THREADS_MAX: usize = 256;
+
+pub(crate) static THREADS: Threads = Threads::new(THREADS_MAX);
 
 /// The kubelet's folder, which the manifests of CSI drivers name.
 pub(crate) const KUBELET_ROOT: &str = "/var/lib/kubelet";

@@ -32,7 +32,7 @@ pub(crate) enum Remote {
 }
 
 /// Folder or file of the node that a claim is bound to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     /// It must exist, and gets the group of the pod.
     Local(PathBuf),

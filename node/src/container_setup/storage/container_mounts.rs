@@ -1,6 +1,6 @@
 //! Computes the volume mounts of a container, and prepares their subPaths.
 
-use super::{has_generated_files, nested, volume_path, volumes_by_name};
+use super::{CLAIM, NFS, has_generated_files, in_volumes, kind, nested, volume_path, volumes_by_name};
 use crate::container_setup::environment::expand;
 use crate::pods::observed::uid;
 use crate::volumes::{SUB_PATHS, mounts, pod_folder, sub_path};
@@ -52,13 +52,12 @@ pub(crate) async fn mounts(
                 failed
             };
             let (volume, bound) = (host.clone(), target.clone());
-            let prepared = tokio::task::spawn_blocking(move || {
+            let prepared = in_volumes(pod, true, move || {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
                 Ok::<_, io::Error>(sub_path::open(&volume, &part).and_then(|part| sub_path::bind(&part, &bound)))
             });
-            let prepared = prepared.await.map_err(io::Error::other).flatten();
-            let mounted = prepared.map_err(|error| failed("prepare subPath", &error))?;
+            let mounted = prepared.await.map_err(|error| failed("prepare subPath", &error))?;
             mounted.map_err(|error| failed(error.step, &error))?;
             host = target;
         }
@@ -78,7 +77,11 @@ pub(crate) async fn mounts(
         });
     }
     let all = list.clone();
-    let created = tokio::task::spawn_blocking(move || nested::create_mount_points(all, &generated));
+    let may_be_remote = volumes.values().any(|volume| matches!(kind(volume), CLAIM | NFS) || volume.csi.is_some());
+    let created = in_volumes(pod, may_be_remote, move || {
+        nested::create_mount_points(all, &generated);
+        Ok(())
+    });
     created.await.map_err(|error| error.to_string())?;
     Ok(list)
 }
