@@ -1,6 +1,7 @@
 //! Mounts memory file systems, and removes the folders of pods with everything that is mounted below them.
 
 use crate::files::tree;
+use crate::tasks::blocking;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use std::ffi::CString;
 use std::fs;
@@ -40,6 +41,12 @@ fn mount_once(kind: &str, folder: &Path, mode: u32, group: Option<u32>, size: &s
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
     let path = &as_listed(path);
     Ok(below(&fs::read(MOUNTS)?, path).iter().any(|one| one == path))
+}
+
+/// As [`is_mounted`], on a thread for blocking work. Pods can make the kernel's list megabytes long.
+pub(crate) async fn is_mounted_async(path: &Path) -> io::Result<bool> {
+    let path = path.to_owned();
+    blocking(move || is_mounted(&path)).await
 }
 
 /// Unmounts everything at and below the path and then removes it: a folder with its contents, or a file. Nothing is

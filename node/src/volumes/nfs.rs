@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Mounts an export, unless something is mounted on `target`.
 pub(crate) async fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> io::Result<()> {
-    if !mounts::is_mounted(target)? {
+    if !mounts::is_mounted_async(target).await? {
         std::fs::create_dir_all(target)?;
         programs::run("mount", &arguments(source, options, target)?).await?;
     }
@@ -40,5 +40,14 @@ mod tests {
         };
         assert_eq!(line("fd00::1").unwrap(), "-t nfs -o vers=4,ro [fd00::1]:/a /t");
         assert_eq!(["-obind", "/etc", "LABEL=a"].map(line), [None, None, None]);
+    }
+
+    #[test]
+    fn the_list_of_mounts_is_read_on_a_thread_for_blocking_work() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let (_sender, receiver) = std::sync::mpsc::sync_channel::<()>(0);
+        let _busy = runtime.spawn_blocking(move || receiver.recv());
+        let (_context, source) = (runtime.enter(), NFSVolumeSource::default());
+        assert!(futures::FutureExt::now_or_never(mount(&source, &[], Path::new("/proc"))).is_none());
     }
 }

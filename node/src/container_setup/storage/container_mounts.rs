@@ -28,14 +28,14 @@ pub(crate) async fn mounts(
     let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
     let volumes = volumes_by_name(pod);
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
-        // A container can have thousands of mounts, and reading the kernel's list of mounts for each does not yield.
+        // A container can have thousands of mounts, and looking up the folder of each does not yield.
         tokio::task::coop::consume_budget().await;
         let volume = volumes.get(mount.name.as_str()).copied();
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
         let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
         let (part, mut image) = (requested_sub_path(mount, lookup)?, None);
         if let Some(source) = &volume.image
-            && !mounts::is_mounted(&host).map_err(|error| error.to_string())?
+            && !mounts::is_mounted_async(&host).await.map_err(|error| error.to_string())?
         {
             // The runtime mounts the image.
             let id = fs::read_to_string(host.with_added_extension("id")).map_err(|error| error.to_string())?;

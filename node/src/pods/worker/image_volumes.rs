@@ -16,10 +16,8 @@ impl Worker {
         let used: BTreeSet<&str> = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let Some(source) = volume.image.as_ref().filter(|_| used.contains(volume.name.as_str())) else { continue };
-            // A pod can have thousands of image volumes, and reading the kernel's list of mounts does not yield.
-            tokio::task::coop::consume_budget().await;
             let folder = volume_folder(&root, uid(pod), IMAGE, &volume.name);
-            if mounts::is_mounted(&folder)? {
+            if mounts::is_mounted_async(&folder).await? {
                 continue;
             }
             let image = source.reference.as_deref().unwrap_or_default();
