@@ -132,6 +132,7 @@ impl ContainerSetup {
             pod,
             sources: &sources,
             tokens: &state.tokens.values(),
+            token_owner: payload::common_user(pod),
             maps: &fields::maps(pod),
             addresses: &addresses,
             capacity: &self.options().allocatable(),

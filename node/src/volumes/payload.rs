@@ -36,6 +36,8 @@ pub struct Inputs<'a> {
     pub sources: &'a Sources,
     /// Tokens by volume and path.
     pub tokens: &'a BTreeMap<(String, String), String>,
+    /// The result of [`common_user`].
+    pub token_owner: Option<u32>,
     /// The result of [`fields::maps`].
     pub maps: &'a BTreeMap<&'static str, String>,
     pub addresses: &'a Addresses,
@@ -131,7 +133,7 @@ fn projected(files: &mut Files<'_>, inputs: &Inputs<'_>, volume: &Volume) -> Res
         if let Some(one) = &source.service_account_token {
             let token = inputs.tokens.get(&(volume.name.clone(), one.path.clone()));
             let token = token.ok_or_else(|| "failed to fetch token: none was given".to_owned())?;
-            let owner = common_user(inputs.pod);
+            let owner = inputs.token_owner;
             let has_group =
                 inputs.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group).is_some();
             let mode = if owner.is_some() || has_group { TOKEN_MODE } else { default };
@@ -192,7 +194,7 @@ fn downward(
 }
 
 /// Returns the user ID that all containers run as, if they all specify the same one.
-fn common_user(pod: &Pod) -> Option<u32> {
+pub fn common_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
@@ -235,6 +237,7 @@ mod tests {
             pod: &pod,
             sources: &sources,
             tokens: &tokens,
+            token_owner: common_user(&pod),
             maps: &fields::maps(&pod),
             addresses: &Addresses::default(),
             capacity: &capacity,
@@ -322,6 +325,7 @@ mod tests {
             pod: &pod,
             sources: &Sources::default(),
             tokens: &BTreeMap::new(),
+            token_owner: None,
             maps: &fields::maps(&pod),
             addresses: &Addresses::default(),
             capacity: &Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 },
@@ -329,5 +333,24 @@ mod tests {
         let mut left_bytes = 1 << 20;
         let fitting = (0..20_000).filter(|_| payload(&inputs, &volume, &mut left_bytes).unwrap().is_ok()).count();
         assert_eq!(fitting, 2);
+    }
+
+    #[test]
+    fn the_containers_are_not_searched_again_for_each_token() {
+        let mut pod = Pod::default();
+        pod.spec.get_or_insert_default().containers = vec![Default::default(); 100_000];
+        let sources = vec![json!({"serviceAccountToken": {"path": "t"}}); 16_000];
+        let volume: Volume = serde_json::from_value(json!({"name": "v", "projected": {"sources": sources}})).unwrap();
+        let inputs = Inputs {
+            pod: &pod,
+            sources: &Sources::default(),
+            tokens: &[(("v".to_owned(), "t".to_owned()), String::new())].into(),
+            token_owner: common_user(&pod),
+            maps: &fields::maps(&pod),
+            addresses: &Addresses::default(),
+            capacity: &Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 },
+        };
+        let mut left_bytes = FILES_BYTES_MAX;
+        assert_eq!(payload(&inputs, &volume, &mut left_bytes).unwrap().unwrap().len(), 1);
     }
 }
