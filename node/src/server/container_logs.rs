@@ -6,6 +6,7 @@ use crate::logs::{self, LogFile, LogOptions};
 use crate::pods::ephemeral;
 use crate::pods::observed::uid;
 use crate::static_pods::mirror;
+use api_client::key::escape;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
@@ -91,7 +92,7 @@ pub(super) async fn pod_on_node(
     namespace: &str,
     name: &str,
 ) -> Result<Option<Pod>, (StatusCode, String)> {
-    let pod = match Api::<Pod>::namespaced(backend.client.clone(), namespace).get_opt(name).await {
+    let pod = match Api::<Pod>::namespaced(backend.client.clone(), &escape(namespace)).get_opt(&escape(name)).await {
         // The API server denies a node access to pods of other nodes.
         Err(kube::Error::Api(status)) if status.code == 403 => None,
         pod => pod.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?,
@@ -229,5 +230,22 @@ mod tests {
         let crashing =
             with_status(json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended("r://2")}));
         assert_eq!(choose(&crashing, "p", "c", Vec::new(), true), Ok(Err("r://2".to_owned())));
+    }
+
+    #[tokio::test]
+    async fn a_name_in_the_path_cannot_change_the_request_to_the_api_server() {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [], "nodeName": "node"}});
+        let backend = Backend {
+            client: crate::testing::api::FakeApi::new([("pods", pod)]).client(),
+            runtime: Arc::new(node_cri::fake::FakeRuntime::new(Default::default())),
+            runtime_name: String::new(),
+            samples: Default::default(),
+            node_name: "node".to_owned(),
+            logs: Default::default(),
+        };
+        for (namespace, name, is_found) in [("n", "p", true), ("n/pods/p?", "x", false), ("n", "x/pods/p", false)] {
+            let found = pod_on_node(&backend, namespace, name).await.unwrap();
+            assert_eq!(found.is_some(), is_found, "{namespace} {name}");
+        }
     }
 }
