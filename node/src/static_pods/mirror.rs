@@ -73,7 +73,9 @@ async fn sync(client: &Client, View { pods, mirrors, owner }: View) -> bool {
         }
     };
     for mirror in &mirrors {
-        if !pods.iter().any(|pod| shows(mirror, pod)) {
+        // Any user can create thousands of mirror pods with a finalizer. Deleting them again would use up the time of each sync.
+        let is_deleted = mirror.metadata.deletion_grace_period_seconds == Some(0);
+        if !is_deleted && !pods.iter().any(|pod| shows(mirror, pod)) {
             let same = Preconditions { uid: mirror.metadata.uid.clone(), resource_version: None };
             let at_once = DeleteParams::default().grace_period(0).preconditions(same);
             check(mirror, api(mirror).delete(key(mirror).1, &at_once).await.err(), 404);
@@ -108,5 +110,18 @@ mod tests {
             let meta = json!({"name": "p", "namespace": namespace, "uid": "own", "annotations": {MIRROR_ANNOTATION: "static"}});
             assert_eq!(uid(&resolve(&runtime, from_value(json!({"metadata": meta})).unwrap()).await), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn a_mirror_pod_that_waits_for_a_finalizer_is_not_deleted_again() {
+        let api = crate::testing::api::FakeApi::new([]);
+        let mirrors = [("held", Some(0)), ("terminating", Some(30)), ("new", None)].map(|(name, seconds)| {
+            let meta = json!({"name": name, "namespace": "n", "deletionGracePeriodSeconds": seconds});
+            Arc::new(from_value::<Pod>(json!({"metadata": meta})).unwrap())
+        });
+        let view = View { pods: Vec::new(), mirrors: mirrors.into(), owner: Some(OwnerReference::default()) };
+        sync(&api.client(), view).await;
+        let paths: Vec<String> = api.writes().into_iter().map(|write| write.path).collect();
+        assert_eq!(paths, ["/api/v1/namespaces/n/pods/terminating", "/api/v1/namespaces/n/pods/new"]);
     }
 }
