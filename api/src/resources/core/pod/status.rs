@@ -1,7 +1,9 @@
 //! Defaults and validation of a pod's status.
 
 use crate::resources::check;
-use crate::resources::value::{child, default_absent, existing_mut, has, int, items_mut, list, remove, set, text};
+use crate::resources::value::{
+    by_text, child, default_absent, existing_mut, has, int, items_mut, list, remove, set, text,
+};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -98,16 +100,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
         }
     }
     check::immutable(&status["qosClass"], &stored["qosClass"], &path.child("qosClass"), &mut errors);
-    let policy = text(&old["spec"], "restartPolicy");
-    let sidecars: HashSet<&str> = list(&old["spec"], "initContainers")
-        .iter()
-        .filter(|container| text(container, "restartPolicy") == "Always")
-        .map(|container| text(container, "name"))
-        .collect();
-    let sidecar = |name: &str| sidecars.contains(name);
-    validate_transitions("containerStatuses", policy, |_| false, new, old, &mut errors);
-    validate_transitions("initContainerStatuses", policy, sidecar, new, old, &mut errors);
-    validate_transitions("ephemeralContainerStatuses", "Never", |_| false, new, old, &mut errors);
+    validate_restarts(status, old, &mut errors);
     validate_addresses(status, "podIPs", &path.child("podIPs"), &mut errors);
     if list(status, "podIPs").first().is_some_and(|first| text(first, "ip").is_empty()) {
         let text = "podIP and podIPs must either both be set or both be unset";
@@ -124,28 +117,48 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
     errors
 }
 
-/// Rejects a transition of a terminated container to another state if its restart policy forbids a restart.
+/// Rejects transitions of terminated containers to other states, unless the pod or the container allows a restart.
+fn validate_restarts(status: &Value, old: &Value, errors: &mut ErrorList) {
+    let spec = &old["spec"];
+    let containers = list(spec, "containers").iter().chain(list(spec, "initContainers"));
+    let mut rules = containers.flat_map(|container| list(container, "restartPolicyRules"));
+    if text(spec, "restartPolicy") != "Always" && !rules.any(|rule| rule["action"] == "RestartAllContainers") {
+        for (key, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
+            let containers = by_text(spec, key, "name");
+            let restarts = |name: &str, code: i64| {
+                restarts_after(spec, code)
+                    || containers.get(name).is_some_and(|container| restarts_after(container, code))
+            };
+            validate_transitions(statuses, restarts, status, &old["status"], errors);
+        }
+    }
+    validate_transitions("ephemeralContainerStatuses", |_, _| false, status, &old["status"], errors);
+}
+
+/// True if the restart policy or a restart rule of a container or PodSpec allows a restart after this exit code.
+fn restarts_after(owner: &Value, code: i64) -> bool {
+    let matches = |rule: &Value| {
+        let is_listed = list(&rule["exitCodes"], "values").iter().any(|value| value.as_i64() == Some(code));
+        is_listed == (rule["exitCodes"]["operator"] == "In")
+    };
+    let policy = text(owner, "restartPolicy");
+    policy == "Always" || (policy == "OnFailure" && code != 0) || list(owner, "restartPolicyRules").iter().any(matches)
+}
+
+/// Validates the list `key` of a status. `restarts` gets the name and the exit code of a container.
 fn validate_transitions(
     key: &'static str,
-    policy: &str,
-    restarts: impl Fn(&str) -> bool,
+    restarts: impl Fn(&str, i64) -> bool,
     new: &Value,
     old: &Value,
     errors: &mut ErrorList,
 ) {
-    if policy == "Always" {
-        return;
-    }
-    let active = list(&new["status"], key).iter().filter(|container| !has(&container["state"], "terminated"));
-    let active: HashSet<&str> = active.map(|container| text(container, "name")).collect();
-    for (index, stored) in list(&old["status"], key).iter().enumerate() {
-        let terminated = &stored["state"]["terminated"];
-        let name = text(stored, "name");
-        let failed = int(terminated, "exitCode").unwrap_or(0) != 0;
-        if terminated.is_null() || (failed && policy == "OnFailure") || restarts(name) {
-            continue;
-        }
-        if active.contains(name) {
+    let active = list(new, key).iter().filter(|container| !has(&container["state"], "terminated"));
+    let mut active: HashSet<&str> = active.map(|container| text(container, "name")).collect();
+    for (index, stored) in list(old, key).iter().enumerate() {
+        let (name, terminated) = (text(stored, "name"), &stored["state"]["terminated"]);
+        // The name is removed, so that the rules of a container are evaluated only once.
+        if !terminated.is_null() && active.remove(name) && !restarts(name, int(terminated, "exitCode").unwrap_or(0)) {
             let path = Path::root("status").child(key).index(index).child("state");
             errors.push(Error::forbidden(&path, "may not be transitioned to non-terminated state"));
         }
@@ -237,5 +250,32 @@ mod tests {
         let container = &status["containerStatuses"][0];
         assert_eq!(container["volumeMounts"], json!([{"name": "v", "mountPath": "/v"}]));
         assert_eq!(container["lastState"]["terminated"], json!({"exitCode": 1, "startedAt": null, "finishedAt": null}));
+    }
+
+    #[test]
+    fn a_container_restarts_by_its_own_policy_and_rules() {
+        let rule = |action: &str, operator: &str| {
+            json!({"name": "a", "restartPolicy": "Never",
+                "restartPolicyRules": [{"action": action, "exitCodes": {"operator": operator, "values": [42]}}]})
+        };
+        let policy = |policy: &str| json!({"name": "a", "restartPolicy": policy});
+        for (container, code, wanted) in [
+            (policy("Always"), 0, true),
+            (policy("OnFailure"), 1, true),
+            (policy("OnFailure"), 0, false),
+            (rule("Restart", "In"), 42, true),
+            (rule("Restart", "In"), 1, false),
+            (rule("Restart", "NotIn"), 1, true),
+            (rule("RestartAllContainers", "In"), 0, true),
+        ] {
+            for (key, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
+                let pod = |state: Value| {
+                    json!({"spec": {"restartPolicy": "Never", key: [container]},
+                        "status": {statuses: [{"name": "a", "state": state}]}})
+                };
+                let errors = validate(&pod(json!({"running": {}})), &pod(json!({"terminated": {"exitCode": code}})));
+                assert_eq!(errors.is_empty(), wanted, "{key}: {container}, exit code {code}");
+            }
+        }
     }
 }
