@@ -119,7 +119,10 @@ impl Strategy for Pod {
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         validate_annotations(new, &mut errors);
-        validate_spec(new, &mut errors);
+        // An imported pod can violate rules that are newer than it. Its labels and finalizers must still be changeable.
+        if new["spec"] != old["spec"] {
+            validate_spec(new, &mut errors);
+        }
         annotations::validate_update(new, old, &mut errors);
         update::validate_spec(&new["spec"], &old["spec"], &mut errors);
         errors

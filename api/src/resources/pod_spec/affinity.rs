@@ -5,7 +5,7 @@ use crate::resources::value::{has, int, list, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use serde_json::Value;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -130,6 +130,17 @@ fn validate_pod_term(term: &Value, path: &Path, errors: &mut ErrorList) {
             errors.push(Error::invalid(&path.child("namespace"), namespace, message));
         }
     }
+    validate_label_keys(term, path, errors);
+    let topology = text(term, "topologyKey");
+    if topology.is_empty() {
+        errors.push(Error::required(&path.child("topologyKey"), "can not be empty"));
+    }
+    check::label_name(topology, &path.child("topologyKey"), errors);
+}
+
+/// Validates `matchLabelKeys` and `mismatchLabelKeys` of an affinity term or a spread constraint. The selector may have each key
+/// once, because kube-apiserver adds a requirement for it when it creates a pod.
+pub(super) fn validate_label_keys(term: &Value, path: &Path, errors: &mut ErrorList) {
     for key in ["matchLabelKeys", "mismatchLabelKeys"] {
         if list(term, key).is_empty() {
             continue;
@@ -143,6 +154,15 @@ fn validate_pod_term(term: &Value, path: &Path, errors: &mut ErrorList) {
             check::label_name(label, &path.index(index), errors);
         }
     }
+    let indexes: HashMap<&str, usize> = texts(term, "matchLabelKeys").zip(0..).collect();
+    let (selector, mut seen) = (&term["labelSelector"], HashSet::new());
+    for key in list(selector, "matchExpressions").iter().map(|requirement| text(requirement, "key")) {
+        if let Some(index) = indexes.get(key)
+            && (has(&selector["matchLabels"], key) || !seen.insert(key))
+        {
+            errors.push(Error::invalid(&path.index(*index), key, "exists in both matchLabelKeys and labelSelector"));
+        }
+    }
     let mismatched: HashSet<&str> = texts(term, "mismatchLabelKeys").collect();
     for (index, key) in texts(term, "matchLabelKeys").enumerate() {
         if mismatched.contains(key) {
@@ -150,9 +170,4 @@ fn validate_pod_term(term: &Value, path: &Path, errors: &mut ErrorList) {
             errors.push(Error::invalid(&path.child("matchLabelKeys").index(index), key, text));
         }
     }
-    let topology = text(term, "topologyKey");
-    if topology.is_empty() {
-        errors.push(Error::required(&path.child("topologyKey"), "can not be empty"));
-    }
-    check::label_name(topology, &path.child("topologyKey"), errors);
 }

@@ -1,7 +1,8 @@
 //! Validation of tolerations, gates, spread constraints and DNS settings.
 
 use crate::resources::check;
-use crate::resources::value::{by_text, has, int, list, text, texts};
+use crate::resources::pod_spec::affinity::validate_label_keys;
+use crate::resources::value::{has, int, list, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use serde_json::Value;
@@ -121,26 +122,8 @@ pub(crate) fn validate_spread(constraints: &[Value], path: &Path, errors: &mut E
                 check::one_of(text(constraint, policy), &["Honor", "Ignore"], &path.child(policy), errors);
             }
         }
-        validate_match_label_keys(constraint, &path.child("matchLabelKeys"), errors);
+        validate_label_keys(constraint, &path, errors);
         check::label_selector(&constraint["labelSelector"], &path.child("labelSelector"), errors);
-    }
-}
-
-fn validate_match_label_keys(constraint: &Value, path: &Path, errors: &mut ErrorList) {
-    if list(constraint, "matchLabelKeys").is_empty() {
-        return;
-    }
-    let selector = &constraint["labelSelector"];
-    if selector.is_null() {
-        errors.push(Error::forbidden(path, "must not be specified when labelSelector is not set"));
-    }
-    let selected = by_text(selector, "matchExpressions", "key");
-    for (index, key) in texts(constraint, "matchLabelKeys").enumerate() {
-        let path = path.index(index);
-        check::label_name(key, &path, errors);
-        if has(&selector["matchLabels"], key) || selected.contains_key(key) {
-            errors.push(Error::invalid(&path, key, "exists in both matchLabelKeys and labelSelector"));
-        }
     }
 }
 

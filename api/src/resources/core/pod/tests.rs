@@ -558,3 +558,30 @@ fn repeated_errors_with_a_long_text_are_found_in_linear_time() {
     let files = with("volumes", json!([{"name": "v", "projected": {"sources": [source]}}]));
     assert!(Pod.validate(&claims).is_full() && Pod.validate(&files).is_full());
 }
+
+/// kube-apiserver adds a requirement for each of the `matchLabelKeys`, so imported and restored pods have them.
+#[test]
+fn a_key_of_match_label_keys_may_be_in_the_selector_once() {
+    let errors = |selector: Value| {
+        let constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
+            "matchLabelKeys": ["hash"], "labelSelector": selector});
+        errors_of(&Pod, with("topologySpreadConstraints", json!([constraint])))
+    };
+    let merged = json!([{"key": "hash", "operator": "In", "values": ["1"]}]);
+    assert_eq!(errors(json!({"matchExpressions": merged})), [""; 0]);
+    assert_eq!(
+        errors(json!({"matchLabels": {"hash": "2"}, "matchExpressions": merged})),
+        [
+            "spec.topologySpreadConstraints[0][0]: Invalid value: \"hash\": exists in both matchLabelKeys and labelSelector"
+        ]
+    );
+}
+
+#[test]
+fn the_finalizer_of_a_pod_with_an_outdated_spec_can_be_removed() {
+    let source = json!({"serviceAccountToken": {"path": "../token"}});
+    let new = created(&Pod, with("volumes", json!([{"name": "v", "projected": {"sources": [source]}}])));
+    let mut old = new.clone();
+    old["metadata"]["finalizers"] = json!(["example.com/a"]);
+    assert_eq!(messages(Pod.validate_update(&updated(&Pod, new, &old), &old)), [""; 0]);
+}
