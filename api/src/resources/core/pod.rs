@@ -14,7 +14,7 @@ use crate::registry::strategy::{
 use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::pod_spec::containers::validate_image_spaces;
 use crate::resources::pod_spec::defaults::{default_host_ports, default_requests, mirror_service_account};
-use crate::resources::pod_spec::pod_resources::default_pod_requests;
+use crate::resources::pod_spec::pod_resources::{default_pod_resources, keep_omitted_resources};
 use crate::resources::pod_spec::{annotations, default_pod_spec, validate_pod_spec};
 use crate::resources::value::{annotation, child, default_absent, existing_mut, flag, has, int, keep, list, set, text};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -75,7 +75,7 @@ impl Strategy for Pod {
         set_generation(object, 1);
         annotations::apply_app_armor(object);
         if let Some(spec) = existing_mut(object, "spec") {
-            default_pod_requests(spec);
+            default_pod_resources(spec);
             if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
                 set(spec, "terminationGracePeriodSeconds", 1);
             }
@@ -97,6 +97,9 @@ impl Strategy for Pod {
 
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         keep(new, old, "status");
+        if let Some(spec) = existing_mut(new, "spec") {
+            keep_omitted_resources(spec, &old["spec"]);
+        }
         bump_generation(new, old, &["spec"]);
     }
 

@@ -1,23 +1,51 @@
 //! Resource requests and limits of a whole pod, which its containers share.
 
 use super::quantities::{is_huge_pages, may_overcommit, validate_named, validate_resource_name};
-use crate::resources::value::{child, default_absent, existing_mut, has, list, pairs, quantity, text};
+use crate::resources::value::{child, default_absent, existing_mut, has, keep, list, pairs, quantity, size, text};
+use api_machinery::amounts::read;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::pod::container_resources;
 use serde_json::Value;
 
-/// Sets missing requests of a pod that has limits: to the sum of its containers' requests, or to the limits.
-pub(crate) fn default_pod_requests(spec: &mut Value) {
-    let Value::Object(limits) = spec["resources"]["limits"].clone() else { return };
-    let together = container_resources(spec, "requests")
-        .into_iter()
-        .filter(|(name, _)| is_supported(name) && may_overcommit(name))
-        .map(|(name, amount)| (name, amount.to_string().into()));
-    let Some(requests) = existing_mut(spec, "resources").and_then(|resources| child(resources, "requests")) else {
+/// Completes the requests and limits of a pod that has any, from those of its containers.
+pub(crate) fn default_pod_resources(spec: &mut Value) {
+    if size(&spec["resources"], "requests") + size(&spec["resources"], "limits") == 0 {
         return;
-    };
-    let of_limits = limits.into_iter().filter(|(name, _)| is_supported(name));
-    together.chain(of_limits).for_each(|(name, amount)| default_absent(requests, &name, amount));
+    }
+    let (mut requests, mut limits) = (read(spec, &["resources", "requests"]), read(spec, &["resources", "limits"]));
+    let limits_of_containers = container_resources(spec, "limits");
+    for (name, amount) in &limits_of_containers {
+        if is_huge_pages(name) && !requests.contains_key(name) {
+            limits.entry(name.clone()).or_insert(*amount);
+        }
+    }
+    let together = container_resources(spec, "requests").into_iter().filter(|(name, _)| may_overcommit(name));
+    for (name, amount) in together.chain(limits.clone()).filter(|(name, _)| is_supported(name)) {
+        requests.entry(name).or_insert(amount);
+    }
+    // One container without a limit leaves the pod unlimited.
+    for (name, amount) in limits_of_containers.into_iter().filter(|(name, _)| is_supported(name)) {
+        let mut containers = list(spec, "containers").iter().chain(list(spec, "initContainers"));
+        if let Some(request) = requests.get(&name)
+            && containers.all(|container| has(&container["resources"]["limits"], &name))
+        {
+            limits.entry(name).or_insert(if *request > amount { *request } else { amount });
+        }
+    }
+    for (key, amounts) in [("requests", requests), ("limits", limits)] {
+        for (name, amount) in amounts {
+            if let Some(stored) = existing_mut(spec, "resources").and_then(|resources| child(resources, key)) {
+                default_absent(stored, &name, amount.to_string());
+            }
+        }
+    }
+}
+
+/// Restores the resources of a pod after an update by a client that does not know this field.
+pub(crate) fn keep_omitted_resources(spec: &mut Value, stored: &Value) {
+    if !has(spec, "resources") {
+        keep(spec, stored, "resources");
+    }
 }
 
 /// Validates `resources` of a PodSpec.
@@ -36,10 +64,14 @@ pub(super) fn validate_pod_resources(spec: &Value, path: &Path, errors: &mut Err
         errors.push(Error::forbidden(&path.child("claims"), text));
     }
     validate_named(resources, validate_name, &path, errors);
-    for (name, together) in &container_resources(spec, "requests") {
-        if let Some(amount) = quantity(&resources["requests"][name]).filter(|amount| together > amount) {
-            let text = format!("must be greater than or equal to aggregate container requests of {together}");
-            errors.push(Error::invalid(&path.child("requests").key(name), amount.to_string(), text));
+    for key in ["requests", "limits"] {
+        // The limits of CPU and memory of the containers may add up to more than those of the pod.
+        let is_bounded = |name: &str| key == "requests" || is_huge_pages(name);
+        for (name, together) in container_resources(spec, key).iter().filter(|(name, _)| is_bounded(name)) {
+            if let Some(amount) = quantity(&resources[key][name]).filter(|amount| together > amount) {
+                let text = format!("must be greater than or equal to aggregate container {key} of {together}");
+                errors.push(Error::invalid(&path.child(key).key(name), amount.to_string(), text));
+            }
         }
     }
     for (index, container) in list(spec, "containers").iter().enumerate() {
@@ -86,14 +118,14 @@ mod tests {
             "initContainers": [container("3"), sidecar, container("1")],
             "resources": {"limits": {"cpu": "8", "memory": "1Gi"}},
         });
-        default_pod_requests(&mut spec);
+        default_pod_resources(&mut spec);
         assert_eq!(spec["resources"]["requests"], json!({"cpu": "3", "memory": "1Gi"}));
         spec["initContainers"] = json!([]);
         spec["resources"]["requests"] = json!({"memory": "1Mi"});
-        default_pod_requests(&mut spec);
+        default_pod_resources(&mut spec);
         assert_eq!(spec["resources"]["requests"], json!({"cpu": "1500m", "memory": "1Mi"}));
         let mut unlimited = json!({"containers": [container("1")]});
-        default_pod_requests(&mut unlimited);
+        default_pod_resources(&mut unlimited);
         assert_eq!(unlimited.get("resources"), None);
     }
 
@@ -134,7 +166,7 @@ mod tests {
         let mut containers = vec![json!({"restartPolicy": "Always", "resources": {"requests": requests}})];
         containers.resize(50_000, json!({"resources": {"requests": {"cpu": "1"}}}));
         let mut spec = json!({"resources": {"limits": {"cpu": "4"}}, "initContainers": containers});
-        default_pod_requests(&mut spec);
+        default_pod_resources(&mut spec);
         assert_eq!(spec["resources"]["requests"], json!({"cpu": "3"}));
     }
 }

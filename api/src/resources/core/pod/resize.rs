@@ -1,7 +1,7 @@
 //! `pods/resize`: changes the CPU and memory of a running pod's containers.
 
 use crate::resources::lifecycle::{bump_generation, keep_metadata};
-use crate::resources::pod_spec::pod_resources::default_pod_requests;
+use crate::resources::pod_spec::pod_resources::{default_pod_resources, keep_omitted_resources};
 use crate::resources::value::{existing_mut, has, items_mut, keep, list, remove, same, set, size, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::pod::quality;
@@ -31,7 +31,8 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
             keep(container, wanted, "resizePolicy");
         }
     }
-    default_pod_requests(&mut spec);
+    keep_omitted_resources(&mut spec, stored);
+    default_pod_resources(&mut spec);
     set(new, "spec", spec);
     keep(new, old, "status");
     keep_metadata(new, old);
@@ -99,10 +100,6 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut ErrorList) {
 /// Validates the resources of the whole pod, and sets those in `rest` to the stored ones where they can change.
 fn validate_pod(wanted: &Value, stored: &Value, rest: &mut Value, path: &Path, errors: &mut ErrorList) {
     let resources_path = path.child("resources");
-    if has(stored, "resources") && !has(wanted, "resources") {
-        errors.push(Error::forbidden(&resources_path, "pod-level resources cannot be removed"));
-        return;
-    }
     let texts = ["pod-level resource requests cannot be removed", "pod-level resource limits cannot be removed"];
     validate_kept(&wanted["resources"], &stored["resources"], texts, &resources_path, errors);
     if let Some(resources) = existing_mut(rest, "resources") {

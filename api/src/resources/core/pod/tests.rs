@@ -585,3 +585,26 @@ fn the_finalizer_of_a_pod_with_an_outdated_spec_can_be_removed() {
     old["metadata"]["finalizers"] = json!(["example.com/a"]);
     assert_eq!(messages(Pod.validate_update(&updated(&Pod, new, &old), &old)), [""; 0]);
 }
+
+#[test]
+fn pod_level_resources_get_the_defaults_of_kube_apiserver() {
+    let mut pod = with("resources", json!({"requests": {"cpu": "2"}}));
+    let limits = json!({"cpu": "1", "memory": "1Gi", "hugepages-2Mi": "4Mi"});
+    pod["spec"]["containers"][0]["resources"] = json!({"limits": limits});
+    let old = created(&Pod, pod.clone());
+    let all = json!({"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "4Mi"});
+    assert_eq!(old["spec"]["resources"], json!({"requests": all, "limits": all}));
+    assert_eq!(old["status"]["qosClass"], "Guaranteed");
+
+    let mut unaware = old.clone();
+    crate::resources::value::remove(&mut unaware["spec"], "resources");
+    assert_eq!(updated(&Pod, unaware, &old), old);
+
+    pod["spec"]["initContainers"] = json!([{"name": "unlimited", "image": "x"}]);
+    assert_eq!(created(&Pod, pod.clone())["spec"]["resources"]["limits"], json!({"hugepages-2Mi": "4Mi"}));
+
+    pod["spec"]["resources"]["limits"] = json!({"hugepages-2Mi": "2Mi"});
+    let wanted = "spec.resources.limits[hugepages-2Mi]: Invalid value: \"2Mi\": must be greater than or equal to \
+                  aggregate container limits of 4Mi";
+    assert!(errors_of(&Pod, pod).iter().any(|error| error == wanted));
+}
