@@ -12,7 +12,7 @@ use crate::registry::strategy::{
     ALL_VERBS, Column, Cx, Grace, KindInfo, NameRule, SelectableFields, Strategy, Subresource,
 };
 use crate::resources::lifecycle::{bump_generation, set_generation};
-use crate::resources::pod_spec::containers::validate_image_spaces;
+use crate::resources::pod_spec::containers::{validate_image_spaces, validate_new_containers};
 use crate::resources::pod_spec::defaults::{default_host_ports, default_requests, mirror_service_account};
 use crate::resources::pod_spec::pod_resources::{default_pod_resources, keep_omitted_resources};
 use crate::resources::pod_spec::{annotations, default_pod_spec, validate_pod_spec};
@@ -65,6 +65,9 @@ impl Strategy for Pod {
         let Some(spec) = child(object, "spec") else { return };
         default_pod_spec(spec);
         default_requests(spec);
+        if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+            set(spec, "terminationGracePeriodSeconds", 1);
+        }
         default_absent(spec, "enableServiceLinks", true);
         if flag(spec, "hostNetwork") {
             default_host_ports(spec);
@@ -76,9 +79,6 @@ impl Strategy for Pod {
         annotations::apply_app_armor(object);
         if let Some(spec) = existing_mut(object, "spec") {
             default_pod_resources(spec);
-            if int(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
-                set(spec, "terminationGracePeriodSeconds", 1);
-            }
         }
         let mut status = json!({ "phase": "Pending", "qosClass": quality::class(&object["spec"]) });
         if !list(&object["spec"], "schedulingGates").is_empty() {
@@ -108,6 +108,7 @@ impl Strategy for Pod {
         validate_annotations(object, &mut errors);
         validate_spec(object, &mut errors);
         let (spec, path) = (&object["spec"], Path::root("spec"));
+        validate_new_containers(spec, &path, &mut errors);
         if !list(spec, "ephemeralContainers").is_empty() {
             errors.push(Error::forbidden(&path.child("ephemeralContainers"), "cannot be set on create"));
         }

@@ -7,7 +7,7 @@ use crate::resources::pod_spec::probes::{Probe, validate_lifecycle, validate_pro
 use crate::resources::pod_spec::quantities::validate_requirements;
 use crate::resources::pod_spec::security::validate_container_security;
 use crate::resources::pod_spec::volumes::Volumes;
-use crate::resources::value::{has, int, list, text};
+use crate::resources::value::{has, int, list, size, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -26,6 +26,18 @@ pub(crate) struct Pod<'a> {
 
 const NOT_FOR_INIT: &str = "may not be set for init containers without restartPolicy=Always";
 const NOT_FOR_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
+/// Fields that ephemeral containers may not have, in kube-apiserver's order.
+const NOT_OF_EPHEMERAL: [&str; 9] = [
+    "ports",
+    "resources",
+    "resizePolicy",
+    "restartPolicy",
+    "restartPolicyRules",
+    "livenessProbe",
+    "readinessProbe",
+    "startupProbe",
+    "lifecycle",
+];
 
 pub(crate) fn validate_containers(containers: &[Value], pod: &Pod<'_>, path: &Path, errors: &mut ErrorList) {
     if containers.is_empty() {
@@ -95,13 +107,11 @@ pub(crate) fn validate_ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &
         if !target.is_empty() && !others.contains(target) {
             errors.push(Error::not_found(&path.child("targetContainerName"), target));
         }
-        for key in ["ports", "livenessProbe", "readinessProbe", "startupProbe", "lifecycle"] {
-            if has(container, key) {
+        for key in NOT_OF_EPHEMERAL {
+            let is_default = key == "resources" && size(container, key) == 0;
+            if has(container, key) && !is_default {
                 errors.push(Error::forbidden(&path.child(key), NOT_FOR_EPHEMERAL));
             }
-        }
-        if container["resources"].as_object().is_some_and(|resources| !resources.is_empty()) {
-            errors.push(Error::forbidden(&path.child("resources"), NOT_FOR_EPHEMERAL));
         }
         for (index, mount) in list(container, "volumeMounts").iter().enumerate() {
             for key in ["subPath", "subPathExpr"] {
@@ -109,6 +119,26 @@ pub(crate) fn validate_ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &
                     let path = path.child("volumeMounts").index(index).child(key);
                     errors.push(Error::forbidden(&path, NOT_FOR_EPHEMERAL));
                 }
+            }
+        }
+    }
+}
+
+/// Validates rules for the containers of a new pod. Existing pods and templates may be older than these rules.
+pub(crate) fn validate_new_containers(spec: &Value, path: &Path, errors: &mut ErrorList) {
+    for key in ["initContainers", "containers"] {
+        for (index, container) in list(spec, key).iter().enumerate() {
+            let path = path.child(key).index(index);
+            let runs_once = key == "initContainers" && text(container, "restartPolicy") != "Always";
+            for (index, policy) in list(container, "resizePolicy").iter().enumerate() {
+                if runs_once && text(policy, "restartPolicy") == "RestartContainer" {
+                    let path = path.child("resizePolicy").index(index).child("restartPolicy");
+                    let text = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+                    errors.push(Error::invalid(&path, "RestartContainer", text));
+                }
+            }
+            if spec["hostUsers"] == false && !list(container, "volumeDevices").is_empty() {
+                errors.push(Error::forbidden(&path.child("volumeDevices"), "when `hostUsers` is false"));
             }
         }
     }
@@ -256,7 +286,7 @@ fn validate_resize(container: &Value, pod: &Pod<'_>, path: &Path, errors: &mut E
         check::required_one_of(resource, &["cpu", "memory"], path, errors);
         check::required_one_of(restart, &["NotRequired", "RestartContainer"], path, errors);
         if pod.restart_policy == "Never" && restart != "NotRequired" {
-            let text = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            let text = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(Error::invalid(path, restart, text));
         }
     }

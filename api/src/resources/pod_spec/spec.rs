@@ -14,7 +14,6 @@ use crate::resources::pod_spec::volumes::validate_volumes;
 use crate::resources::pod_spec::{pod_resources, windows};
 use crate::resources::value::{by_text, flag, has, int, list, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::names;
 use api_machinery::schema::Schema;
 use serde_json::{Value, json};
 use std::cell::LazyCell;
@@ -53,11 +52,9 @@ pub(crate) fn validate_pod_spec(spec: &Value, pod: Option<&Value>, path: &Path, 
     validate_spread(spread, &path.child("topologySpreadConstraints"), errors);
     validate_host_users(spec, path, errors);
     for key in ["serviceAccountName", "nodeName", "priorityClassName", "runtimeClassName"] {
-        let name = text(spec, key);
-        if !name.is_empty() {
-            for message in names::is_dns1123_subdomain(name) {
-                errors.push(Error::invalid(&path.child(key), name, message));
-            }
+        // Of these, only `runtimeClassName` is still present after defaulting if it is empty.
+        if let Some(name) = spec[key].as_str() {
+            check::subdomain(name, &path.child(key), errors);
         }
     }
     if let Some(seconds) = int(spec, "activeDeadlineSeconds")

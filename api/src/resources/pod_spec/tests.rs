@@ -355,3 +355,22 @@ fn projected_pod_certificates_are_validated() {
     let found = errors(json!({"podCertificate": valid, "secret": {"name": "a"}}));
     assert!(found.ends_with("may not specify more than 1 volume type per source"), "{found}");
 }
+
+#[test]
+fn ephemeral_containers_cannot_have_policies_for_restarts_and_resizes() {
+    let container = json!({"name": "e", "image": "x", "restartPolicy": "Always",
+        "resizePolicy": [{"resourceName": "cpu", "restartPolicy": "NotRequired"}],
+        "restartPolicyRules": [{"action": "Restart"}]});
+    assert_eq!(
+        check(json!({}), json!({"ephemeralContainers": [container]})),
+        ["resizePolicy", "restartPolicy", "restartPolicyRules"]
+            .map(|key| format!("s.ephemeralContainers[0].{key}: Forbidden: cannot be set for an Ephemeral Container"))
+    );
+}
+
+#[test]
+fn a_template_may_omit_the_image_of_a_volume_but_not_have_an_empty_runtime_class() {
+    assert_eq!(volume(json!({"image": {}})), "");
+    let errors = check(json!({}), json!({"runtimeClassName": ""})).join("; ");
+    assert!(errors.starts_with("s.runtimeClassName: Invalid value: \"\": a lowercase RFC 1123 subdomain"), "{errors}");
+}

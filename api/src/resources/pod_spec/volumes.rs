@@ -75,7 +75,7 @@ pub(crate) fn validate_volumes<'a>(
         let path = path.index(index);
         let name = text(volume, "name");
         let mut found = ErrorList::new();
-        validate_source(volume, pod_name, &path, &mut found);
+        validate_source(volume, pod, &path, &mut found);
         if name.is_empty() {
             found.push(Error::required(&path.child("name"), ""));
         } else {
@@ -101,7 +101,7 @@ pub(crate) fn validate_volumes<'a>(
     volumes
 }
 
-fn validate_source(volume: &Value, pod_name: &str, path: &Path, errors: &mut ErrorList) {
+fn validate_source(volume: &Value, pod: Option<&Value>, path: &Path, errors: &mut ErrorList) {
     let mut seen = false;
     for &(key, reported) in SOURCES {
         if !has(volume, key) {
@@ -144,7 +144,7 @@ fn validate_source(volume: &Value, pod_name: &str, path: &Path, errors: &mut Err
             }
             "projected" => validate_projected(source, &source_path, errors),
             "nfs" => disks::validate_nfs(source, &source_path, errors),
-            "ephemeral" => validate_ephemeral(volume, pod_name, path, errors),
+            "ephemeral" => validate_ephemeral(volume, pod.map_or("", claim_prefix), path, errors),
             "flexVolume" => disks::validate_flex(source, &source_path, errors),
             "flocker" => disks::validate_flocker(source, &source_path, errors),
             "fc" => disks::validate_fibre_channel(source, &source_path, errors),
@@ -188,7 +188,7 @@ fn validate_source(volume: &Value, pod_name: &str, path: &Path, errors: &mut Err
             "photonPersistentDisk" => required(source, &["pdID"], &source_path, errors),
             "portworxVolume" => required(source, &["volumeID"], &source_path, errors),
             "scaleIO" => required(source, &["gateway", "system", "volumeName"], &source_path, errors),
-            "image" => validate_image(source, &source_path, errors),
+            "image" => validate_image(source, pod.is_some(), &source_path, errors),
             _ => {}
         }
     }
@@ -244,7 +244,10 @@ fn validate_claim_template(template: &Value, path: &Path, errors: &mut ErrorList
     validate_claim_spec(&template["spec"], false, &path.child("spec"), errors);
 }
 
-fn validate_image(source: &Value, path: &Path, errors: &mut ErrorList) {
-    required(source, &["reference"], path, errors);
+/// Templates may omit the reference, for tools that set it in the pod.
+fn validate_image(source: &Value, is_pod: bool, path: &Path, errors: &mut ErrorList) {
+    if is_pod {
+        required(source, &["reference"], path, errors);
+    }
     check::one_of(text(source, "pullPolicy"), &["Always", "IfNotPresent", "Never"], &path.child("pullPolicy"), errors);
 }

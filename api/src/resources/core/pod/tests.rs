@@ -608,3 +608,49 @@ fn pod_level_resources_get_the_defaults_of_kube_apiserver() {
                   aggregate container limits of 4Mi";
     assert!(errors_of(&Pod, pod).iter().any(|error| error == wanted));
 }
+
+#[test]
+fn new_pods_with_settings_that_cannot_work_are_rejected() {
+    let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+    let mut pod = with("initContainers", json!([{"name": "i", "image": "x", "resizePolicy": policy}]));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["hostUsers"] = json!(false);
+    pod["spec"]["volumes"] =
+        json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "i", "image": {}}]);
+    pod["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "v", "devicePath": "/dev/v"}]);
+    assert_eq!(
+        errors_of(&Pod, pod),
+        [
+            "spec.volumes[1].image.reference: Required value",
+            "spec.initContainers[0].resizePolicy: Invalid value: \"RestartContainer\": must be 'NotRequired' when pod \
+             `restartPolicy` is 'Never'",
+            "spec.initContainers[0].resizePolicy[0].restartPolicy: Invalid value: \"RestartContainer\": must not be set \
+             to 'RestartContainer' for non-sidecar initContainers",
+            "spec.containers[0].volumeDevices: Forbidden: when `hostUsers` is false",
+        ]
+    );
+}
+
+#[test]
+fn a_manifest_with_a_negative_grace_period_can_be_applied_again() {
+    let manifest = with("terminationGracePeriodSeconds", json!(-1));
+    let old = created(&Pod, manifest.clone());
+    assert_eq!(messages(Pod.validate_update(&updated(&Pod, manifest, &old), &old)), [""; 0]);
+}
+
+#[test]
+fn a_gated_pod_cannot_lose_its_pod_affinity_with_its_node_affinity() {
+    let mut pod = with("schedulingGates", json!([{"name": "a"}]));
+    let without = pod.clone();
+    pod["spec"]["affinity"] = json!({
+        "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1}]},
+        "podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]},
+    });
+    let is_valid = |old: Value| {
+        let old = created(&Pod, old);
+        Pod.validate_update(&updated(&Pod, without.clone(), &old), &old).is_empty()
+    };
+    assert!(!is_valid(pod.clone()));
+    crate::resources::value::remove(&mut pod["spec"]["affinity"], "podAntiAffinity");
+    assert!(is_valid(pod));
+}

@@ -3,7 +3,7 @@
 
 use crate::resources::pod_spec::containers::validate_image_spaces;
 use crate::resources::pod_spec::scheduling::validate_tolerations;
-use crate::resources::value::{by_text, int, items_mut, keep, list, pairs, same, text};
+use crate::resources::value::{by_text, child, int, items_mut, keep, list, pairs, same, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::schema::Schema;
 use api_machinery::textdiff;
@@ -146,14 +146,7 @@ fn validate_gated(new: &Value, old: &Value, rest: &mut Value, path: &Path, error
             }
         }
     }
-    let affinity = old["affinity"]["nodeAffinity"].clone();
-    match (rest.get_mut("affinity").and_then(Value::as_object_mut), affinity.is_null()) {
-        (Some(kept), true) => {
-            kept.remove("nodeAffinity");
-        }
-        (Some(kept), false) => {
-            kept.insert("nodeAffinity".to_owned(), affinity);
-        }
-        (None, _) => keep(rest, old, "affinity"),
+    if let Some(affinity) = child(rest, "affinity") {
+        keep(affinity, &old["affinity"], "nodeAffinity");
     }
 }
