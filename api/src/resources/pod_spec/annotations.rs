@@ -13,9 +13,9 @@ pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// Prefix of the annotation with the AppArmor profile of a container; the container's name follows.
 pub(crate) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
+pub(crate) const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
 /// Prefix of the annotation with the seccomp profile of a container; the container's name follows.
-const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
+pub(crate) const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 /// Prefix of the names of profiles that are files on the node.
 const LOCAL: &str = "localhost/";
 /// Obsolete annotations with init containers, which kube-apiserver drops too.
@@ -73,7 +73,7 @@ fn texts(metadata: &Value) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// The names of the containers of all types.
-pub(crate) fn container_names(spec: &Value) -> HashSet<&str> {
+fn container_names(spec: &Value) -> HashSet<&str> {
     CONTAINERS.iter().flat_map(|key| list(spec, key)).map(|container| text(container, "name")).collect()
 }
 

@@ -56,6 +56,7 @@ pub(crate) fn of_template(template: &Value, path: &Path) -> Vec<String> {
 }
 
 fn of_spec(pod: &Value, path: Option<&Path>, warnings: &mut Vec<String>) {
+    let is_template = path.is_some();
     let child = |name| path.map_or_else(|| Path::root(name), |path| path.child(name));
     let (spec, metadata, path) = (&pod["spec"], child("metadata"), child("spec"));
     deprecated::labels(spec, &path, warnings);
@@ -64,7 +65,7 @@ fn of_spec(pod: &Value, path: Option<&Path>, warnings: &mut Vec<String>) {
         deprecated::topology_key(constraint, &path, warnings);
         null_selector(constraint, &path, warnings);
     }
-    deprecated::annotations(&pod["metadata"], spec, &metadata, warnings);
+    deprecated::annotations(pod, is_template, &metadata, warnings);
     deprecated::volumes(spec, &path, warnings);
     repeated(spec, &path, "hostAliases", "ip", warnings);
     repeated(spec, &path, "imagePullSecrets", "name", warnings);

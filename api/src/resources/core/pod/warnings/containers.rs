@@ -10,6 +10,8 @@ const SAME_PORTS_MAX: usize = 100;
 /// Warnings about pairs of ports; further ones are not formed. kube-apiserver forms one for each pair, but like this server
 /// sends no more than 4 KiB of them.
 const PORT_PAIRS_MAX: usize = 1_000;
+/// Resources that are measured in bytes.
+const IN_BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
 
 /// A port of a container, and what it is compared by.
 struct Port<'a> {
@@ -27,8 +29,15 @@ pub(super) fn of_all(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
     for key in ["initContainers", "containers"] {
         containers.extend(list(spec, key).iter().enumerate().map(|(index, one)| (one, path.child(key).index(index))));
     }
+    for resource in IN_BYTES {
+        fractional_bytes(&spec["overhead"], resource, &path.child("overhead"), warnings);
+    }
     for (container, path) in &containers {
-        fractional_bytes(&container["resources"], &path.child("resources"), warnings);
+        for resource in IN_BYTES {
+            for key in ["limits", "requests"] {
+                fractional_bytes(&container["resources"][key], resource, &path.child("resources").child(key), warnings);
+            }
+        }
         shadowed_variables(container, &path.child("env"), warnings);
     }
     let mut ports = Vec::new();
@@ -85,16 +94,11 @@ impl<'a> Port<'a> {
     }
 }
 
-fn fractional_bytes(resources: &Value, path: &Path, warnings: &mut Vec<String>) {
-    for resource in ["memory", "ephemeral-storage"] {
-        for list in ["limits", "requests"] {
-            let amount = &resources[list][resource];
-            // Computed from thousandths as in kube-apiserver, where amounts that overflow also count as fractional.
-            if quantity(amount).is_some_and(|amount| amount.milli_value() % 1000 != 0) {
-                let (path, amount) = (path.child(list).key(resource), amount.as_str().unwrap_or(""));
-                warnings.push(format!("{path}: fractional byte value \"{amount}\" is invalid, must be an integer"));
-            }
-        }
+fn fractional_bytes(amounts: &Value, resource: &str, path: &Path, warnings: &mut Vec<String>) {
+    // Computed from thousandths as in kube-apiserver, where amounts that overflow also count as fractional.
+    if quantity(&amounts[resource]).is_some_and(|amount| amount.milli_value() % 1000 != 0) {
+        let (path, amount) = (path.key(resource), text(amounts, resource));
+        warnings.push(format!("{path}: fractional byte value \"{amount}\" is invalid, must be an integer"));
     }
 }
 

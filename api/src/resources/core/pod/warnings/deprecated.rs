@@ -1,13 +1,13 @@
 //! Warnings about labels, annotations and volumes that are deprecated or no longer supported.
 
-use crate::resources::pod_spec::annotations::container_names;
+use crate::resources::core::persistent_volume_claim::claim_warnings;
+use crate::resources::pod_spec::annotations::{APP_ARMOR, SECCOMP, SECCOMP_CONTAINER};
 use crate::resources::value::{has, list, pairs, text};
 use api_machinery::field::Path;
 use serde_json::Value;
-use std::cell::LazyCell;
 
 /// Deprecated node labels.
-const LABELS: [(&str, &str); 5] = [
+const LABELS: [(&str, &str); 8] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/os", "deprecated since v1.14; use \"kubernetes.io/os\" instead"),
     (
@@ -16,25 +16,19 @@ const LABELS: [(&str, &str); 5] = [
     ),
     ("failure-domain.beta.kubernetes.io/zone", "deprecated since v1.17; use \"topology.kubernetes.io/zone\" instead"),
     ("beta.kubernetes.io/instance-type", "deprecated since v1.17; use \"node.kubernetes.io/instance-type\" instead"),
+    ("app.kubernetes.io/created-by", "deprecated since v1.9"),
+    ("scheduler.alpha.kubernetes.io/preferAvoidPods", "deprecated since v1.22; use Taints and Tolerations instead"),
+    ("node-role.kubernetes.io/master", "use \"node-role.kubernetes.io/control-plane\" instead"),
 ];
 
-/// Deprecated annotations. A name that ends in `/` is a prefix followed by a container's name.
-const ANNOTATIONS: [(&str, &str); 6] = [
+/// Annotations that have no effect.
+const ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
     ),
     ("security.alpha.kubernetes.io/sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
-    ("seccomp.security.alpha.kubernetes.io/pod", "non-functional in v1.27+; use the \"seccompProfile\" field instead"),
-    (
-        "container.seccomp.security.alpha.kubernetes.io/",
-        "non-functional in v1.27+; use the \"seccompProfile\" field instead",
-    ),
-    (
-        "container.apparmor.security.beta.kubernetes.io/",
-        "deprecated since v1.30; use the \"appArmorProfile\" field instead",
-    ),
 ];
 
 /// Volume types that are deprecated or no longer supported.
@@ -92,17 +86,34 @@ pub(super) fn topology_key(constraint: &Value, path: &Path, warnings: &mut Vec<S
     }
 }
 
-/// Checks the annotations of a pod or template.
-pub(super) fn annotations(metadata: &Value, spec: &Value, path: &Path, warnings: &mut Vec<String>) {
-    let names: Vec<&str> = pairs(metadata, "annotations").map(|(name, _)| name).collect();
-    let containers = LazyCell::new(|| container_names(spec));
-    for (known, message) in ANNOTATIONS {
-        let means = |name: &&&str| match name.strip_prefix(known) {
-            Some(container) if known.ends_with('/') => containers.contains(container),
-            rest => rest == Some(""),
-        };
-        for name in names.iter().filter(means) {
-            warnings.push(format!("{}: {message}", path.child("annotations").key(*name)));
+/// Checks the annotations of a pod or template. Those for profiles are fine if the field that replaces them is set, too.
+pub(super) fn annotations(pod: &Value, is_template: bool, path: &Path, warnings: &mut Vec<String>) {
+    const NO_SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
+    let (annotations, spec) = (&pod["metadata"]["annotations"], &pod["spec"]);
+    if annotations.is_null() {
+        return;
+    }
+    let mut warn = |name: &str, message: &str| {
+        if has(annotations, name) {
+            warnings.push(format!("{}: {message}", path.child("annotations").key(name)));
+        }
+    };
+    for (name, message) in ANNOTATIONS {
+        warn(name, message);
+    }
+    let sets = |owner: &Value, profile: &str| has(&owner["securityContext"], profile);
+    if !sets(spec, "seccompProfile") {
+        warn(SECCOMP, NO_SECCOMP);
+    }
+    for container in list(spec, "initContainers").iter().chain(list(spec, "containers")) {
+        let name = text(container, "name");
+        if !sets(container, "seccompProfile") {
+            warn(&format!("{SECCOMP_CONTAINER}{name}"), NO_SECCOMP);
+        }
+        // In a pod, the field of the container may have been set from the annotation.
+        let is_replaced = if sets(container, "appArmorProfile") { is_template } else { sets(spec, "appArmorProfile") };
+        if !is_replaced {
+            warn(&format!("{APP_ARMOR}{name}"), "deprecated since v1.30; use the \"appArmorProfile\" field instead");
         }
     }
 }
@@ -110,8 +121,14 @@ pub(super) fn annotations(metadata: &Value, spec: &Value, path: &Path, warnings:
 /// Checks the volumes of a pod or template.
 pub(super) fn volumes(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
     for (index, volume) in list(spec, "volumes").iter().enumerate() {
-        for (kind, message) in VOLUMES.iter().filter(|(kind, _)| has(volume, kind)) {
-            warnings.push(format!("{}: {message}", path.child("volumes").index(index).child(*kind)));
+        let path = path.child("volumes").index(index);
+        for (kind, message) in VOLUMES.into_iter().filter(|(kind, _)| has(volume, kind)) {
+            let shown = if kind == "storageos" { "storageOS" } else { kind };
+            warnings.push(format!("{}: {message}", path.child(shown)));
+        }
+        if has(volume, "ephemeral") {
+            let path = path.child("ephemeral").child("volumeClaimTemplate").child("spec");
+            warnings.extend(claim_warnings(&volume["ephemeral"]["volumeClaimTemplate"]["spec"], &path));
         }
     }
 }

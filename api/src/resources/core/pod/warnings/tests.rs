@@ -1,4 +1,4 @@
-//! All warnings of kube-apiserver 1.37.
+//! Warnings of kube-apiserver 1.37.
 
 use super::*;
 use serde_json::json;
@@ -133,4 +133,34 @@ fn thousands_of_equal_ports_do_not_cause_a_hundred_warnings_each() {
     let ports = vec![json!({"containerPort": 80, "protocol": "TCP"}); 5_000];
     let warnings = of_pod(&json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "ports": ports}]}}));
     assert_eq!(warnings.len(), 1_000);
+}
+
+#[test]
+fn annotations_of_profiles_cause_no_warning_if_the_fields_are_set() {
+    let annotations = json!({"seccomp.security.alpha.kubernetes.io/pod": "runtime/default",
+        "container.seccomp.security.alpha.kubernetes.io/c": "runtime/default",
+        "container.apparmor.security.beta.kubernetes.io/c": "runtime/default"});
+    let profile = json!({"type": "RuntimeDefault"});
+    let container = json!({"name": "c", "securityContext": {"seccompProfile": profile}});
+    let spec =
+        json!({"containers": [container], "securityContext": {"seccompProfile": profile, "appArmorProfile": profile}});
+    let mut pod = json!({"metadata": {"name": "p", "annotations": annotations}, "spec": spec});
+    assert_eq!(of_pod(&pod), [""; 0]);
+    pod["spec"]["containers"][0]["securityContext"]["appArmorProfile"] = profile;
+    assert_eq!(of_template(&pod, &Path::root("template")), [""; 0]);
+}
+
+#[test]
+fn the_master_label_and_fractional_bytes_outside_of_containers_cause_warnings() {
+    let claim = json!({"spec": {"resources": {"requests": {"storage": "1500m"}}}});
+    warned(
+        json!({"nodeSelector": {"node-role.kubernetes.io/master": ""}, "overhead": {"memory": "100m"},
+            "volumes": [{"storageos": {}}, {"ephemeral": {"volumeClaimTemplate": claim}}]}),
+        &[
+            "spec.nodeSelector[node-role.kubernetes.io/master]: use \"node-role.kubernetes.io/control-plane\" instead",
+            "spec.volumes[0].storageOS: deprecated in v1.22, non-functional in v1.25+",
+            "spec.volumes[1].ephemeral.volumeClaimTemplate.spec.resources.requests[storage]: fractional byte value \"1500m\" is invalid, must be an integer",
+            "spec.overhead[memory]: fractional byte value \"100m\" is invalid, must be an integer",
+        ],
+    );
 }
