@@ -114,14 +114,33 @@ async fn check_namespace(
     if !errors.is_empty() && errors.aggregate() != old_errors {
         return Err(kind.invalid(meta::name(new), &errors));
     }
-    let (enforce, Some((Policy { enforce: old, .. }, _))) = (policy.enforce, before) else { return Ok(Vec::new()) };
-    if enforce == old
-        || enforce.level == Level::Privileged
-        || (enforce.version == old.version && enforce.level <= old.level)
-    {
+    let enforce = policy.enforce;
+    let needs_no_check = before.as_ref().is_some_and(|(Policy { enforce: old, .. }, _)| {
+        enforce.level == Level::Privileged || (enforce.version == old.version && enforce.level <= old.level)
+    });
+    if needs_no_check {
         return Ok(Vec::new());
     }
-    check_existing(registry, meta::name(new), enforce).await
+    if registry.plugins().pod_security.exempts_namespace(meta::name(new)) {
+        let is_default = policy == of(&Value::Null).0;
+        return Ok(ignored_labels(new, policy).filter(|_| !is_default).into_iter().collect());
+    }
+    if old.is_some() { check_existing(registry, meta::name(new), enforce).await } else { Ok(Vec::new()) }
+}
+
+/// The warning for an exempt namespace whose labels select a standard.
+fn ignored_labels(namespace: &Value, policy: Policy) -> Option<String> {
+    let is_labelled = |mode: &str| {
+        ["", "-version"].iter().any(|suffix| str_in(namespace, &format!("{LABEL_PREFIX}{mode}{suffix}")).is_some())
+    };
+    let ignored: Vec<String> = [("enforce", policy.enforce), ("audit", policy.audit), ("warn", policy.warn)]
+        .into_iter()
+        .filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode))
+        .map(|(mode, standard)| format!("{mode}={standard}"))
+        .collect();
+    let (name, ignored) = (quote(meta::name(namespace)), ignored.join(", "));
+    (!ignored.is_empty())
+        .then(|| format!("namespace {name} is exempt from Pod Security, and the policy ({ignored}) will be ignored"))
 }
 
 fn str_in<'a>(namespace: &'a Value, label: &str) -> Option<&'a str> {
@@ -134,7 +153,7 @@ async fn check_existing(registry: &Registry, namespace: &str, standard: Standard
     let options =
         ListOptions { namespace: Some(namespace.to_owned()), revision: ListRevision::Any, ..ListOptions::default() };
     let pods = kind.store()?.list(options).await.map_err(|error| kind.status(&error, ""))?.items;
-    let total = pods.len();
+    let mut total = pods.len();
     let deadline = Instant::now() + EXISTING_PODS_TIME_MAX;
     let (mut found, mut checked) = (Findings::default(), 0);
     // One pod of each controller comes first, because the others are usually equal.
@@ -144,6 +163,10 @@ async fn check_existing(registry: &Registry, namespace: &str, standard: Standard
             break;
         }
         let object = pod.decode().map_err(|error| kind.status(&error, pod.name()))?;
+        if registry.plugins().pod_security.exempts_runtime(&object) {
+            total -= 1;
+            continue;
+        }
         if controller(&object).is_some_and(|uid| !owners.insert(uid.to_owned())) {
             others.push(pod);
             continue;

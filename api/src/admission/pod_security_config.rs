@@ -46,9 +46,16 @@ impl Config {
     }
 
     pub(super) fn exempts(&self, cx: &Cx<'_>, pod: &Value) -> bool {
-        let Exemptions { usernames, runtime_classes, namespaces } = &self.exemptions;
-        usernames.contains(&cx.user.name)
-            || namespaces.iter().any(|name| name == cx.namespace)
-            || runtime_classes.iter().any(|name| pod["spec"]["runtimeClassName"] == *name)
+        self.exemptions.usernames.contains(&cx.user.name)
+            || self.exempts_namespace(cx.namespace)
+            || self.exempts_runtime(pod)
+    }
+
+    pub(super) fn exempts_namespace(&self, namespace: &str) -> bool {
+        self.exemptions.namespaces.iter().any(|name| name == namespace)
+    }
+
+    pub(super) fn exempts_runtime(&self, pod: &Value) -> bool {
+        self.exemptions.runtime_classes.iter().any(|name| pod["spec"]["runtimeClassName"] == *name)
     }
 }

@@ -80,3 +80,16 @@ async fn invalid_labels_are_rejected_when_they_change() {
     let patch = json!({"metadata": {"labels": labels}});
     assert_eq!(server.patch(NAMESPACE, "merge-patch", &patch).await.code, 422);
 }
+
+#[tokio::test]
+async fn the_labels_of_an_exempt_namespace_cause_a_warning_that_they_are_ignored() {
+    let settings = json!([{"name": "PodSecurity", "configuration": {
+        "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
+        "exemptions": {"namespaces": ["default"]}}}]);
+    let server = super::plugins::server_with("", "", settings).await;
+    server.post(PODS, &privileged("a")).await.expect(201);
+    assert_eq!(
+        label(&server, json!({"pod-security.kubernetes.io/enforce": "baseline"})).await,
+        ["namespace \"default\" is exempt from Pod Security, and the policy (enforce=baseline:latest) will be ignored"]
+    );
+}

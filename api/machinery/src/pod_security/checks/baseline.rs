@@ -35,6 +35,8 @@ const SYSCTLS: &[(&str, u32)] = &[
     ("net.ipv4.tcp_keepalive_probes", 29),
     ("net.ipv4.tcp_rmem", 32),
     ("net.ipv4.tcp_wmem", 32),
+    ("net.ipv4.tcp_slow_start_after_idle", 37),
+    ("net.ipv4.tcp_notsent_lowat", 37),
 ];
 /// Allowed SELinux types, with the first minor version in which they are.
 const SE_LINUX_TYPES: &[(&str, u32)] =

@@ -144,3 +144,12 @@ fn windows_pods_need_no_linux_settings() {
     assert_eq!(details(Level::Restricted, 25, &windows), "");
     assert_ne!(details(Level::Restricted, 24, &windows), "");
 }
+
+#[test]
+fn two_more_sysctls_are_allowed_since_1_37() {
+    let names = ["net.ipv4.tcp_slow_start_after_idle", "net.ipv4.tcp_notsent_lowat"];
+    let sysctls = names.map(|name| json!({"name": name}));
+    let tuned = pod(json!({"securityContext": {"sysctls": sysctls}}), json!({}));
+    assert_eq!(details(Level::Baseline, 37, &tuned), "");
+    assert_eq!(details(Level::Baseline, 36, &tuned), format!("forbidden sysctls ({})", names.join(", ")));
+}
