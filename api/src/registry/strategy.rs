@@ -166,7 +166,7 @@ pub enum NameRule {
     Subdomain,
     /// DNS-1123 label: namespaces, and since 1.36 services.
     Label,
-    /// Any path segment: RBAC kinds.
+    /// Any path segment: RBAC kinds and PodDisruptionBudgets.
     PathSegment,
     /// Any name, or a rule that depends on the object. [`Strategy::validate`] checks it.
     Any,

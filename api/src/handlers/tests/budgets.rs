@@ -103,3 +103,10 @@ async fn only_evictions_with_large_budgets_wait_for_the_slow_lane() {
     drop(slots);
     assert_eq!(slow.await.expect(201)["status"], "Success");
 }
+
+#[tokio::test]
+async fn the_name_of_a_budget_can_be_any_path_segment() {
+    let server = Server::start().await;
+    server.post(BUDGETS, &budget("Web_PDB")).await.expect(201);
+    server.post(BUDGETS, &budget("a%b")).await.expect(422);
+}

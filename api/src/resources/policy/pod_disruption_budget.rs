@@ -1,6 +1,6 @@
 //! PodDisruptionBudget: the number of pods that evictions must leave healthy.
 
-use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource};
+use crate::registry::strategy::{Column, Cx, KindInfo, NameRule, Strategy, Subresource};
 use crate::resources::lifecycle::{set_generation, update_with_status};
 use crate::resources::value::{default_absent, existing_mut, has, int, name, set};
 use crate::resources::{cells, check};
@@ -15,6 +15,7 @@ const COUNTERS: [&str; 4] = ["disruptionsAllowed", "currentHealthy", "desiredHea
 static INFO: KindInfo = KindInfo {
     short_names: &["pdb"],
     subresources: &[Subresource::STATUS],
+    name_rule: NameRule::PathSegment,
     ..KindInfo::namespaced("policy", "PodDisruptionBudget", "poddisruptionbudgets", "poddisruptionbudget")
 };
 
