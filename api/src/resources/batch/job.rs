@@ -75,15 +75,13 @@ impl Strategy for Job {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = ErrorList::new();
-        spec::validate_generated_selector(object, &mut errors);
-        spec::validate(&object["spec"], &Path::root("spec"), &mut errors);
-        spec::validate_pod_names(object, &mut errors);
-        errors
+        validate(object, true)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
-        let mut errors = self.validate(new);
+        // Jobs that were created before Kubernetes 1.27 have only the labels without a prefix.
+        let labels = &old["spec"]["template"]["metadata"]["labels"];
+        let mut errors = validate(new, has(labels, UID_LABELS[1]) && has(labels, NAME_LABELS[1]));
         errors.append(update::validate(new, old));
         errors
     }
@@ -156,6 +154,14 @@ impl Strategy for Job {
             cells::selector(&spec["selector"]).into(),
         ]
     }
+}
+
+fn validate(object: &Value, needs_prefixed_labels: bool) -> ErrorList {
+    let mut errors = ErrorList::new();
+    spec::validate_generated_selector(object, needs_prefixed_labels, &mut errors);
+    spec::validate(&object["spec"], &Path::root("spec"), &mut errors);
+    spec::validate_pod_names(object, &mut errors);
+    errors
 }
 
 /// Sets the defaults that a Job and the template of a CronJob have in common.

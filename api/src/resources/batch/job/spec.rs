@@ -122,7 +122,7 @@ fn validate_restart_policy(spec: &Value, path: &Path, errors: &mut ErrorList) {
 }
 
 /// Validates that the generated labels are those of this Job. A client may have set others.
-pub(super) fn validate_generated_selector(object: &Value, errors: &mut ErrorList) {
+pub(super) fn validate_generated_selector(object: &Value, needs_prefixed_labels: bool, errors: &mut ErrorList) {
     let spec = &object["spec"];
     if flag(spec, "manualSelector") || !has(spec, "selector") {
         return;
@@ -130,8 +130,11 @@ pub(super) fn validate_generated_selector(object: &Value, errors: &mut ErrorList
     let labels = &spec["template"]["metadata"]["labels"];
     let path = Path::of(&["spec", "template", "metadata", "labels"]);
     let (uid, job) = (meta::uid(object), name(object));
-    let expected = [(UID_LABELS[0], uid), (NAME_LABELS[0], job), (UID_LABELS[1], uid), (NAME_LABELS[1], job)];
-    for (label, value) in expected {
+    let mut expected = vec![(UID_LABELS[0], uid), (NAME_LABELS[0], job)];
+    if needs_prefixed_labels {
+        expected.extend([(UID_LABELS[1], uid), (NAME_LABELS[1], job)]);
+    }
+    for &(label, value) in &expected {
         let (path, text) = (path.key(label), format!("must be '{value}'"));
         match labels[label].as_str() {
             None => errors.push(Error::required(&path, text)),

@@ -166,6 +166,22 @@ fn the_selector_of_a_job_with_a_long_name_is_checked_in_linear_time() {
     let mut object = job(json!({"selector": {"matchExpressions": vec![requirement; 5_000]}}));
     object["metadata"]["name"] = "a".repeat(10_000_000).into();
     let mut errors = ErrorList::new();
-    super::spec::validate_generated_selector(&created(&Job, object), &mut errors);
+    super::spec::validate_generated_selector(&created(&Job, object), true, &mut errors);
     assert!(errors.is_empty());
+}
+
+#[test]
+fn a_job_from_before_kubernetes_1_27_can_be_updated() {
+    let labels = json!({"controller-uid": "u-1", "job-name": "once"});
+    let mut old = created(&Job, job(json!({})));
+    old["spec"]["template"]["metadata"]["labels"] = labels.clone();
+    old["spec"]["selector"] = json!({"matchLabels": {"controller-uid": "u-1"}});
+    let new = updated(&Job, merged(&old, &json!({"spec": {"ttlSecondsAfterFinished": 0}})), &old);
+    assert_eq!(messages(Job.validate_update(&new, &old)), [""; 0]);
+
+    let recent = created(&Job, job(json!({"suspend": true})));
+    let mut new = recent.clone();
+    new["spec"]["template"]["metadata"]["labels"] = labels;
+    let errors = messages(Job.validate_update(&new, &recent));
+    assert!(errors.iter().any(|error| error.ends_with("Required value: must be 'once'")), "{errors:?}");
 }
