@@ -122,7 +122,7 @@ pub fn encoded_bytes(value: &Value) -> usize {
 }
 
 /// Compares values like Go's `Semantic.DeepEqual`: absent fields, nulls, and empty lists and maps are equal. An empty label selector
-/// of an affinity or a peer differs from an absent one, because it selects everything.
+/// differs from an absent one, because it selects everything.
 pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a.filter(|value| !is_unset(value)), b.filter(|value| !is_unset(value))) {
         (None, None) => true,
@@ -141,7 +141,7 @@ pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
 }
 
 fn field_eq(key: &str, a: &Value, b: Option<&Value>) -> bool {
-    let is_selector = matches!(key, "labelSelector" | "namespaceSelector");
+    let is_selector = matches!(key, "labelSelector" | "namespaceSelector" | "podSelector" | "selector");
     (!is_selector || a.is_null() == b.is_none_or(Value::is_null)) && semantic_eq(Some(a), b)
 }
 
@@ -192,6 +192,15 @@ mod tests {
         for (a, b, want) in cases {
             assert_eq!(semantic_eq(Some(&a), Some(&b)), want, "{a} {b}");
             assert_eq!(semantic_eq(Some(&b), Some(&a)), want, "{b} {a}");
+        }
+    }
+
+    #[test]
+    fn an_empty_selector_differs_from_an_absent_one() {
+        for key in ["labelSelector", "namespaceSelector", "podSelector", "selector"] {
+            let empty = json!({"spec": {key: {}}});
+            assert!(!semantic_eq(Some(&empty), Some(&json!({"spec": {}}))), "{key}");
+            assert!(semantic_eq(Some(&empty), Some(&json!({"spec": {key: {"matchLabels": {}}}}))), "{key}");
         }
     }
 }

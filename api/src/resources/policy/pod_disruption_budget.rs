@@ -160,4 +160,11 @@ mod tests {
             ]
         );
     }
+
+    #[test]
+    fn a_change_from_no_pods_to_all_pods_increments_the_generation() {
+        let old = created(&PodDisruptionBudget, budget(json!({"minAvailable": 1})));
+        let new = updated(&PodDisruptionBudget, budget(json!({"minAvailable": 1, "selector": {}})), &old);
+        assert_eq!(new["metadata"]["generation"], 2);
+    }
 }
