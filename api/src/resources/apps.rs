@@ -7,10 +7,12 @@ pub mod replica_set;
 pub mod stateful_set;
 
 use crate::registry::strategy::Column;
+use crate::resources::core::pod::warnings;
 use crate::resources::pod_spec::validate_template;
 use crate::resources::value::{has, int, name, size};
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::meta;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -25,6 +27,18 @@ fn validate_replicated(spec: &Value, path: &Path, errors: &mut ErrorList) {
         Ok(parsed) => validate_template(&spec["template"], &parsed, "ReplicaSet", &path.child("template"), errors),
         Err(_) => errors.push(check::selector_error(&spec["selector"], "invalid label selector", &selector_path)),
     }
+}
+
+/// Warnings about a Deployment or ReplicaSet. An update that does not change the generation repeats none.
+fn replicated_warnings(object: &Value, old: Option<&Value>) -> Vec<String> {
+    let mut messages = Vec::new();
+    match old {
+        Some(old) if meta::generation(old) == meta::generation(object) => return messages,
+        Some(_) => {}
+        None => messages.extend(warnings::of_name(object)),
+    }
+    messages.extend(warnings::of_template(&object["spec"]["template"], &Path::of(&["spec", "template"])));
+    messages
 }
 
 /// Validates a selector that is required and not empty. Messages contain `kind`.

@@ -1,8 +1,9 @@
 //! Deployment: runs the pods of a template, and rolls out changes of it through ReplicaSets.
 
 use crate::registry::strategy::{ALL_VERBS, Column, Cx, KindInfo, NameRule, Strategy, Subresource};
-use crate::resources::apps::{validate_available, validate_collisions, validate_counters, validate_replicated};
-use crate::resources::core::pod::warnings;
+use crate::resources::apps::{
+    replicated_warnings, validate_available, validate_collisions, validate_counters, validate_replicated,
+};
 use crate::resources::lifecycle::{bump_generation_if, create_with_status};
 use crate::resources::pod_spec::default_template;
 use crate::resources::value::{
@@ -10,7 +11,6 @@ use crate::resources::value::{
 };
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::meta;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -124,12 +124,8 @@ impl Strategy for Deployment {
         errors
     }
 
-    /// An update that does not change the generation repeats no warnings.
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        match old {
-            Some(old) if meta::generation(old) == meta::generation(object) => Vec::new(),
-            _ => warnings::of_template(&object["spec"]["template"], &Path::of(&["spec", "template"])),
-        }
+        replicated_warnings(object, old)
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -2,15 +2,13 @@
 
 use crate::registry::strategy::{ALL_VERBS, Column, Cx, KindInfo, NameRule, Strategy, Subresource};
 use crate::resources::apps::{
-    REPLICAS_COLUMNS, replicas_row, validate_available, validate_counters, validate_replicated,
+    REPLICAS_COLUMNS, replicas_row, replicated_warnings, validate_available, validate_counters, validate_replicated,
 };
-use crate::resources::core::pod::warnings;
 use crate::resources::lifecycle::{set_generation, update_with_status};
 use crate::resources::pod_spec::default_template;
 use crate::resources::value::{child, default_absent, drop_zero, int, set};
 use crate::resources::{cells, check};
 use api_machinery::field::{ErrorList, Path};
-use api_machinery::meta;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -89,12 +87,8 @@ impl Strategy for ReplicaSet {
         errors
     }
 
-    /// An update that does not change the generation repeats no warnings.
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        match old {
-            Some(old) if meta::generation(old) == meta::generation(object) => Vec::new(),
-            _ => warnings::of_template(&object["spec"]["template"], &Path::of(&["spec", "template"])),
-        }
+        replicated_warnings(object, old)
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -162,3 +162,17 @@ fn warnings_about_the_template_are_repeated_only_when_the_spec_changes() {
     scaled["spec"]["replicas"] = json!(5);
     assert_eq!(Deployment.warnings(&updated(&Deployment, scaled, &old), Some(&old)).len(), 1);
 }
+
+#[test]
+fn a_new_name_that_is_no_dns_label_causes_a_warning() {
+    let mut object = created(&Deployment, deployment(json!({})));
+    object["metadata"]["name"] = json!("web.v1");
+    assert_eq!(
+        Deployment.warnings(&object, None),
+        [
+            "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is \
+          recommended: [must not contain dots]"
+        ]
+    );
+    assert_eq!(Deployment.warnings(&object, Some(&object)), [""; 0]);
+}

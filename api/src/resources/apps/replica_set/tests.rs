@@ -61,3 +61,17 @@ fn a_row_shows_counts_and_template() {
         "web-1 | 1 | 2 | 1 | 3s | a | nginx:1 | app=web,tier"
     );
 }
+
+#[test]
+fn a_new_name_that_is_no_dns_label_causes_a_warning() {
+    let mut object = created(&ReplicaSet, replica_set());
+    object["metadata"]["name"] = json!("web.v1");
+    assert_eq!(
+        ReplicaSet.warnings(&object, None),
+        [
+            "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is \
+          recommended: [must not contain dots]"
+        ]
+    );
+    assert_eq!(ReplicaSet.warnings(&object, Some(&object)), [""; 0]);
+}
