@@ -1,6 +1,6 @@
 //! DaemonSet: runs one pod on each matching node.
 
-use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource};
+use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
 use crate::resources::apps::{validate_collisions, validate_counters, validate_not_empty};
 use crate::resources::core::pod::warnings;
 use crate::resources::lifecycle::{set_generation, update_with_status};
@@ -97,6 +97,12 @@ impl Strategy for DaemonSet {
         check::immutable_selector(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);
         errors.append(self.validate(new));
         errors
+    }
+
+    /// In kube-apiserver the template generation is a part of the spec.
+    fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        keep_all_but_status(new, old);
+        meta::set_annotation(new, TEMPLATE_GENERATION, &template_generation(old).to_string());
     }
 
     fn validate_status_update(&self, new: &Value, old: &Value) -> ErrorList {

@@ -89,3 +89,12 @@ fn a_row_shows_scheduled_pods_and_counters_are_validated() {
         ["status.numberMisscheduled: Invalid value: -1: must be greater than or equal to 0"]
     );
 }
+
+#[test]
+fn an_update_of_the_status_keeps_the_template_generation() {
+    let old = created(&DaemonSet, daemon_set(json!({})));
+    let mut new = json!({"metadata": {"name": "agent"}, "status": {"numberReady": 1}});
+    crate::resources::testing::with_cx(|cx| DaemonSet.prepare_for_status_update(cx, &mut new, &old));
+    assert_eq!(template_generation_of(&new), "1");
+    assert_eq!(new["spec"], old["spec"]);
+}
