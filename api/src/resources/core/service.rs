@@ -188,6 +188,11 @@ fn needs_cluster_ip(spec: &Value) -> bool {
     matches!(text(spec, "type"), "ClusterIP" | "NodePort" | "LoadBalancer")
 }
 
+/// True if the service type can have node ports.
+fn has_node_ports(spec: &Value) -> bool {
+    matches!(text(spec, "type"), "NodePort" | "LoadBalancer")
+}
+
 /// True if each port needs a node port.
 fn needs_node_ports(spec: &Value) -> bool {
     match text(spec, "type") {

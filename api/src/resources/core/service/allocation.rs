@@ -1,7 +1,7 @@
 //! Allocates the cluster IPs and node ports of services.
 
 use super::families::{IPV4, IPV6, default_families};
-use super::{INFO, is_headless, needs_cluster_ip, needs_health_check, needs_node_ports, update};
+use super::{INFO, has_node_ports, is_headless, needs_cluster_ip, needs_health_check, needs_node_ports, update};
 use crate::registry::Registry;
 use crate::registry::alloc::{AddressError, PortError};
 use crate::registry::strategy::{Cx, Hooks, Reservation};
@@ -104,7 +104,7 @@ impl Write<'_> {
             return Err(self.invalid(Error::invalid(&path, number, text).into()));
         }
         let owned: BTreeSet<u16> = node_ports_of(old).collect();
-        self.claim_node_ports(spec, &owned).await?;
+        self.claim_node_ports(spec, &owned, old.is_null()).await?;
         self.claim_health_port(spec, &owned).await?;
         let kept: BTreeSet<u16> = node_ports_of(spec).collect();
         for port in owned.difference(&kept) {
@@ -166,8 +166,9 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Allocates node ports. Ports with the same number but different protocols share one.
-    async fn claim_node_ports(&mut self, spec: &mut Value, owned: &BTreeSet<u16>) -> Result<(), Status> {
+    /// Allocates node ports. Ports with the same number but different protocols share one. As in kube-apiserver, only
+    /// an update can give one node port to ports with different numbers.
+    async fn claim_node_ports(&mut self, spec: &mut Value, owned: &BTreeSet<u16>, is_new: bool) -> Result<(), Status> {
         let all = needs_node_ports(spec);
         let mut claimed = owned.clone();
         let mut shared: BTreeMap<i64, u16> = BTreeMap::new();
@@ -192,7 +193,7 @@ impl Write<'_> {
                 _ => continue,
             };
             let holder = *holders.entry(number).or_insert(service_port);
-            if holder != service_port && !owned.contains(&number) && text(spec, "type") != "ClusterIP" {
+            if is_new && holder != service_port && text(spec, "type") != "ClusterIP" {
                 let path = Path::of(&["spec", "ports"]).index(index).child("nodePort");
                 return Err(self.invalid(Error::invalid(&path, number, PortError::Taken.to_string()).into()));
             }
@@ -260,7 +261,6 @@ pub(crate) fn node_ports_of(spec: &Value) -> impl Iterator<Item = u16> + '_ {
 /// The first requested node port that is negative or above 65535, which the allocation would take for an absent one. Numbers
 /// that the stored service has are tolerated, so that its finalizers can be removed.
 fn impossible_port(spec: &Value, old: &Value) -> Option<(Path, i64)> {
-    let has_node_ports = |spec: &Value| matches!(text(spec, "type"), "NodePort" | "LoadBalancer");
     if !has_node_ports(spec) {
         return None;
     }

@@ -1,7 +1,7 @@
 //! Prepares the spec of a service for writing: keeps allocated values, clears unused fields and aligns `clusterIP` with
 //! `clusterIPs`.
 
-use super::{is_externally_accessible, needs_cluster_ip, needs_health_check, needs_node_ports};
+use super::{has_node_ports, is_externally_accessible, needs_cluster_ip, needs_health_check, needs_node_ports};
 use crate::resources::value::{by_text, int, items_mut, keep, list, remove, same, set, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ fn patch_allocated(new: &mut Value, old: &Value) {
         }
     }
     if needs_node_ports(old) && needs_node_ports(new) {
-        let used: BTreeSet<i64> = list(new, "ports").iter().filter_map(|port| int(port, "nodePort")).collect();
+        let used = node_ports(new);
         let stored_ports = by_text(old, "ports", "name");
         for port in items_mut(new, "ports") {
             let number = stored_ports.get(text(port, "name")).and_then(|stored| int(stored, "nodePort")).unwrap_or(0);
@@ -72,13 +72,8 @@ fn clear_unused(new: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && !needs_cluster_ip(new) {
         clear(new, &["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]);
     }
-    if needs_node_ports(old) && !needs_node_ports(new) {
-        let numbers = |spec: &Value| -> Vec<i64> {
-            list(spec, "ports").iter().map(|port| int(port, "nodePort").unwrap_or(0)).collect()
-        };
-        if numbers(new) == numbers(old) {
-            items_mut(new, "ports").for_each(|port| remove(port, "nodePort"));
-        }
+    if has_node_ports(old) && !has_node_ports(new) && node_ports(new).is_subset(&node_ports(old)) {
+        items_mut(new, "ports").for_each(|port| remove(port, "nodePort"));
     }
     if needs_health_check(old) && !needs_health_check(new) {
         clear(new, &["healthCheckNodePort"]);
@@ -89,4 +84,8 @@ fn clear_unused(new: &mut Value, old: &Value) {
     if text(old, "type") == "LoadBalancer" && text(new, "type") != "LoadBalancer" {
         clear(new, &["allocateLoadBalancerNodePorts", "loadBalancerClass"]);
     }
+}
+
+fn node_ports(spec: &Value) -> BTreeSet<i64> {
+    list(spec, "ports").iter().filter_map(|port| int(port, "nodePort")).collect()
 }

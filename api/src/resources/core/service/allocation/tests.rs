@@ -508,3 +508,28 @@ async fn node_ports_that_are_no_port_numbers_are_rejected() {
     let status = services.try_merge("a", json!({"ports": ports(65_536)})).await.expect_err("rejected");
     assert_eq!(status.message, message("ports[0].nodePort", 65_536));
 }
+
+#[tokio::test]
+async fn node_ports_stay_until_the_type_of_the_service_has_none() {
+    let services = Services::start("10.96.0.0/24").await;
+    let port = node_port(&services.create("a", at("LoadBalancer", "10.96.0.7")).await, 0);
+    let kept = services.merge("a", json!({"allocateLoadBalancerNodePorts": false})).await;
+    assert_eq!(node_port(&kept, 0), port);
+    let ports = json!([{"name": "new", "port": 81}, {"name": "old", "port": 80, "nodePort": port}]);
+    let inside = services.merge("a", json!({"type": "ClusterIP", "ports": ports})).await;
+    assert_eq!((node_port(&inside, 0), node_port(&inside, 1)), (0, 0));
+
+    services.create("b", with_port("10.96.0.8", 30_000)).await;
+    let changed = json!({"type": "ClusterIP", "ports": [{"port": 80, "nodePort": 30_001}]});
+    assert_eq!(services.try_merge("b", changed).await.expect_err("a new node port").http_code(), 422);
+}
+
+#[tokio::test]
+async fn an_update_can_use_one_node_port_for_two_protocols_of_different_ports() {
+    let services = Services::start("10.96.0.0/24").await;
+    services.create("a", web("ClusterIP")).await;
+    let ports = json!([{"name": "a", "port": 80, "nodePort": 30_000},
+        {"name": "b", "port": 81, "protocol": "UDP", "nodePort": 30_000}]);
+    let spec = services.merge("a", json!({"type": "NodePort", "ports": ports})).await;
+    assert_eq!((node_port(&spec, 0), node_port(&spec, 1)), (30_000, 30_000));
+}
