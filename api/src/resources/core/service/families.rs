@@ -16,20 +16,13 @@ const LISTS: [(&str, &str, &str); 2] =
 /// Sets `ipFamilies` and `ipFamilyPolicy`. `configured` are the families of the cluster, the default one first; requests for
 /// another one are errors. `old` is null for a new service.
 pub(super) fn default_families(spec: &mut Value, old: &Value, configured: &[&str]) -> ErrorList {
-    if text(spec, "type") == "ExternalName" {
+    if text(spec, "type") == "ExternalName" || keeps_its_families(spec, old) {
         return ErrorList::new();
     }
-    // A service keeps its two addresses when the cluster loses a family.
-    if configured.len() > 1 || list(old, "clusterIPs").len() > 1 {
-        if keeps_its_families(spec, old) {
-            return ErrorList::new();
-        }
-        let errors = apply_policy(spec, old);
-        if !errors.is_empty() {
-            return errors;
-        }
+    let errors = apply_policy(spec, old, configured);
+    if !errors.is_empty() {
+        return errors;
     }
-    default_policy(spec);
     let available: &[&str] = if has_any_family(spec) { &[IPV4, IPV6] } else { configured };
     let errors = check_available(spec, available);
     if errors.is_empty() {
@@ -59,7 +52,7 @@ fn keeps_its_families(spec: &Value, old: &Value) -> bool {
 
 /// Compares the numbers of addresses and families with the policy. Only `SingleStack` removes the second ones, so that a client
 /// that does not know these fields cannot do so by accident.
-fn apply_policy(spec: &mut Value, old: &Value) -> ErrorList {
+fn apply_policy(spec: &mut Value, old: &Value, configured: &[&str]) -> ErrorList {
     if !has(spec, POLICY) {
         keep(spec, old, POLICY);
     }
@@ -88,9 +81,15 @@ fn apply_policy(spec: &mut Value, old: &Value) -> ErrorList {
         errors.push(Error::invalid(&path.child(POLICY), policy.as_str(), message));
     }
     if !is_headless(spec) {
-        let given = texts(spec, "ipFamilies");
-        let implied = texts(spec, "clusterIPs").skip(list(spec, "ipFamilies").len());
-        let families: Value = given.chain(implied.map(|ip| if ip.contains(':') { IPV6 } else { IPV4 })).collect();
+        let mut families = list(spec, "ipFamilies").to_vec();
+        for (index, address) in texts(spec, "clusterIPs").enumerate().skip(families.len()) {
+            let family = if address.contains(':') { IPV6 } else { IPV4 };
+            if !configured.contains(&family) {
+                let text = format!("{family} is not configured on this cluster");
+                errors.push(Error::invalid(&path.child("clusterIPs").index(index), spec["clusterIPs"].clone(), text));
+            }
+            families.push(family.into());
+        }
         set(spec, "ipFamilies", families);
     }
     errors

@@ -140,3 +140,17 @@ async fn an_update_cannot_add_an_address_of_a_family_that_the_cluster_lacks() {
     services.create("a", at("ClusterIP", PAIR[0])).await;
     assert_eq!(services.try_merge("a", json!({"clusterIPs": PAIR})).await.expect_err("refused").http_code(), 422);
 }
+
+#[tokio::test]
+async fn the_policy_also_applies_in_a_cluster_with_one_family() {
+    let services = Services::start("10.96.0.0/24").await;
+    assert_eq!(
+        summary(services.try_create("a", with(json!({"clusterIPs": [PAIR[1]]})), true).await),
+        "clusterIPs[0]: Invalid value: [fd96::7]: IPv6 is not configured on this cluster"
+    );
+    services.create("a", with(json!({"ipFamilyPolicy": "PreferDualStack"}))).await;
+    assert_eq!(summary(services.try_merge("a", json!({"ipFamilyPolicy": null})).await), "PreferDualStack IPv4 10");
+    services.create("b", with(json!({"clusterIPs": ["None"], "selector": {}}))).await;
+    let single = json!({"ipFamilyPolicy": "SingleStack", "selector": {"app": "web"}});
+    assert_eq!(summary(services.try_merge("b", single).await), "SingleStack IPv4 None");
+}
