@@ -1,7 +1,7 @@
 //! Endpoints: the addresses of a Service in the older form, superseded by EndpointSlice.
 
 use crate::registry::strategy::{ALL_VERBS, Column, KindInfo, NameRule, Strategy};
-use crate::resources::value::{default_zero, has, int, items_mut, list, name, text};
+use crate::resources::value::{default_zero, has, int, items_mut, list, name, same, text};
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
@@ -63,6 +63,11 @@ impl Strategy for Endpoints {
             }
         }
         errors
+    }
+
+    /// Stored subsets stay valid, because Kubernetes accepted ambiguous addresses before 1.36.
+    fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
+        if same(&new["subsets"], &old["subsets"]) { ErrorList::new() } else { self.validate(new) }
     }
 
     fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {

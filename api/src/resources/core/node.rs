@@ -127,10 +127,12 @@ impl Strategy for Node {
             }
         }
         let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
-        validate_pod_networks(new_spec, &mut errors);
-        if !list(old_spec, "podCIDRs").is_empty() && list(old_spec, "podCIDRs") != list(new_spec, "podCIDRs") {
-            let text = "node updates may not change podCIDR except from \"\" to valid";
-            errors.push(Error::forbidden(&Path::of(&["spec", "podCIDRs"]), text));
+        if list(old_spec, "podCIDRs") != list(new_spec, "podCIDRs") {
+            validate_pod_networks(new_spec, &mut errors);
+            if !list(old_spec, "podCIDRs").is_empty() {
+                let text = "node updates may not change podCIDR except from \"\" to valid";
+                errors.push(Error::forbidden(&Path::of(&["spec", "podCIDRs"]), text));
+            }
         }
         let provider = text(old_spec, "providerID");
         validate_taints(new, &mut errors);

@@ -129,15 +129,15 @@ impl Strategy for Service {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        validation::validate(object)
+        validation::validate(object, &Value::Null)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         validation::validate_update(new, old)
     }
 
-    fn validate_status_update(&self, new: &Value, _old: &Value) -> ErrorList {
-        validation::validate_status(new)
+    fn validate_status_update(&self, new: &Value, old: &Value) -> ErrorList {
+        validation::validate_status(new, old)
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {

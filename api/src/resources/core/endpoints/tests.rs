@@ -54,3 +54,10 @@ fn a_row_counts_pairs_of_addresses_and_ports_without_formatting_them() {
     let wanted = "web | 10.0.0.1:80,10.0.0.1:80,10.0.0.1:80 + 99999997 more... | 9s";
     assert_eq!(row(&Endpoints, &many, "2026-01-01T00:00:09Z"), wanted);
 }
+
+#[test]
+fn subsets_are_validated_again_only_if_they_change() {
+    let ambiguous = endpoints(json!([{"addresses": [{"ip": "10.0.0.01"}]}]));
+    assert_eq!(Endpoints.validate_update(&ambiguous, &endpoints(json!([]))).len(), 1);
+    assert!(Endpoints.validate_update(&ambiguous, &ambiguous).is_empty());
+}

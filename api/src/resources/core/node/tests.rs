@@ -144,3 +144,10 @@ fn removed_configuration_fields_of_nodes_are_dropped() {
         assert_eq!((node["spec"].get("configSource"), node["status"].get("config")), (None, None));
     }
 }
+
+#[test]
+fn a_node_with_an_ambiguous_stored_pod_cidr_can_report_its_status() {
+    let mut imported = created(&Node, node());
+    imported["spec"] = json!({"podCIDR": "10.1.0.1/24", "podCIDRs": ["10.1.0.1/24"]});
+    assert_eq!(messages(Node.validate_status_update(&imported, &imported)), [""; 0]);
+}

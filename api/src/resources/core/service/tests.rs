@@ -1,5 +1,5 @@
 use super::*;
-use crate::resources::testing::{created, errors_of, messages, row, updated};
+use crate::resources::testing::{created, errors_of, merged, messages, row, updated};
 
 fn service(spec: Value) -> Value {
     json!({"metadata": {"name": "web", "creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec})
@@ -206,4 +206,22 @@ fn a_row_shows_addresses_ports_and_selector() {
     assert_eq!(row(&Service, &named, at), "web | ExternalName | <none> | a.example | <none> | 5h | <none>");
     let fields = Service.fields(&created(&Service, plain())).to_vec();
     assert_eq!(fields, [("spec.clusterIP", "10.96.0.7".to_owned()), ("spec.type", "ClusterIP".to_owned())]);
+}
+
+/// Kubernetes accepted such addresses before 1.36, so imported services can have them.
+#[test]
+fn ambiguous_addresses_are_rejected_only_if_they_are_new() {
+    let valid = created(&Service, service(json!({"type": "LoadBalancer", "ports": [{"port": 80}]})));
+    let ranges = json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.1/24"});
+    for patch in [
+        json!({"spec": {"loadBalancerSourceRanges": [" 192.0.2.1/24"]}}),
+        json!({"spec": {"externalIPs": ["192.0.2.01"]}}),
+        json!({"metadata": {"annotations": ranges}}),
+        json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.01", "ipMode": "VIP"}]}}}),
+    ] {
+        let new = merged(&valid, &patch);
+        let count =
+            |old: &Value| Service.validate_update(&new, old).len() + Service.validate_status_update(&new, old).len();
+        assert_eq!((count(&valid), count(&new)), (1, 0), "{patch}");
+    }
 }

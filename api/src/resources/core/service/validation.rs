@@ -2,7 +2,7 @@
 
 use super::{is_externally_accessible, is_headless, needs_health_check, ports};
 use crate::resources::check;
-use crate::resources::value::{annotation, has, int, list, same, text, texts};
+use crate::resources::value::{annotation, by_text, has, int, list, same, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 use std::collections::HashSet;
@@ -17,7 +17,8 @@ const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 const MODE: &str = "service.kubernetes.io/topology-mode";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-pub(super) fn validate(object: &Value) -> ErrorList {
+/// `old` is null for a new service. Its addresses and ranges stay valid, because Kubernetes accepted ambiguous ones before 1.36.
+pub(super) fn validate(object: &Value, old: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let (spec, path) = (&object["spec"], Path::root("spec"));
     validate_annotations(object, &mut errors);
@@ -26,17 +27,20 @@ pub(super) fn validate(object: &Value) -> ErrorList {
     check::labels(&spec["selector"], &path.child("selector"), &mut errors);
     validate_affinity(spec, &path, &mut errors);
     validate_addresses(spec, &path, &mut errors);
+    let stored: HashSet<&str> = texts(&old["spec"], "externalIPs").collect();
     for (index, address) in texts(spec, "externalIPs").enumerate() {
         let path = path.child("externalIPs").index(index);
         let before = errors.len();
-        check::ip(address, &path, &mut errors);
+        if !stored.contains(address) {
+            check::ip(address, &path, &mut errors);
+        }
         if errors.len() == before {
             check::ordinary_ip(address, &path, &mut errors);
         }
     }
     check::required_one_of(text(spec, "type"), TYPES, &path.child("type"), &mut errors);
     ports::validate_uniqueness(spec, &path.child("ports"), &mut errors);
-    validate_source_ranges(object, &path, &mut errors);
+    validate_source_ranges(object, old, &path, &mut errors);
     validate_balancer(spec, &path, &mut errors);
     validate_traffic(spec, &path, &mut errors);
     errors
@@ -68,12 +72,12 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> ErrorList {
     if needs_health_check(spec) && needs_health_check(stored) && port(spec) != port(stored) {
         errors.push(Error::forbidden(&path.child("healthCheckNodePort"), check::IMMUTABLE));
     }
-    errors.append(validate(new));
+    errors.append(validate(new, old));
     errors
 }
 
 /// Validates an update of the status.
-pub(super) fn validate_status(object: &Value) -> ErrorList {
+pub(super) fn validate_status(object: &Value, old: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let path = Path::of(&["status", "loadBalancer", "ingress"]);
     let ingress = list(&object["status"]["loadBalancer"], "ingress");
@@ -82,10 +86,11 @@ pub(super) fn validate_status(object: &Value) -> ErrorList {
         errors.push(Error::forbidden(&path, text));
         return errors;
     }
+    let stored = by_text(&old["status"]["loadBalancer"], "ingress", "ip");
     for (index, ingress) in ingress.iter().enumerate() {
         let path = path.index(index);
         let (ip, host) = (text(ingress, "ip"), text(ingress, "hostname"));
-        if !ip.is_empty() {
+        if !ip.is_empty() && !stored.contains_key(ip) {
             check::ip(ip, &path.child("ip"), &mut errors);
         }
         match ingress["ipMode"].as_str() {
@@ -241,7 +246,7 @@ pub(super) fn validate_addresses(spec: &Value, path: &Path, errors: &mut ErrorLi
     }
 }
 
-fn validate_source_ranges(object: &Value, path: &Path, errors: &mut ErrorList) {
+fn validate_source_ranges(object: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     let spec = &object["spec"];
     let balanced = text(spec, "type") == "LoadBalancer";
     let ranges: Vec<&str> = texts(spec, "loadBalancerSourceRanges").collect();
@@ -250,7 +255,8 @@ fn validate_source_ranges(object: &Value, path: &Path, errors: &mut ErrorList) {
         if !balanced {
             errors.push(Error::forbidden(&path, ONLY_BALANCED));
         }
-        for (index, range) in ranges.into_iter().enumerate() {
+        let stored: HashSet<&str> = texts(&old["spec"], "loadBalancerSourceRanges").map(str::trim).collect();
+        for (index, range) in ranges.into_iter().enumerate().filter(|(_, range)| !stored.contains(range.trim())) {
             check::cidr(range.trim(), &path.index(index), errors);
         }
     } else if let Some(ranges) = annotation(object, SOURCE_RANGES) {
@@ -258,7 +264,7 @@ fn validate_source_ranges(object: &Value, path: &Path, errors: &mut ErrorList) {
         if !balanced {
             errors.push(Error::forbidden(&path, ONLY_BALANCED));
         }
-        if !ranges.trim().is_empty() {
+        if !ranges.trim().is_empty() && annotation(old, SOURCE_RANGES) != Some(ranges) {
             ranges.split(',').for_each(|range| check::cidr(range.trim(), &path, errors));
         }
     }
