@@ -48,8 +48,8 @@ impl Strategy for ServiceAccount {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let enforces = |object: &Value| annotation(object, ENFORCE_MOUNTABLE_SECRETS) == Some("true");
-        if !enforces(object) || old.is_some_and(enforces) {
+        let is_annotated = |object: &Value| annotation(object, ENFORCE_MOUNTABLE_SECRETS).is_some();
+        if !is_annotated(object) || old.is_some_and(is_annotated) {
             return Vec::new();
         }
         vec![format!(
@@ -94,9 +94,9 @@ mod tests {
             |new: &str, old: Option<&str>| ServiceAccount.warnings(&account(new), old.map(account).as_ref()).len();
         assert_eq!(
             [warnings("true", None), warnings("true", Some("false")), warnings("true", Some("true"))],
-            [1, 1, 0]
+            [1, 0, 0]
         );
-        assert_eq!([warnings("false", None), warnings("false", Some("true"))], [0, 0]);
+        assert_eq!([warnings("false", None), warnings("false", Some("true"))], [1, 0]);
     }
 
     // proves: AM-30

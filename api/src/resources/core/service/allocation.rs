@@ -7,6 +7,7 @@ use crate::registry::alloc::{AddressError, PortError};
 use crate::registry::strategy::{Cx, Hooks, Reservation};
 use crate::resources::value::{existing_mut, int, list, name, namespace, set, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::gotext::quote;
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
 use api_machinery::names::SUBDOMAIN_BYTES_MAX;
@@ -156,7 +157,10 @@ impl Write<'_> {
             let (address, claim) = match self.registry.addresses().claim_any(is_ipv6, &self.own, self.cx.dry_run).await
             {
                 Ok(claimed) => claimed,
-                Err(error) => return Err(Status::internal_error(format!("failed to allocate a serviceIP: {error}"))),
+                Err(error) => {
+                    let text = format!("failed to allocate a serviceIP for Service {}: {error}", quote(&self.service));
+                    return Err(Status::internal_error(text));
+                }
             };
             self.claims.extend(claim);
             let all = [list(spec, "clusterIPs"), &[json!(address.to_string())]].concat();

@@ -138,7 +138,7 @@ async fn every_service_gets_a_unique_address_until_the_range_is_full() {
     let (code, message) = services.rejected("more", web("ClusterIP")).await;
     assert_eq!(
         (code, message.as_str()),
-        (500, "Internal error occurred: failed to allocate a serviceIP: range is full")
+        (500, "Internal error occurred: failed to allocate a serviceIP for Service \"more\": range is full")
     );
     assert_eq!(services.create("headless", at("ClusterIP", "None")).await["clusterIPs"], json!(["None"]));
 }
