@@ -149,10 +149,8 @@ fn template(deployment: &Deployment) -> &PodTemplateSpec {
 
 fn are_equal_without_hash(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
     let without_hash = |template: &PodTemplateSpec| {
-        let mut metadata = template.metadata.clone();
-        if let Some(labels) = metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()) {
-            labels.remove(POD_TEMPLATE_HASH);
-        }
+        let mut metadata = template.metadata.clone().unwrap_or_default();
+        metadata.labels.get_or_insert_default().remove(POD_TEMPLATE_HASH);
         metadata
     };
     one.spec == other.spec && without_hash(one) == without_hash(other)

@@ -312,3 +312,13 @@ fn hashes_in_names_contain_only_safe_characters() {
     assert!(hash.bytes().all(|letter| b"bcdfghjklmnpqrstvwxz2456789".contains(&letter)), "{hash}");
     assert_ne!(hash, template::hash(&serde_json::from_value(pod_template("v1")).unwrap(), 1));
 }
+
+#[test]
+fn the_set_of_a_template_without_labels_is_recognized() {
+    for metadata in [json!(null), json!({}), json!({"labels": {}})] {
+        let mut unlabelled = deployment("");
+        unlabelled.spec.template.metadata = serde_json::from_value(metadata.clone()).unwrap();
+        let set = Arc::new(template::new_set(&unlabelled, 1, 1));
+        assert!(template::split(&unlabelled, &[set]).0.is_some(), "{metadata}");
+    }
+}
