@@ -50,26 +50,28 @@ pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
         return (Step::Condition(condition), counts());
     }
     let is_paused = deployment.spec.paused.unwrap_or(false);
+    let only_scales = is_paused || scale::is_scaling(deployment, sets);
+    // Progress is the difference from the last status, so each status of a rollout must report it.
+    let status = if only_scales { counts() } else { progress::rollout(deployment, new.as_ref(), &old, *now) };
     if let Some(new) = &new
         && let Some(step) = update_revision(deployment, new, &old)
     {
-        return (step, counts());
+        return (step, status);
     }
-    if is_paused || scale::is_scaling(deployment, sets) {
+    if only_scales {
         let resizes = scale::scale(deployment, new.as_ref(), &old);
         let step = match resizes.is_empty() {
             false => Step::Resize(resizes),
             true if is_paused => clean_up(deployment, &old),
             true => Step::UpdateStatus,
         };
-        return (step, counts());
+        return (step, status);
     }
     let step = if recreates(deployment) {
         recreate(observed, new.as_ref(), &old)
     } else {
         roll(deployment, new.as_ref(), &old, sets)
     };
-    let status = progress::rollout(deployment, new.as_ref(), &old, *now);
     match step {
         Step::UpdateStatus if progress::is_complete(deployment, &status) => (clean_up(deployment, &old), status),
         step => (step, status),

@@ -322,3 +322,16 @@ fn the_set_of_a_template_without_labels_is_recognized() {
         assert!(template::split(&unlabelled, &[set]).0.is_some(), "{metadata}");
     }
 }
+
+#[test]
+fn a_rollback_ends_the_timeout_in_its_first_status() {
+    let sets = ["v1 size=3 available=3 revision=1", "v2 size=1 revision=2"];
+    let mut observed = observe("replicas=3 image=v1 revision=2", &sets);
+    let mut status = DeploymentStatus { replicas: Some(4), updated_replicas: Some(1), ..DeploymentStatus::default() };
+    let timed_out = progress::condition("Progressing", "False", progress::reason::TIMED_OUT, "", now());
+    progress::set_condition(&mut status, timed_out);
+    Arc::make_mut(&mut observed.deployment).status = Some(status);
+    let (step, status) = plan::plan(&observed);
+    assert_eq!(describe(&step), "annotate v1 revision=3");
+    assert_eq!(progress::find(&status, "Progressing").unwrap().reason.as_deref(), Some("ReplicaSetUpdated"));
+}
