@@ -2,7 +2,7 @@
 
 use api_client::Cached;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, PodCondition, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DeleteParams, Preconditions};
@@ -123,6 +123,11 @@ pub(crate) fn phase(pod: &Pod) -> &str {
 pub(crate) fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
     conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// The init containers that run as long as the pod.
+pub(crate) fn sidecars(spec: &PodSpec) -> impl Iterator<Item = &Container> + Clone {
+    spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"))
 }
 
 /// The node that a pod is bound to; empty while there is none.

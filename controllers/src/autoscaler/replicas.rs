@@ -1,6 +1,6 @@
 //! Computes the number of replicas that one metric asks for. Pure. All amounts are in thousandths.
 
-use crate::objects::{is_terminating, name, phase, ready_condition};
+use crate::objects::{is_terminating, name, phase, ready_condition, sidecars};
 use api_machinery::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{MetricTarget, MetricValueStatus};
@@ -156,8 +156,8 @@ fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, String>
     if let (Some(amount), None) = (amount(&spec.resources), only) {
         return Ok(amount);
     }
-    let sidecars = spec.init_containers.iter().flatten().filter(|one| one.restart_policy.as_deref() == Some("Always"));
-    let containers = spec.containers.iter().chain(sidecars).filter(|one| only.is_none_or(|only| one.name == only));
+    let containers =
+        spec.containers.iter().chain(sidecars(spec)).filter(|one| only.is_none_or(|only| one.name == only));
     if let (Some(only), None) = (only, containers.clone().next()) {
         return Err(format!("container {only} not found in Pod {pod}"));
     }

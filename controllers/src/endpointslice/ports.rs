@@ -1,5 +1,6 @@
 //! Resolves the ports of a Service to port numbers of its pods.
 
+use crate::objects::sidecars;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::HashMap;
@@ -28,10 +29,10 @@ pub fn resolve<'a>(pod: &'a Pod, ports: &'a [ServicePort]) -> impl Iterator<Item
     })
 }
 
-/// The ports of a pod's containers by name and protocol. If a name occurs more than once, the first port counts.
+/// The ports of a pod's containers and sidecars by name and protocol. If a name occurs more than once, the first port counts.
 fn named(pod: &Pod) -> HashMap<(&str, &str), i32> {
     let mut named = HashMap::new();
-    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let containers = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(sidecars(spec)));
     for port in containers.flat_map(|container| container.ports.iter().flatten()) {
         if let Some(name) = &port.name {
             named.entry((name.as_str(), protocol(port.protocol.as_deref()))).or_insert(port.container_port);
@@ -68,5 +69,21 @@ mod tests {
         let ports: Vec<_> = (1..=PORTS_MAX + 1).map(|port| json!({ "port": port })).collect();
         let service: Service = serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap();
         assert_eq!(of(&service).len(), PORTS_MAX);
+    }
+
+    #[test]
+    fn named_ports_of_sidecars_count_after_those_of_containers() {
+        let port = |name: &str, number: i32| json!({"name": name, "containerPort": number});
+        let pod: Pod = serde_json::from_value(json!({"spec": {
+            "containers": [{"name": "a", "ports": [port("http", 10)]}],
+            "initContainers": [
+                {"name": "b", "restartPolicy": "Always", "ports": [port("http", 11), port("proxy", 20)]},
+                {"name": "c", "ports": [port("setup", 30)]}]}}))
+        .unwrap();
+        let service: Service = serde_json::from_value(json!({"spec": {"ports": [
+            {"port": 1, "targetPort": "http"}, {"port": 2, "targetPort": "proxy"}, {"port": 3, "targetPort": "setup"}]}}))
+        .unwrap();
+        let found: Vec<_> = resolve(&pod, of(&service)).map(|(port, number)| (port.port, number)).collect();
+        assert_eq!(found, [(1, 10), (2, 20)]);
     }
 }
