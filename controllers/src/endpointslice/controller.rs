@@ -3,7 +3,7 @@
 use super::plan::{self, MANAGED_BY, MANAGER, SERVICE_NAME};
 use super::selection::{has_endpoints, pods_of, queue_on_change};
 use crate::Context;
-use crate::objects::{is_terminating, name};
+use crate::objects::{is_namespace_terminating, is_terminating, name};
 use crate::trigger_time::{Tracker, set_trigger_time};
 use api_client::worker::{self, Next};
 use api_client::{Informer, Key, Queue, Writes};
@@ -49,7 +49,7 @@ pub fn start(context: &Context) {
                 tracker.forget(&key);
                 return Ok(Next::Wait);
             };
-            if !has_endpoints(&service) || is_terminating(&service.metadata) {
+            if !has_endpoints(&service) {
                 return Ok(Next::Wait);
             }
             let pods = pods_of(&informers.pods, &service);
@@ -83,8 +83,7 @@ pub(crate) async fn carry_out(
     for slice in plan.create {
         match api.create(&parameters, &slice).await {
             Ok(created) => record(&created),
-            // The namespace is being deleted.
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(()),
+            Err(error) if is_namespace_terminating(&error) => return Ok(()),
             Err(error) => return Err(error),
         }
     }

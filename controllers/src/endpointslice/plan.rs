@@ -1,7 +1,7 @@
 //! Computes the EndpointSlices of a Service. Pure.
 
 use super::ports;
-use crate::objects::{controller_reference, is_finished, is_terminating, name, ready_condition, reference};
+use crate::objects::{controller_reference, is_finished, is_terminating, name, ready_condition, reference, uid};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
@@ -40,7 +40,12 @@ pub fn plan(
     zone: impl Fn(&str) -> Option<String>,
 ) -> Plan {
     let mut plan = Plan::default();
-    let mut left: Vec<Arc<EndpointSlice>> = existing.to_vec();
+    // The garbage collector deletes the slices of an earlier Service with this name, so they cannot be reused.
+    let is_own = |slice: &Arc<EndpointSlice>| {
+        slice.metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid(&service.metadata))
+    };
+    let (mut left, foreign): (Vec<_>, Vec<_>) = existing.iter().cloned().partition(is_own);
+    plan.delete.extend(foreign.iter().map(|slice| name(&slice.metadata).to_owned()));
     for ((family, ports), mut endpoints) in wanted(service, pods, zone) {
         endpoints.sort_by(|one, other| one.addresses.cmp(&other.addresses));
         let ports: Vec<EndpointPort> = ports.into_iter().map(|port| port.0).collect();
@@ -57,6 +62,9 @@ pub fn plan(
             Some(new) => plan.update.push(EndpointSlice { metadata: spare.metadata.clone(), ..new }),
             None => plan.delete.push(name(&spare.metadata).to_owned()),
         }
+    }
+    if is_terminating(&service.metadata) {
+        plan.create.clear();
     }
     plan
 }

@@ -1,6 +1,7 @@
 //! Tests of the EndpointSlice plan.
 
 use super::plan::{self, Plan};
+use api_client::testing::Server;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
@@ -153,4 +154,33 @@ fn each_family_has_its_own_slices() {
     );
     let plan = plan::plan(&service(), &[pod(0, true)], &empty[1..], |_| None);
     assert_eq!((sizes(&plan.create), plan.update.len(), plan.delete), (vec![1], 0, vec!["web-1".to_owned()]));
+}
+
+#[test]
+fn slices_of_an_earlier_service_with_the_same_name_are_replaced() {
+    let pods = [pod(0, true)];
+    let slices = existing(&plan::plan(&service(), &pods, &[], |_| None));
+    let mut recreated = service();
+    recreated.metadata.uid = Some("t".to_owned());
+    let plan = plan::plan(&recreated, &pods, &slices, |_| None);
+    assert_eq!((sizes(&plan.create), plan.update.len(), plan.delete), (vec![1], 0, vec!["web-0".to_owned()]));
+}
+
+#[test]
+fn slices_of_a_terminating_service_are_updated_but_not_created() {
+    let pods = [pod(0, true), pod(1, true)];
+    let slices = existing(&plan::plan(&service(), &pods, &[], |_| None));
+    let mut leaving = service();
+    leaving.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+    assert_eq!(sizes(&plan::plan(&leaving, &pods[1..], &slices, |_| None).update), [1]);
+    assert_eq!(plan::plan(&leaving, &pods, &[], |_| None), Plan::default());
+}
+
+#[tokio::test]
+async fn a_forbidden_creation_of_a_slice_is_an_error() {
+    let server = Server::default();
+    server.fail_requests(Some(403));
+    let api = kube::Api::namespaced(server.client(), "a");
+    let plan = plan::plan(&service(), &[], &[], |_| None);
+    assert!(super::carry_out(&api, plan, |_| ()).await.is_err());
 }
