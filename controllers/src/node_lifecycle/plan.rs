@@ -95,7 +95,14 @@ pub fn taints(node: &Node, now: Timestamp, evicts: impl FnOnce(bool) -> bool) ->
     let old = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let is_ours = |taint: &Taint| {
         let key = taint.key.as_str();
-        [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key) || PRESSURES.iter().any(|(_, pressure)| *pressure == key)
+        let is_about_ready = [NOT_READY, UNREACHABLE].contains(&key);
+        match taint.effect.as_str() {
+            "NoSchedule" => {
+                is_about_ready || key == UNSCHEDULABLE || PRESSURES.iter().any(|(_, pressure)| *pressure == key)
+            }
+            "NoExecute" => is_about_ready,
+            _ => false,
+        }
     };
     let is_evicting = old.iter().any(|taint| is_ours(taint) && taint.effect == "NoExecute");
     wanted.extend(taint.filter(|_| evicts(is_evicting)).map(|key| (key, "NoExecute")));
@@ -305,5 +312,17 @@ mod tests {
             [decide(&[Some(300)]), decide(&[Some(300), Some(0)]), decide(&[None, Some(0)])],
             [Eviction::In(240), Eviction::In(240), Eviction::Never]
         );
+    }
+
+    #[test]
+    fn taints_with_a_known_key_and_another_effect_are_kept() {
+        for (key, effect) in
+            [(UNSCHEDULABLE, "NoExecute"), (PRESSURES[0].1, "NoExecute"), (NOT_READY, "PreferNoSchedule")]
+        {
+            let mut node = node("True");
+            let taint = Taint { key: key.into(), effect: effect.into(), ..Taint::default() };
+            node.spec.as_mut().unwrap().taints = Some(vec![taint]);
+            assert_eq!(taints(&node, now(), |_| true), None, "{key}:{effect}");
+        }
     }
 }
