@@ -88,10 +88,11 @@ impl Reader<'_> {
         let items = self
             .list("resource", "metrics.k8s.io/v1beta1", &format!("pods?labelSelector={}", escape(self.selector)))
             .await;
+        let measure = if target.average_value.is_some() { "usage" } else { "utilization" };
         items
             .map_err(|error| format!("unable to get metrics for resource {resource}: {error}"))
             .and_then(|items| self.workload.by_pods(&items.iter().filter_map(sample).collect(), target, resource, only))
-            .map_err(|error| format!("failed to get {resource} utilization: {error}"))
+            .map_err(|error| format!("failed to get {resource} {measure}: {error}"))
     }
 
     async fn pods(&self, metric: &MetricIdentifier, target: &MetricTarget) -> Result<Proposal, String> {

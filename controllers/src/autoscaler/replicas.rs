@@ -1,7 +1,7 @@
 //! Computes the number of replicas that one metric asks for. Pure. All amounts are in thousandths.
 
 use crate::objects::{is_terminating, name, phase, ready_condition, sidecars};
-use api_machinery::quantity::Quantity;
+use api_machinery::quantity::{Format, Quantity};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{MetricTarget, MetricValueStatus};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
@@ -74,7 +74,7 @@ impl Workload {
         }
         let current = MetricValueStatus {
             average_utilization: percent.map(|_| measured.level() as i32),
-            average_value: quantity(measured.value / measured.pods),
+            average_value: quantity(measured.value / measured.pods, resource),
             value: None,
         };
         // Pods without a usable sample count with the value that dampens the change.
@@ -98,7 +98,7 @@ impl Workload {
             let (needed, existing) = (value / positive(target.average_value.as_ref())?, f64::from(self.existing));
             let replicas =
                 if self.tolerated.contains(&(needed / existing)) { self.existing } else { needed.ceil() as i32 };
-            let average_value = quantity((value / existing.max(1.0)).ceil());
+            let average_value = quantity((value / existing.max(1.0)).ceil(), "");
             return Ok((replicas, MetricValueStatus { average_value, ..MetricValueStatus::default() }));
         }
         let ratio = value / positive(target.value.as_ref())?;
@@ -107,7 +107,7 @@ impl Workload {
             0 => ratio.ceil() as i32,
             _ => self.scale(ratio, self.selected()?.iter().filter(is_ready).count() as f64),
         };
-        Ok((replicas, MetricValueStatus { value: quantity(value), ..MetricValueStatus::default() }))
+        Ok((replicas, MetricValueStatus { value: quantity(value, ""), ..MetricValueStatus::default() }))
     }
 
     fn selected(&self) -> Result<&[Arc<Pod>], &'static str> {
@@ -176,6 +176,11 @@ fn positive(target: Option<&resource::Quantity>) -> Result<f64, &'static str> {
         .ok_or("the metric has no positive target")
 }
 
-fn quantity(millis: f64) -> Option<resource::Quantity> {
-    Some(resource::Quantity(Quantity::from_millis(millis as i64).to_string()))
+/// Memory has binary units, as in the responses of metrics-server. `resource` is empty for other metrics.
+fn quantity(millis: f64, resource: &str) -> Option<resource::Quantity> {
+    let mut amount = Quantity::from_millis(millis as i64);
+    if resource == "memory" && amount.is_whole() {
+        amount = Quantity::from_units(amount.value(), Format::BinarySi);
+    }
+    Some(resource::Quantity(amount.to_string()))
 }

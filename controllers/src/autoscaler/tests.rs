@@ -177,3 +177,12 @@ async fn metrics_that_fail_without_a_request_do_not_hold_the_thread() {
     counting.await.unwrap();
     assert!(polls > 100, "{polls}");
 }
+
+#[test]
+fn the_use_of_memory_has_binary_units() {
+    let pods = vec![Arc::new(pod("p", "True"))];
+    let workload = Workload { replicas: 1, existing: 1, pods, tolerated: 0.9..=1.1, now: at(1000) };
+    let samples = HashMap::from([("p".to_owned(), Sample { value: 104_857_600_000.0, since_seconds: 990 })]);
+    let (_, current) = workload.by_pods(&samples, &typed(json!({"averageValue": "200Mi"})), "memory", None).unwrap();
+    assert_eq!(current.average_value.unwrap().0, "100Mi");
+}

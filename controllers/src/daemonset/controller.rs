@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 /// DaemonSets reconciled at a time (kube-controller-manager: `--concurrent-daemonset-syncs`).
 const WORKERS: usize = 2;
 const NAME: &str = "daemon-set-controller";
+/// Source of events, which differs from the name of the service account in kube-controller-manager.
+const COMPONENT: &str = "daemonset-controller";
 /// Time after which a set is reconciled again if the informer does not show this controller's own writes yet. Mostly the watch
 /// triggers that earlier.
 const STALE_RETRY: Duration = Duration::from_secs(1);
@@ -55,7 +57,7 @@ pub(super) struct Controller {
 impl Controller {
     pub(super) fn new(context: &Context) -> Arc<Self> {
         let client = (context.client_for)(NAME);
-        let recorder = context.recorder.named(NAME);
+        let recorder = context.recorder.named(COMPONENT);
         let controller = Arc::new(Self {
             pods: Pods::new(client.clone(), recorder.clone(), &context.informers.pods),
             client,
@@ -137,7 +139,7 @@ impl Controller {
         if is_current {
             outcome = self.carry_out(&observed, &key, plan::plan(&observed)).await;
         }
-        let status = plan::status(&observed, is_current && outcome.is_ok());
+        let status = plan::status(&observed, is_current);
         let becomes_available = (status.number_ready != status.number_available.unwrap_or(0))
             .then(|| u64::try_from(spec.min_ready_seconds.unwrap_or(0)).ok())
             .flatten()

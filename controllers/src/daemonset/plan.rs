@@ -209,7 +209,7 @@ fn replace_with_surge(observed: &Observed<'_>, places: &Places<'_>, surge: usize
     plan.create.extend(candidates.into_iter().take(surge.saturating_sub(surging)));
 }
 
-/// Counts nodes and their pods. `is_processed` is false if the plan for the current generation was not carried out.
+/// Counts nodes and their pods. `is_processed` is false if the plan for the current generation was not tried yet.
 pub(super) fn status(observed: &Observed<'_>, is_processed: bool) -> DaemonSetStatus {
     let old = observed.set.status.clone().unwrap_or_default();
     let generation = if is_processed { observed.set.metadata.generation } else { old.observed_generation };

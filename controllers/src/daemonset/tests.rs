@@ -162,3 +162,17 @@ fn a_large_template_is_not_copied_for_each_node() {
     let node = node("n1", "node.kubernetes.io/not-ready:NoExecute");
     assert!((0..5000).all(|_| fit(&set, &node) == Fit::Yes));
 }
+
+#[tokio::test]
+async fn a_generation_is_observed_also_if_its_pods_are_rejected() {
+    let path = "/apis/apps/v1/namespaces/a/daemonsets/agent";
+    let server = Server::with([(path, json!(set(json!({}))))]);
+    let own = server.clone();
+    let client =
+        testing::client_with(&server, move |_, path| own.fail_requests(path.ends_with("/pods").then_some(403)));
+    let context = testing::context(&client);
+    context.informers.daemon_sets.apply(testing::typed(server.get(path).unwrap()));
+    context.informers.nodes.apply(Node::clone(&node("n1", "")));
+    assert!(Controller::new(&context).reconcile(api_client::Key::new("a", "agent")).await.is_err());
+    assert_eq!(server.get(path).unwrap()["status"]["observedGeneration"], 2);
+}
