@@ -21,7 +21,7 @@ pub mod options;
 mod ownership;
 pub mod strategy;
 pub mod subresource;
-mod update;
+pub(crate) mod update;
 
 use crate::admission::dynamic::Dynamic;
 use crate::admission::{Plugins, Quotas};

@@ -5,9 +5,8 @@ use super::{Call, negotiate};
 use crate::http::{Body, RequestBody};
 use crate::registry::Part;
 use crate::registry::options::WriteOptions;
+use crate::registry::update::check_patched_uid;
 use ::http::Response;
-use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::meta;
 use api_machinery::patch::{Patch, PatchType};
 use api_machinery::status::{Details, Status, reason};
 use serde_json::Value;
@@ -45,7 +44,8 @@ impl Call<'_> {
             let mut patched = patch.apply(&self.body_schema(), &shown, &expected, validation)?;
             self.dedup_owners(&mut patched.object, true);
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
-            self.check_patched(&patched.object, current)?;
+            self.check_name(&patched.object)?;
+            check_patched_uid(self.kind, &patched.object, current)?;
             let Some(form) = self.form else { return Ok(patched.object) };
             form.store(&mut patched.object, self.kind);
             self.change(&patched.object, current)
@@ -57,18 +57,6 @@ impl Call<'_> {
             _ => registry.update(kind, &cx, name, Part::Status, change).await?,
         };
         self.written(&written)
-    }
-
-    /// Checks that the patch changes neither the object's name nor its uid.
-    fn check_patched(&self, patched: &Value, current: &Value) -> Result<(), Status> {
-        self.check_name(patched)?;
-        let uid = meta::uid(patched);
-        if uid.is_empty() || uid == meta::uid(current) {
-            return Ok(());
-        }
-        let path = Path::of(&["metadata", "uid"]);
-        let errors: ErrorList = Error::invalid(&path, uid, meta::FIELD_IS_IMMUTABLE).into();
-        Err(self.kind.invalid(self.name(), &errors))
     }
 }
 

@@ -5,6 +5,7 @@ use crate::auth::authz::Attributes;
 use crate::http::{Body, RequestBody};
 use crate::registry::Part;
 use crate::registry::options::WriteOptions;
+use crate::registry::update::check_uid;
 use ::http::Response;
 use api_machinery::field::{ErrorList, Path};
 use api_machinery::meta;
@@ -15,7 +16,7 @@ use serde_json::Value;
 impl Call<'_> {
     pub(super) async fn update(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "UpdateOptions")?;
-        let wanted = self.object_body(body, options.field_validation).await?;
+        let mut wanted = self.object_body(body, options.field_validation).await?;
         self.check_name(&wanted)?;
         let cx = self.registry_cx(options.dry_run);
         let written = match self.cx.info.subresource() {
@@ -26,7 +27,9 @@ impl Call<'_> {
                 .await
             {
                 Err(status) if status.reason == reason::NOT_FOUND && self.kind.strategy.allow_create_on_update() => {
+                    check_uid(self.kind, self.namespace(), self.name(), meta::uid(&wanted), "")?;
                     self.may_create().await?;
+                    meta::set_resource_version(&mut wanted, "");
                     self.registry().create(self.kind, &cx, wanted).await?
                 }
                 updated => updated?,

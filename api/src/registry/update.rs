@@ -260,19 +260,7 @@ fn is_released(kind: &Kind, new: &Value, old: &Value) -> bool {
 /// Checks that the client's resourceVersion and uid are those of the stored object. Without them the update is
 /// unconditional.
 fn check_revision(kind: &Kind, name: &str, new: &mut Value, old: &Value) -> Result<(), Status> {
-    let (uid, stored_uid) = (meta::uid(new), meta::uid(old));
-    if !uid.is_empty() && uid != stored_uid {
-        let place = if kind.info.namespaced { format!("{}/", meta::namespace(old)) } else { String::new() };
-        return Err(Status::conflict(
-            kind.resource(),
-            name,
-            format_args!(
-                "StorageError: invalid object, Code: 4, Key: /registry/{}/{place}{name}, ResourceVersion: 0, \
-                 AdditionalErrorMsg: Precondition failed: UID in precondition: {uid}, UID in object meta: {stored_uid}",
-                kind.info.resource
-            ),
-        ));
-    }
+    check_uid(kind, meta::namespace(old), name, meta::uid(new), meta::uid(old))?;
     let revision = meta::resource_version(new);
     let path = Path::of(&["metadata", "resourceVersion"]);
     if matches!(revision, "" | "0") {
@@ -291,4 +279,34 @@ fn check_revision(kind: &Kind, name: &str, new: &mut Value, old: &Value) -> Resu
         return Err(Status::conflict_modified(kind.resource(), name));
     }
     Ok(())
+}
+
+/// Checks the uid of an update as a precondition. `stored_uid` is empty if the object does not exist.
+pub(crate) fn check_uid(kind: &Kind, namespace: &str, name: &str, uid: &str, stored_uid: &str) -> Result<(), Status> {
+    if uid.is_empty() || uid == stored_uid {
+        return Ok(());
+    }
+    let place = if kind.info.namespaced { format!("{namespace}/") } else { String::new() };
+    Err(Status::conflict(
+        kind.resource(),
+        name,
+        format_args!(
+            "StorageError: invalid object, Code: 4, Key: /registry/{}/{place}{name}, ResourceVersion: 0, \
+             AdditionalErrorMsg: Precondition failed: UID in precondition: {uid}, UID in object meta: {stored_uid}",
+            kind.info.resource
+        ),
+    ))
+}
+
+/// Checks that a patch keeps the uid, which is no precondition there. A conflict of the resourceVersion is reported first.
+pub(crate) fn check_patched_uid(kind: &Kind, patched: &Value, current: &Value) -> Result<(), Status> {
+    let (uid, revision, name) = (meta::uid(patched), meta::resource_version(patched), meta::name(current));
+    if uid.is_empty() || uid == meta::uid(current) {
+        return Ok(());
+    }
+    if !revision.is_empty() && revision != meta::resource_version(current) {
+        return Err(Status::conflict_modified(kind.resource(), name));
+    }
+    let error = Error::invalid(&Path::of(&["metadata", "uid"]), uid, meta::FIELD_IS_IMMUTABLE);
+    Err(kind.invalid(name, &error.into()))
 }

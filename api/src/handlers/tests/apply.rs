@@ -241,3 +241,18 @@ async fn an_event_is_applied_in_both_of_its_versions() {
     assert_eq!(shown["message"], "text");
     assert_eq!(shown["metadata"]["managedFields"][0]["apiVersion"], "events.k8s.io/v1");
 }
+
+#[tokio::test]
+async fn a_configuration_with_another_uid_is_invalid_unless_its_resource_version_is_old_too() {
+    let server = Server::start().await;
+    let path = format!("{MAPS}/a");
+    server.post(MAPS, &map("a")).await.expect(201);
+    let mut other = map("a");
+    other["metadata"]["uid"] = json!("x");
+    let message = "ConfigMap \"a\" is invalid: metadata.uid: Invalid value: \"x\": field is immutable";
+    let rejection = server.apply(&path, "fieldManager=one", &other).await.rejection();
+    assert_eq!(rejection, (422, "Invalid".into(), message.into()));
+    other["metadata"]["resourceVersion"] = json!("1");
+    assert_eq!(server.apply(&path, "fieldManager=one", &other).await.code, 409);
+    assert_eq!(server.patch(&path, "merge-patch", &other).await.code, 409);
+}

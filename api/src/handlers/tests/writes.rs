@@ -378,3 +378,21 @@ async fn every_accepted_name_fits_into_a_path_and_a_continue_token() {
     assert_eq!(second["items"][0]["metadata"]["name"], "z");
     server.delete(&format!("{roles}/{}", "%21".repeat(2048))).await.expect(200);
 }
+
+#[tokio::test]
+async fn an_update_of_a_deleted_lease_is_a_conflict_with_its_uid_and_creates_it_without() {
+    let server = Server::start().await;
+    let path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/l";
+    let mut lease = server.put(path, &json!({"metadata": {"name": "l"}, "spec": {}})).await.expect(201);
+    server.delete(path).await.expect(200);
+    let message = format!(
+        "Operation cannot be fulfilled on leases.coordination.k8s.io \"l\": StorageError: invalid object, Code: 4, \
+         Key: /registry/leases/default/l, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: \
+         UID in precondition: {}, UID in object meta: ",
+        lease["metadata"]["uid"].as_str().expect("a uid")
+    );
+    assert_eq!(server.put(path, &lease).await.rejection(), (409, "Conflict".into(), message));
+    lease["metadata"].as_object_mut().expect("metadata").remove("uid");
+    let created = server.put(path, &lease).await.expect(201);
+    assert_ne!(created["metadata"]["resourceVersion"], lease["metadata"]["resourceVersion"]);
+}
