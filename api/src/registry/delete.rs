@@ -1,7 +1,8 @@
-//! Deletion: preconditions, grace period, finalizers and propagation, decided and carried out in one transaction.
+//! Deletion: preconditions, grace period, finalizers and propagation.
 //!
 //! The rules are those of `rest.BeforeDelete` and the generic store in kube-apiserver. A deletion that has to wait
-//! marks the object once; a repeated one may shorten the grace period or change the propagation policy.
+//! marks the object once; a repeated one may shorten the grace period or change the propagation policy. A pod is marked
+//! even if it does not have to wait, because watchers such as its kubelet need the grace period of 0.
 
 use super::kind::Kind;
 use super::metadata;
@@ -12,7 +13,7 @@ use crate::admission::{self, Operation};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use api_machinery::status::{Details, SUCCESS, Status};
-use api_storage::{Change, Outcome, Stored};
+use api_storage::{Change, Outcome, Preconditions, StorageError, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -60,10 +61,12 @@ impl Registry {
                     continue;
                 }
             }
+            let must_mark = matches!(decision, Ok(Decision::Delete(Some(_)))) && !stored.is_deleting();
             let (change, last) = match decision? {
                 Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Unstored(value))),
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
                 Decision::AlreadyPending if cx.dry_run => return Ok(Deleted::Pending(Object::Stored(stored))),
+                Decision::Delete(Some(value)) if must_mark => (self.change_to(kind, value).await?, None),
                 Decision::Delete(last) => (Change::Delete, last),
                 Decision::Mark(value) => (self.change_to(kind, value).await?, None),
                 Decision::AlreadyPending => (Change::Nothing, None),
@@ -76,8 +79,24 @@ impl Registry {
                     self.after_delete(kind, &updated.object).await;
                     return Ok(gone(kind, updated.object, last));
                 }
+                Some(updated) if must_mark => return self.remove_marked(kind, updated.object).await,
                 Some(updated) => return Ok(Deleted::Pending(Object::Stored(self.show(kind, updated.object).await?))),
             }
+        }
+    }
+
+    /// Removes an object that this request has marked, and that has nothing to wait for.
+    async fn remove_marked(&self, kind: &Kind, marked: Arc<Stored>) -> Result<Deleted, Status> {
+        let same = Preconditions { uid: Some(marked.uid().to_owned()), resource_version: None };
+        let removed = kind.store()?.delete(marked.namespace(), marked.name(), &same).await;
+        match removed {
+            Ok(last) => {
+                self.after_delete(kind, &last).await;
+                Ok(gone(kind, last, None))
+            }
+            // Another client has removed it first.
+            Err(StorageError::NotFound { .. } | StorageError::InvalidObject { .. }) => Ok(gone(kind, marked, None)),
+            Err(error) => Err(kind.status(&error, marked.name())),
         }
     }
 }

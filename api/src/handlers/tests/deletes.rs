@@ -1,5 +1,6 @@
 //! Deletion: preconditions, grace, finalizers, propagation, collections.
 
+use super::watches::Events;
 use super::{MAPS, Server, map, pod};
 use serde_json::json;
 
@@ -179,4 +180,20 @@ async fn events_and_terminating_namespaces_ignore_the_propagation_policy() {
     let first = server.delete(&format!("{namespaces}/gone")).await.expect(200);
     let again = server.delete(&format!("{namespaces}/gone?propagationPolicy=Foreground")).await.expect(200);
     assert_eq!(again, first);
+}
+
+#[tokio::test]
+async fn watchers_see_the_grace_period_of_a_forced_deletion() {
+    let server = Server::start().await;
+    let mut object = pod("p");
+    object["spec"]["nodeName"] = "n".into();
+    server.post(PODS, &object).await.expect(201);
+    let mut events = Events::open(&server, &format!("{PODS}?watch=1"), "*/*").await;
+    events.expect("ADDED", "p").await;
+    server.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await.expect(200);
+    for kind in ["MODIFIED", "DELETED"] {
+        let seen = events.expect(kind, "p").await;
+        assert_eq!(seen["metadata"]["deletionGracePeriodSeconds"], 0);
+        assert!(seen["metadata"]["deletionTimestamp"].is_string());
+    }
 }
