@@ -14,6 +14,7 @@ use api_machinery::gvk::GroupResource;
 use api_machinery::meta::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use api_machinery::status::{Details, SUCCESS, Status};
 use api_storage::{Change, Outcome, Preconditions, StorageError, Stored};
+use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -195,44 +196,43 @@ fn decide(kind: &Kind, cx: &Cx<'_>, options: &DeleteOptions, mut object: Value) 
 }
 
 /// Handles a repeated deletion: it may shorten the grace period, change the propagation policy, or remove an object
-/// that has nothing left to wait for.
+/// that has nothing left to wait for. During a grace period, it has no effect unless it shortens that.
 fn repeat(kind: &Kind, cx: &Cx<'_>, options: &DeleteOptions, mut object: Value) -> Decision {
     if kind.strategy.held(&object) {
         return Decision::AlreadyPending;
     }
-    let finalizers = finalizers_for(kind, options, &object);
-    let rechosen = !finalizers.iter().map(String::as_str).eq(meta::finalizers(&object));
-    let held = !finalizers.is_empty();
     let left = meta::deletion_grace_period_seconds(&object).unwrap_or(0).max(0);
     let wanted = match kind.strategy.grace(&object, options.grace_period_seconds) {
         Grace::None => 0,
         Grace::Seconds(_) => options.grace_period_seconds.unwrap_or(left),
     };
-    if left == 0 || wanted >= left {
-        if left == 0 && !held {
-            return Decision::Delete(None);
-        }
-        if rechosen {
-            meta::set_finalizers(&mut object, finalizers);
-            return Decision::Mark(object);
-        }
+    if left > 0 && wanted >= left {
         return Decision::AlreadyPending;
+    }
+    let finalizers = finalizers_for(kind, options, &object);
+    let rechosen = !finalizers.iter().map(String::as_str).eq(meta::finalizers(&object));
+    let held = !finalizers.is_empty();
+    if left == 0 && !held {
+        return Decision::Delete(None);
     }
     if rechosen {
         meta::set_finalizers(&mut object, finalizers);
     }
-    let shortened = shorten(&object, left - wanted);
-    metadata::mark_deleting(&mut object, cx.now, wanted);
-    if let Some(when) = shortened {
-        meta::metadata_mut(&mut object).insert("deletionTimestamp".into(), when.into());
+    if left == 0 {
+        return if rechosen { Decision::Mark(object) } else { Decision::AlreadyPending };
     }
+    shorten(&mut object, cx.now, left, wanted);
     if wanted == 0 && !held { Decision::Delete(Some(object)) } else { Decision::Mark(object) }
 }
 
-/// The deletion timestamp, `seconds` earlier.
-fn shorten(object: &Value, seconds: i64) -> Option<String> {
-    let when: jiff::Timestamp = meta::deletion_timestamp(object)?.parse().ok()?;
-    Some(api_machinery::time::format_seconds(when.checked_sub(jiff::SignedDuration::from_secs(seconds)).ok()?))
+/// Shortens a grace period of `old_seconds`. If the new one has passed already, it ends now and counts as one second at most.
+fn shorten(object: &mut Value, now: Timestamp, old_seconds: i64, seconds: i64) {
+    let old_end = meta::deletion_timestamp(object).and_then(|text| text.parse::<Timestamp>().ok());
+    let end = old_end.and_then(|end| end.checked_sub(SignedDuration::from_secs(old_seconds - seconds)).ok());
+    let (end, seconds) = end.filter(|end| *end >= now).map_or((now, seconds.min(1)), |end| (end, seconds));
+    let fields = meta::metadata_mut(object);
+    fields.insert("deletionTimestamp".into(), api_machinery::time::format_seconds(end).into());
+    fields.insert("deletionGracePeriodSeconds".into(), seconds.into());
 }
 
 /// The object's finalizers, with those of the garbage collector that the options require.
@@ -256,6 +256,9 @@ fn with_propagation(options: &DeleteOptions, object: &Value) -> Vec<String> {
         (None, Some(policy)) => (policy == Propagation::Orphan, policy == Propagation::Foreground),
         (None, None) => (is(FINALIZER_ORPHAN), is(FINALIZER_FOREGROUND)),
     };
+    if (orphan, foreground) == (is(FINALIZER_ORPHAN), is(FINALIZER_FOREGROUND)) {
+        return meta::finalizers(object).map(str::to_owned).collect();
+    }
     let others = meta::finalizers(object).filter(|name| !matches!(*name, FINALIZER_ORPHAN | FINALIZER_FOREGROUND));
     let mut finalizers: Vec<String> = others.map(str::to_owned).collect();
     if orphan {

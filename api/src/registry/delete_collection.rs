@@ -5,7 +5,7 @@ use super::kind::Kind;
 use super::options::DeleteOptions;
 use super::strategy::Cx;
 use api_machinery::status::{Status, reason};
-use api_storage::{ListOptions, ListPage, Predicate, Stored};
+use api_storage::{ListOptions, ListPage, ListRevision, Predicate, Stored};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -51,7 +51,8 @@ impl Registry {
             }
             deleted.extend(page.items);
             match page.continue_token {
-                Some(token) => list.continue_token = Some(token),
+                // The token determines the revision of the next page.
+                Some(token) => (list.continue_token, list.revision) = (Some(token), ListRevision::Consistent),
                 None => {
                     let resource_version = page.resource_version;
                     return Ok(ListPage { items: deleted, resource_version, ..ListPage::default() });

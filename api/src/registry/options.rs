@@ -95,8 +95,11 @@ impl DeleteOptions {
         if query.is_empty() {
             return Ok(Self::default());
         }
+        let text = |name| query.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
         let options = Self {
             grace_period_seconds: query.number("gracePeriodSeconds")?,
+            uid: text("uid"),
+            resource_version: text("resourceVersion"),
             orphan_dependents: query.flag("orphanDependents"),
             ..Self::default()
         };

@@ -2,6 +2,8 @@
 
 use super::watches::Events;
 use super::{MAPS, Server, map, pod};
+use crate::registry::options::DeleteOptions;
+use crate::registry::{Cx, FieldManager};
 use serde_json::json;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -86,8 +88,8 @@ async fn a_pod_on_a_node_gets_a_grace_period_that_later_deletions_can_only_short
     assert_eq!(pending["metadata"]["deletionGracePeriodSeconds"], 30);
     assert_eq!(pending["metadata"]["generation"], created["metadata"]["generation"].as_i64().expect("one") + 1);
     assert_eq!(server.delete(&format!("{path}?gracePeriodSeconds=60")).await.expect(200), pending);
-    let shorter = server.delete(&format!("{path}?gracePeriodSeconds=5")).await.expect(200);
-    assert_eq!(shorter["metadata"]["deletionGracePeriodSeconds"], 5);
+    let shorter = server.delete(&format!("{path}?gracePeriodSeconds=29")).await.expect(200);
+    assert_eq!(shorter["metadata"]["deletionGracePeriodSeconds"], 29);
     assert!(shorter["metadata"]["deletionTimestamp"].as_str() < pending["metadata"]["deletionTimestamp"].as_str());
     let gone = server.delete(&format!("{path}?gracePeriodSeconds=0")).await.expect(200);
     assert_eq!(gone["kind"], "Pod");
@@ -196,4 +198,65 @@ async fn watchers_see_the_grace_period_of_a_forced_deletion() {
         assert_eq!(seen["metadata"]["deletionGracePeriodSeconds"], 0);
         assert!(seen["metadata"]["deletionTimestamp"].is_string());
     }
+}
+
+#[tokio::test]
+async fn a_repeated_deletion_keeps_the_policy_during_the_grace_period_and_sets_no_time_in_the_past() {
+    let server = Server::start().await;
+    let path = format!("{PODS}/p");
+    let mut object = pod("p");
+    object["spec"]["nodeName"] = "n".into();
+    server.post(PODS, &object).await.expect(201);
+    let pending = server.delete(&format!("{path}?propagationPolicy=Orphan")).await.expect(200);
+    assert_eq!(server.delete(&format!("{path}?propagationPolicy=Background")).await.expect(200), pending);
+
+    let later = "2100-01-01T00:00:00Z";
+    let cx = Cx {
+        now: later.parse().expect("a time"),
+        user: &server.user,
+        namespace: "default",
+        subresource: None,
+        dry_run: false,
+        manager: FieldManager::default(),
+        request: None,
+    };
+    let registry = server.handlers.registry();
+    let pods = registry.kinds().stored("", "pods").expect("pods");
+    let options = DeleteOptions { grace_period_seconds: Some(10), ..DeleteOptions::default() };
+    registry.delete(pods, &cx, "p", &options).await.expect("marked");
+    let shortened = server.get(&path).await.expect(200);
+    assert_eq!(shortened["metadata"]["deletionTimestamp"], later);
+    assert_eq!(shortened["metadata"]["deletionGracePeriodSeconds"], 1);
+}
+
+#[tokio::test]
+async fn a_deletion_keeps_the_order_of_finalizers() {
+    let server = Server::start().await;
+    let mut object = map("a");
+    object["metadata"]["finalizers"] = json!(["orphan", "test/hold"]);
+    server.post(MAPS, &object).await.expect(201);
+    let pending = server.delete(&format!("{MAPS}/a")).await.expect(200);
+    assert_eq!(pending["metadata"]["finalizers"], object["metadata"]["finalizers"]);
+}
+
+#[tokio::test]
+async fn preconditions_in_the_query_apply() {
+    let server = Server::start().await;
+    server.post(MAPS, &map("a")).await.expect(201);
+    for query in ["uid=other", "resourceVersion=1"] {
+        assert_eq!(server.delete(&format!("{MAPS}/a?{query}")).await.code, 409, "{query}");
+    }
+    server.delete(&format!("{MAPS}/a?uid=&resourceVersion=")).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_collection_of_several_pages_is_deleted_with_a_resource_version() {
+    let server = Server::start().await;
+    let mut last = json!(null);
+    for at in 0..501 {
+        last = server.post(MAPS, &map(&format!("m{at}"))).await.expect(201);
+    }
+    let revision = last["metadata"]["resourceVersion"].as_str().expect("a revision");
+    server.delete_with(&format!("{MAPS}?resourceVersion={revision}"), &json!({})).await.expect(200);
+    assert_eq!(server.get(MAPS).await.expect(200)["items"], json!([]));
 }
