@@ -52,6 +52,16 @@ mod testing;
 
 use crate::registry::Strategy;
 
+/// Built-in groups in which kube-apiserver accepts finalizers without a `/`, as it does for custom resources.
+pub(crate) const GROUPS_WITH_PLAIN_FINALIZERS: &[&str] = &[
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "coordination.k8s.io",
+    "node.k8s.io",
+    "policy",
+];
+
 /// All built-in kinds: by group, then by resource.
 pub static TABLE: &[&dyn Strategy] = &[
     &core::binding::BINDING,

@@ -3,6 +3,7 @@
 use super::kind::Kind;
 use super::strategy::Cx;
 use super::update::Part;
+use crate::resources::GROUPS_WITH_PLAIN_FINALIZERS;
 use api_machinery::apply::{self, Author, Rejection};
 use api_machinery::field::{ErrorList, Path};
 use api_machinery::meta;
@@ -108,8 +109,8 @@ impl Kind {
 
 /// Validates metadata, including the list of owners.
 pub(super) fn validate_metadata(kind: &Kind, object: &Value) -> ErrorList {
-    let is_custom = kind.custom().is_some() || kind.key() == crate::custom::DEFINITIONS;
-    let validate = if is_custom { meta::validate_custom } else { meta::validate };
+    let is_lenient = kind.custom().is_some() || GROUPS_WITH_PLAIN_FINALIZERS.contains(&kind.info.group.as_str());
+    let validate = if is_lenient { meta::validate_custom } else { meta::validate };
     let mut errors = validate(object, kind.info.namespaced, kind.name_check(), &Path::root("metadata"));
     errors.append(apply::validate(object));
     errors

@@ -27,7 +27,7 @@ pub fn validate(object: &Value, namespaced: bool, check_name: NameCheck, path: &
     errors
 }
 
-/// As [`validate`], for custom resources and their definitions. Their finalizers need no slash.
+/// As [`validate`], for custom resources and other kinds whose finalizers need no slash.
 pub fn validate_custom(object: &Value, namespaced: bool, check_name: NameCheck, path: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     let (name, generate_name, namespace) =

@@ -260,3 +260,26 @@ async fn a_collection_of_several_pages_is_deleted_with_a_resource_version() {
     server.delete_with(&format!("{MAPS}?resourceVersion={revision}"), &json!({})).await.expect(200);
     assert_eq!(server.get(MAPS).await.expect(200)["items"], json!([]));
 }
+
+#[tokio::test]
+async fn classes_of_storage_and_of_devices_are_returned_by_their_deletion() {
+    let server = Server::start().await;
+    for (path, object) in [
+        ("/apis/storage.k8s.io/v1/storageclasses", json!({"metadata": {"name": "a"}, "provisioner": "example.com/p"})),
+        ("/apis/resource.k8s.io/v1/deviceclasses", json!({"metadata": {"name": "a"}, "spec": {}})),
+    ] {
+        let created = server.post(path, &object).await.expect(201);
+        assert_eq!(server.delete(&format!("{path}/a")).await.expect(200)["kind"], created["kind"]);
+    }
+}
+
+#[tokio::test]
+async fn finalizers_of_leases_and_webhooks_need_no_domain() {
+    let server = Server::start().await;
+    for path in [
+        "/apis/coordination.k8s.io/v1/namespaces/default/leases",
+        "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+    ] {
+        server.post(path, &json!({"metadata": {"name": "a", "finalizers": ["hold.example.com"]}})).await.expect(201);
+    }
+}

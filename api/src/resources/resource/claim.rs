@@ -56,6 +56,10 @@ impl Strategy for ResourceClaim {
         status::drop_deallocated(new, old);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         spec::validate(&object["spec"], &Path::root("spec"), &mut errors);

@@ -56,6 +56,10 @@ impl Strategy for ResourceClaimTemplate {
         spec::drop_disabled(&mut new["spec"]["spec"]);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         let (template, path) = (&object["spec"], Path::root("spec"));

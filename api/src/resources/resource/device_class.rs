@@ -34,6 +34,10 @@ impl Strategy for DeviceClass {
         bump_generation(new, old, &["spec"]);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         validate(&object["spec"], None)
     }

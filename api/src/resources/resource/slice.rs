@@ -45,6 +45,10 @@ impl Strategy for ResourceSlice {
         bump_generation(new, old, &["spec"]);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         validate(&object["spec"], None)
     }

@@ -57,6 +57,10 @@ impl Strategy for DeviceTaintRule {
         keep_metadata(new, old);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         validate(&object["spec"], None)
     }

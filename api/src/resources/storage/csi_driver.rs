@@ -42,6 +42,10 @@ impl Strategy for CsiDriver {
         bump_generation(new, old, &["spec"]);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         let (spec, path) = (&object["spec"], Path::root("spec"));

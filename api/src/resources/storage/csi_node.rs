@@ -54,6 +54,10 @@ impl Strategy for CsiNode {
         }
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         let mut names = BTreeSet::new();

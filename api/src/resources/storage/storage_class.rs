@@ -32,6 +32,10 @@ impl Strategy for StorageClass {
         default_absent(object, "volumeBindingMode", "Immediate");
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = validate(object);
         check::required(text(object, "provisioner"), &Path::root("provisioner"), &mut errors);

@@ -55,6 +55,10 @@ impl Strategy for VolumeAttachment {
         keep_metadata(new, old);
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         let (spec, path) = (&object["spec"], Path::root("spec"));

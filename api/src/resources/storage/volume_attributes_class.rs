@@ -21,6 +21,10 @@ impl Strategy for VolumeAttributesClass {
         &INFO
     }
 
+    fn returns_deleted_object(&self) -> bool {
+        true
+    }
+
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         let (driver, path) = (text(object, "driverName"), Path::root("driverName"));
