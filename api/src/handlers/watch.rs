@@ -35,12 +35,13 @@ impl Call<'_> {
             Some(0) => WatchStart::Any,
             Some(revision) => WatchStart::From(revision),
         };
+        let has_revision = matches!(start, WatchStart::From(_));
         let options = WatchOptions {
             namespace: self.scope().map(str::to_owned),
             predicate: self.predicate()?,
             start,
             bookmarks: query.flag("allowWatchBookmarks").unwrap_or(false),
-            send_initial_events: query.flag("sendInitialEvents"),
+            send_initial_events: Some(query.flag("sendInitialEvents").unwrap_or(!has_revision)),
             timeout: Some(timeout),
         };
         let view = match output.view {

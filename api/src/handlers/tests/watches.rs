@@ -122,6 +122,17 @@ async fn initial_events_end_with_a_marked_bookmark() {
     assert_eq!(without.code, 422);
 }
 
+#[tokio::test]
+async fn a_watch_without_a_revision_gets_a_bookmark_after_the_existing_objects() {
+    let server = Server::start().await;
+    server.post(MAPS, &map("a")).await.expect(201);
+    let mut events = Events::open(&server, &format!("{MAPS}?watch=1&allowWatchBookmarks=true"), "*/*").await;
+    events.expect("ADDED", "a").await;
+    server.post(MAPS, &map("b")).await.expect(201);
+    let bookmark = events.next().await.expect("a bookmark");
+    assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
+}
+
 // proves: AM-21
 #[tokio::test(start_paused = true)]
 async fn a_watch_ends_when_its_time_is_up() {
@@ -134,7 +145,8 @@ async fn a_watch_ends_when_its_time_is_up() {
 #[tokio::test(start_paused = true)]
 async fn bookmarks_come_before_the_end() {
     let server = Server::start().await;
-    let path = format!("{MAPS}?watch=1&timeoutSeconds=100&allowWatchBookmarks=true");
+    let start = "sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
+    let path = format!("{MAPS}?watch=1&timeoutSeconds=100&allowWatchBookmarks=true&{start}");
     let mut events = Events::open(&server, &path, "*/*").await;
     let bookmark = events.next().await.expect("a bookmark");
     assert_eq!((&bookmark["type"], &bookmark["object"]["kind"]), (&json!("BOOKMARK"), &json!("ConfigMap")));
