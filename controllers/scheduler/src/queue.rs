@@ -139,6 +139,7 @@ impl SchedulingQueue {
     pub fn put(&mut self, pod: Arc<PodInfo>, now: Instant) -> Option<String> {
         let gate = Profile::of(&self.profiles, &pod)?.pre_enqueue(&pod).err();
         let uid = pod.uid().to_owned();
+        let awaits_event = matches!(self.pods.get(&uid), Some((_, Stage::Unschedulable(_))));
         if let Some((queued, stage)) = self.pods.get_mut(&uid) {
             let is_changed = !queued.pod.has_same_requirements(&pod);
             if *stage == Stage::InFlight {
@@ -150,7 +151,7 @@ impl SchedulingQueue {
                 return None;
             }
             // Most often the scheduler itself changed the pod's condition, which is no reason to retry.
-            if !is_changed && matches!(stage, Stage::Unschedulable(_)) {
+            if !is_changed && awaits_event {
                 queued.pod = pod;
                 return None;
             }
@@ -168,7 +169,7 @@ impl SchedulingQueue {
                 self.insert(queued, Stage::Gated, event);
                 Some(gate.reasons.join(", "))
             }
-            None if !queued.rejected_by.is_empty() && !self.helps(&queued, &ClusterEvent::Updated) => {
+            None if awaits_event && !self.helps(&queued, &ClusterEvent::Updated) => {
                 let since = queued.since;
                 self.insert(queued, Stage::Unschedulable(since), event);
                 None

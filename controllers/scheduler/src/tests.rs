@@ -370,6 +370,18 @@ async fn a_rejected_pod_is_not_retried_when_only_its_status_changes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_status_does_not_cancel_the_retry_of_a_pod() {
+    let mut queue = queue();
+    queue.put(pod("p"), Instant::now());
+    pop(&mut queue).unwrap();
+    queue.reject("p", ["NodeVolumeLimits"].into(), Instant::now());
+    queue.handle_event(&ClusterEvent::Storage(None), Instant::now());
+    queue.put(pod("p"), Instant::now());
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(pop(&mut queue).as_deref(), Some("p"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_event_while_the_pod_is_scheduled_is_not_missed() {
     let mut queue = queue();
     queue.put(pod("p cpu=1"), Instant::now());
