@@ -7,7 +7,7 @@ use crate::objects::name;
 use crate::{Context, Informers};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue};
-use api_machinery::amounts::Amounts;
+use api_machinery::amounts::{Amounts, add};
 use api_machinery::gvk::GroupResource;
 use daemon::Supervisor;
 use jiff::Timestamp;
@@ -146,44 +146,53 @@ impl Controller {
         let named = ListParams::default().fields(&format!("metadata.name={}", key.name));
         let found = quotas.list(&named).await?.items.into_iter().find(|quota| name(&quota.metadata) == key.name);
         let Some(mut quota) = found else { return Ok(Next::Wait) };
-        let used = self.usage(&quota).await.inspect_err(|error| {
-            self.are_kinds_old.fetch_or(discover::is_unserved(error), Ordering::SeqCst);
-        })?;
-        let Some(status) = plan::status(&quota, &used) else { return Ok(Next::After(RESYNC_PERIOD)) };
-        let is_limit_new = quota.status.as_ref().is_none_or(|old| old.hard != status.hard);
-        quota.status = Some(status);
-        match quotas.replace_status(&key.name, &PostParams::default(), &quota).await {
-            Ok(_) => Ok(Next::After(if is_limit_new { RECHECK_AFTER } else { RESYNC_PERIOD })),
-            Err(Error::Api(status)) if status.code == 409 => Ok(Next::After(CONFLICT_PAUSE)),
-            Err(Error::Api(status)) if status.code == 404 => Ok(Next::Wait),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn usage(self: &Arc<Self>, quota: &ResourceQuota) -> Result<Amounts, Error> {
-        let (mut used, now) = (Amounts::new(), Timestamp::now());
-        for kind in self.counted_kinds(quota).await? {
-            let resource = GroupResource { group: &kind.resource.group, resource: &kind.resource.plural };
-            self.watch(&kind);
-            let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
-            let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &kind.resource);
-            if plan::counting(quota, resource) == Counting::Number {
-                let page = self.page(&api, &ListParams::default().limit(1)).await?;
-                let rest = page.metadata.remaining_item_count.and_then(|rest| usize::try_from(rest).ok()).unwrap_or(0);
-                plan::add_number(quota, resource, page.items.len() + rest, &mut used);
-                continue;
-            }
-            let mut params = ListParams::default().limit(PAGE_OBJECTS);
-            loop {
-                let page = self.page(&api, &params).await?;
-                plan::add_objects(quota, resource, &page.items, now, &mut used);
-                match page.metadata.continue_.filter(|token| !token.is_empty()) {
-                    Some(token) => params = params.continue_token(&token),
-                    None => break,
+        let (mut used, mut failure) = (Amounts::new(), None);
+        for kind in self.counted_kinds(&quota).await? {
+            match self.usage(&quota, &kind).await {
+                Ok(own) => add(&mut used, &own),
+                // A kind that cannot be listed keeps its last usage. The other limits must still be enforced and released.
+                Err(error) => {
+                    self.are_kinds_old.fetch_or(discover::is_unserved(&error), Ordering::SeqCst);
+                    failure = Some(error);
                 }
             }
         }
-        Ok(used)
+        let mut pause = RESYNC_PERIOD;
+        if let Some(status) = plan::status(&quota, &used) {
+            let is_limit_new = quota.status.as_ref().is_none_or(|old| old.hard != status.hard);
+            quota.status = Some(status);
+            match quotas.replace_status(&key.name, &PostParams::default(), &quota).await {
+                Ok(_) if is_limit_new => pause = RECHECK_AFTER,
+                Ok(_) => {}
+                Err(Error::Api(status)) if status.code == 409 => return Ok(Next::After(CONFLICT_PAUSE)),
+                Err(Error::Api(status)) if status.code == 404 => return Ok(Next::Wait),
+                Err(error) => return Err(error),
+            }
+        }
+        failure.map_or(Ok(Next::After(pause)), Err)
+    }
+
+    /// The part of a quota that the objects of one kind use.
+    async fn usage(self: &Arc<Self>, quota: &ResourceQuota, kind: &Kind) -> Result<Amounts, Error> {
+        let (mut used, resource, now) = (Amounts::new(), group_resource(kind), Timestamp::now());
+        self.watch(kind);
+        let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &kind.resource);
+        if plan::counting(quota, resource) == Counting::Number {
+            let page = self.page(&api, &ListParams::default().limit(1)).await?;
+            let rest = page.metadata.remaining_item_count.and_then(|rest| usize::try_from(rest).ok()).unwrap_or(0);
+            plan::add_number(quota, resource, page.items.len() + rest, &mut used);
+            return Ok(used);
+        }
+        let mut params = ListParams::default().limit(PAGE_OBJECTS);
+        loop {
+            let page = self.page(&api, &params).await?;
+            plan::add_objects(quota, resource, &page.items, now, &mut used);
+            match page.metadata.continue_.filter(|token| !token.is_empty()) {
+                Some(token) => params = params.continue_token(&token),
+                None => return Ok(used),
+            }
+        }
     }
 
     async fn page(&self, api: &Api<DynamicObject>, params: &ListParams) -> Result<Page, Error> {

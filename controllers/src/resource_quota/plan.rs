@@ -85,5 +85,7 @@ pub(super) fn is_recounted(old: &Pod, new: &Pod) -> bool {
     let is_same = |(old, new): (&Container, &Container)| old.resources == new.resources;
     is_over(old) != is_over(new)
         || was.active_deadline_seconds.is_some() != is.active_deadline_seconds.is_some()
+        || was.resources != is.resources
         || !was.containers.iter().zip(&is.containers).all(is_same)
+        || !was.init_containers.iter().flatten().zip(is.init_containers.iter().flatten()).all(is_same)
 }

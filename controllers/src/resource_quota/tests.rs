@@ -110,3 +110,28 @@ fn a_pod_that_ends_or_shrinks_is_recounted() {
     assert!(plan::is_recounted(&pod("Running", "1"), &pod("Failed", "1")));
     assert!(plan::is_recounted(&pod("Running", "2"), &pod("Running", "1")));
 }
+
+#[tokio::test]
+async fn a_kind_that_cannot_be_listed_keeps_its_usage_while_others_are_counted() {
+    let hard = json!({"pods": "5", "services": "2"});
+    let server = Server::with([(QUOTA, quota(hard.clone(), json!({"used": {"pods": "5", "services": "1"}})))]);
+    let own = server.clone();
+    let client =
+        testing::client_with(&server, move |_, path| own.fail_requests(path.ends_with("/services").then_some(500)));
+    let context = testing::context(&client);
+    let failing = Arc::new(Controller::new(client, context.informers, context.supervisor));
+    std::mem::swap(&mut *failing.kinds.lock().await, &mut *controller(&server).await.kinds.lock().await);
+    assert!(failing.work(&Key::new("a", "q")).await.is_err());
+    assert_eq!(server.get(QUOTA).unwrap()["status"], json!({"hard": hard, "used": {"pods": "0", "services": "1"}}));
+}
+
+#[test]
+fn a_resize_of_a_sidecar_or_of_the_whole_pod_is_recounted() {
+    let pod = |sidecar: &str, whole: &str| -> Pod {
+        let sidecars = json!([{"name": "s", "restartPolicy": "Always", "resources": {"requests": {"cpu": sidecar}}}]);
+        let spec = json!({"containers": [], "initContainers": sidecars, "resources": {"requests": {"cpu": whole}}});
+        testing::typed(json!({"metadata": {}, "spec": spec}))
+    };
+    assert!(plan::is_recounted(&pod("2", "4"), &pod("1", "4")));
+    assert!(plan::is_recounted(&pod("2", "4"), &pod("2", "3")));
+}
