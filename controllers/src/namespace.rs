@@ -137,4 +137,14 @@ mod tests {
         assert_eq!(server.get(NAMESPACE), None);
         assert_eq!(server.get("/api/v1/namespaces/a/configmaps/late"), None);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn objects_of_a_kind_without_deletecollection_are_deleted_one_by_one() {
+        let server = server("u", true);
+        let mut core = server.get("/api").unwrap();
+        core["items"][0]["versions"][0]["resources"][0]["verbs"] = json!(["list", "delete"]);
+        server.put("/api", core);
+        reconcile(&server.client(), "a", &deletion_times("u")).await.unwrap();
+        assert_eq!(server.writes()[0], "DELETE /api/v1/namespaces/a/configmaps/m");
+    }
 }

@@ -3,6 +3,7 @@
 use super::plan::{self, Findings};
 use crate::discover::{self, Kind};
 use crate::objects::{error_message, ignore_gone_or_changed, name};
+use api_client::key::escape;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
@@ -26,7 +27,10 @@ pub(super) async fn empty(client: &Client, namespace: &str) -> Findings {
         }
     };
     kinds.retain(|kind| {
-        kind.is_preferred && kind.namespaced && kind.supports("list") && kind.supports("deletecollection")
+        kind.is_preferred
+            && kind.namespaced
+            && kind.supports("list")
+            && (kind.supports("deletecollection") || kind.supports("delete"))
     });
     kinds.sort_by_key(|kind| !is_pods(kind));
     for kind in &kinds {
@@ -54,9 +58,13 @@ async fn empty_kind(client: &Client, namespace: &str, kind: &Kind, findings: &mu
     if api.list_metadata(&ListParams::default().limit(1)).await?.items.is_empty() {
         return Ok(());
     }
-    match api.delete_collection(&DeleteParams::background(), &ListParams::default()).await {
-        Err(Error::Api(status)) if status.code == 404 => return Ok(()),
-        outcome => drop(outcome?),
+    if kind.supports("deletecollection") {
+        match api.delete_collection(&DeleteParams::background(), &ListParams::default()).await {
+            Err(Error::Api(status)) if status.code == 404 => return Ok(()),
+            outcome => drop(outcome?),
+        }
+    } else if !delete_each(&api).await? {
+        return Ok(());
     }
     let list = api.list_metadata(&ListParams::default().limit(LISTED_MAX)).await?;
     let unlisted = list.metadata.remaining_item_count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
@@ -77,6 +85,25 @@ async fn empty_kind(client: &Client, namespace: &str, kind: &Kind, findings: &mu
         ));
     }
     Ok(())
+}
+
+/// Deletes the objects of a kind without `deletecollection`, as some extension API servers have. Returns false if the server
+/// rejects the verb: its objects must not keep the namespace forever.
+async fn delete_each(api: &Api<DynamicObject>) -> Result<bool, Error> {
+    let mut params = ListParams::default().limit(LISTED_MAX);
+    loop {
+        let page = api.list_metadata(&params).await?;
+        for object in &page.items {
+            match api.delete(&escape(name(&object.metadata)), &DeleteParams::background()).await {
+                Err(Error::Api(status)) if status.code == 405 => return Ok(false),
+                outcome => ignore_gone_or_changed(outcome)?,
+            }
+        }
+        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+            Some(token) => params = params.continue_token(&token),
+            None => return Ok(true),
+        }
+    }
 }
 
 fn is_pods(kind: &Kind) -> bool {
