@@ -3,7 +3,7 @@
 use super::plan;
 use crate::Context;
 use crate::endpointslice::selection::{has_endpoints, pods_of, queue_on_change};
-use crate::objects::{error_message, is_namespace_terminating, name};
+use crate::objects::{annotation, error_message, is_namespace_terminating, name};
 use crate::trigger_time::Tracker;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
@@ -17,6 +17,8 @@ use std::time::Duration;
 const NAME: &str = "endpoint-controller";
 /// Services reconciled at a time (kube-controller-manager: `--concurrent-endpoint-syncs`).
 const WORKERS: usize = 5;
+/// Annotation of Endpoints that are the lock of a leader election. They have no Service.
+const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// Time after which the informer is checked again for this controller's own write, which triggers no reconciliation.
 const STALE_RETRY: Duration = Duration::from_millis(20);
@@ -26,7 +28,9 @@ pub fn start(context: &Context) {
     queue_on_change(&context.informers, &queue);
     // Existing Endpoints are queued once, since their Service may have been deleted while no controller ran. Later, only
     // deleted Endpoints are restored; changes by other clients are kept.
-    context.informers.endpoints.index().list().iter().for_each(|endpoints| queue.add(Key::of(endpoints.as_ref())));
+    let mut existing = context.informers.endpoints.index().list();
+    existing.retain(|endpoints| annotation(&endpoints.metadata, LEADER).is_none());
+    existing.iter().for_each(|endpoints| queue.add(Key::of(endpoints.as_ref())));
     let (keys, writes) = (queue.clone(), Arc::new(Writes::new(&context.informers.endpoints)));
     context.informers.endpoints.on_change(move |delta| {
         if let Delta::Deleted(endpoints) = delta {

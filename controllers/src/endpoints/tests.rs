@@ -114,3 +114,19 @@ fn endpoints_for_many_pods_and_many_ports_are_truncated() {
     assert_eq!(endpoints.metadata.annotations.as_ref().unwrap()[OVER_CAPACITY], "truncated");
     assert_eq!(shape(&endpoints).iter().map(|(ready, _, ports)| ready * ports.len()).sum::<usize>(), PAIRS_MAX);
 }
+
+#[tokio::test(start_paused = true)]
+async fn endpoints_without_a_service_are_deleted_at_the_start_unless_they_are_locks() {
+    let server = api_client::testing::Server::default();
+    let context = crate::testing::context(&server.client());
+    for (name, annotations) in [("lock", json!({"control-plane.alpha.kubernetes.io/leader": "{}"})), ("old", json!({}))]
+    {
+        let metadata = json!({"name": name, "namespace": "a", "annotations": annotations});
+        context.informers.endpoints.apply(crate::testing::typed(json!({ "metadata": metadata })));
+    }
+    super::start(&context);
+    // The paused clock advances only when the workers are idle.
+    let _ = tokio::time::timeout(std::time::Duration::from_secs(1), std::future::pending::<()>()).await;
+    assert_eq!(server.writes(), ["DELETE /api/v1/namespaces/a/endpoints/old"]);
+    context.supervisor.shut_down();
+}
