@@ -4,10 +4,16 @@
 use api_client::volumes::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, annotation, belongs_to, claim_of, reference_to, volume_name,
 };
+use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, PersistentVolumeStatus,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use std::collections::BTreeMap;
+
+/// Annotation of an expanded volume with the size of its file system, until that has grown too. CSI resizers write it.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 fn annotate(meta: &mut ObjectMeta, key: &str) {
     meta.annotations.get_or_insert_default().insert(key.to_owned(), "yes".to_owned());
@@ -78,7 +84,7 @@ pub(super) fn claim_with_phase(
         phase: Some(phase.to_owned()),
         access_modes: spec.and_then(|spec| spec.access_modes.clone()),
         // A bound claim keeps its size until the file system has grown.
-        capacity: if is_new { spec.and_then(|spec| spec.capacity.clone()) } else { old.capacity.clone() },
+        capacity: if is_new { volume.and_then(usable_capacity) } else { old.capacity.clone() },
         current_volume_attributes_class_name: if is_new {
             spec.and_then(|spec| spec.volume_attributes_class_name.clone())
         } else {
@@ -87,4 +93,13 @@ pub(super) fn claim_with_phase(
         ..old.clone()
     };
     (status != old).then(|| PersistentVolumeClaim { status: Some(status), ..claim.clone() })
+}
+
+/// The capacity of a newly bound claim. The file system is expanded only while this is less than the volume's.
+fn usable_capacity(volume: &PersistentVolume) -> Option<BTreeMap<String, Text>> {
+    let mut capacity = volume.spec.as_ref()?.capacity.clone()?;
+    if let Some(size) = annotation(volume, PRE_RESIZE_CAPACITY).filter(|size| size.parse::<Quantity>().is_ok()) {
+        capacity.insert("storage".to_owned(), Text(size.to_owned()));
+    }
+    Some(capacity)
 }

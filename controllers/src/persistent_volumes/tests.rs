@@ -236,3 +236,14 @@ async fn the_name_of_a_volume_cannot_start_a_watch() {
     assert_eq!(server.requests()[0], "GET /api/v1/persistentvolumes/%3Fwatch%3D1");
     assert_eq!(outcome.unwrap(), Next::Wait);
 }
+
+#[test]
+fn a_new_claim_of_a_partly_expanded_volume_has_the_size_of_the_file_system() {
+    for (before, expected) in [("1Gi", "1Gi"), ("large", "2Gi")] {
+        let annotations = json!({"volume.alpha.kubernetes.io/pre-resize-capacity": before});
+        let volume: PersistentVolume = testing::typed(volume(annotations, json!({})));
+        let claim: PersistentVolumeClaim = testing::typed(claim(json!({}), json!({})));
+        let bound = super::binding::claim_with_phase(&claim, "Bound", Some(&volume)).unwrap();
+        assert_eq!(bound.status.unwrap().capacity.unwrap()["storage"].0, expected);
+    }
+}
