@@ -62,6 +62,8 @@ impl Default for Scoring {
 
 impl Scoring {
     pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
+        // As in kube-scheduler, only this strategy ignores resources with the score 0 and rounds to the nearest number.
+        let is_curve = self.strategy == Strategy::RequestedToCapacityRatio;
         let (mut sum, mut weights) = (0, 0);
         for resource in &self.resources {
             let Some(capacity) = resource.capacity(pod, node) else { continue };
@@ -72,10 +74,13 @@ impl Scoring {
                 Strategy::MostAllocated => used * SCORE_MAX / capacity,
                 Strategy::RequestedToCapacityRatio => self.requested_to_capacity_ratio.at(used * 100 / capacity),
             };
-            sum += score * resource.weight.max(1);
-            weights += resource.weight.max(1);
+            if score > 0 || !is_curve {
+                sum += score * resource.weight.max(1);
+                weights += resource.weight.max(1);
+            }
         }
-        sum / weights.max(1)
+        let rounding = if is_curve { weights / 2 } else { 0 };
+        (sum + rounding) / weights.max(1)
     }
 }
 
@@ -99,5 +104,23 @@ impl Curve {
             }
             (from, to) => from.or(to).map_or(0, scaled),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{node, object, pod};
+    use serde_json::json;
+
+    #[test]
+    fn a_curve_ignores_resources_without_a_score_and_rounds_the_mean() {
+        let shape = json!([{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]);
+        let scoring: Scoring =
+            object(json!({"type": "RequestedToCapacityRatio", "requestedToCapacityRatio": {"shape": shape}}));
+        let mut info = NodeInfo::default();
+        info.set_resources(&node("a"));
+        assert_eq!(scoring.score(&pod("p cpu=2 memory=1Mi"), &info), 50);
+        assert_eq!(scoring.score(&pod("p cpu=2 memory=2Gi"), &info), 38);
     }
 }
