@@ -1,6 +1,6 @@
 //! Reconciles the VolumeAttachments and `status.volumesAttached` of one node at a time.
 
-use super::plan::{UNMOUNT_WAIT_MAX, Volume};
+use super::plan::{UNMOUNT_WAIT_MAX, Volume, conflict};
 use crate::objects::{annotation, delete_exactly, is_finished, is_terminating, node_name, uid};
 use crate::{Context, Informers};
 use api_client::events::Level;
@@ -136,17 +136,18 @@ impl Controller {
             self.writes.record_deletion(&ALL, attachment);
         }
         for (volume, pods) in volumes.values().filter(|_| node.is_some()) {
-            if volume.is_shared || !self.informers.attachments.index().list().iter().any(|other| volume.has(other)) {
+            let holder = || self.informers.attachments.index().list().into_iter().find(|other| volume.has(other));
+            let holder = if volume.is_shared { None } else { holder() };
+            let Some(holder) = holder else {
                 self.writes.record(&ALL, &api.create(&PostParams::default(), &volume.attachment(&key.name)).await?);
                 continue;
+            };
+            let users = self.needed(&holder.spec.node_name).volumes.remove(&volume.unique_name());
+            let users = users.map(|(_, users)| users).unwrap_or_default();
+            for pod in pods {
+                let message = format!("Multi-Attach error for volume {:?} {}", volume.name, conflict(pod, &users));
+                self.recorder.event(pod.as_ref(), Level::Warning, "FailedAttachVolume", message);
             }
-            let cause = "Volume is already exclusively attached to one node and can't be attached to another";
-            self.post(
-                pods,
-                Level::Warning,
-                "FailedAttachVolume",
-                &format!("Multi-Attach error for volume {:?} {cause}", volume.name),
-            );
             waits = true;
         }
         Ok(if waits { Next::After(POLL_INTERVAL) } else { Next::Wait })

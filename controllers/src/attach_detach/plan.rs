@@ -1,9 +1,10 @@
 //! Names of attached volumes, and the conditions for detaching one. Pure.
 
 use crate::objects::name;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Longest wait for a node that is not ready to unmount a volume (kube-controller-manager: `ReconcilerMaxWaitForUnmountDuration`).
@@ -65,5 +66,20 @@ impl Volume {
         !is_mounted
             || taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
             || !is_ready && unneeded >= UNMOUNT_WAIT_MAX
+    }
+}
+
+/// The reason why a pod does not get an exclusive volume. `users` need it on the node to which it is attached. Pods of other
+/// namespaces are not named.
+pub(super) fn conflict(pod: &Pod, users: &[Arc<Pod>]) -> String {
+    let near = users.iter().filter(|user| user.metadata.namespace == pod.metadata.namespace);
+    let names: Vec<&str> = near.map(|user| name(&user.metadata)).collect();
+    match (names.join(", ").as_str(), users.len() - names.len()) {
+        ("", 0) => "Volume is already exclusively attached to one node and can't be attached to another".to_owned(),
+        ("", others) => format!("Volume is already used by {others} pod(s) in different namespaces"),
+        (names, 0) => format!("Volume is already used by pod(s) {names}"),
+        (names, others) => {
+            format!("Volume is already used by pod(s) {names} and {others} pod(s) in different namespaces")
+        }
     }
 }

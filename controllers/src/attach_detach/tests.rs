@@ -1,9 +1,11 @@
 use super::controller::Controller;
-use super::plan::UNMOUNT_WAIT_MAX;
+use super::plan::{UNMOUNT_WAIT_MAX, conflict};
 use crate::testing::{context, typed};
 use api_client::Key;
 use api_client::testing::Server;
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
 /// The SHA-256 sum of "abc": handle, driver and node.
@@ -53,4 +55,19 @@ async fn an_exclusive_volume_moves_to_another_node_only_after_the_first_is_given
     assert_eq!(sync("c").await, ["PATCH /api/v1/nodes/c/status", &format!("DELETE {ATTACHMENTS}/{ON_C}")]);
     informers.attachments.delete(&Key::new("", ON_C));
     assert_eq!(sync("d").await, [format!("POST {ATTACHMENTS}")]);
+}
+
+#[test]
+fn a_multi_attach_error_names_the_users_in_the_same_namespace() {
+    let pod = |namespace: &str, name: &str| -> Arc<Pod> {
+        Arc::new(typed(json!({"metadata": {"namespace": namespace, "name": name}})))
+    };
+    let (waiting, users) = (pod("n", "p"), [pod("n", "x"), pod("n", "y"), pod("m", "z")]);
+    assert!(conflict(&waiting, &[]).starts_with("Volume is already exclusively attached"));
+    assert_eq!(conflict(&waiting, &users[..2]), "Volume is already used by pod(s) x, y");
+    assert_eq!(conflict(&waiting, &users[2..]), "Volume is already used by 1 pod(s) in different namespaces");
+    assert_eq!(
+        conflict(&waiting, &users),
+        "Volume is already used by pod(s) x, y and 1 pod(s) in different namespaces"
+    );
 }
