@@ -36,7 +36,7 @@ pub(crate) const GROUP: &str = "admissionregistration.k8s.io";
 /// Longest wait of a connection for the admission of earlier ones of its user. Then it gets 429.
 const CONNECT_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Admits the body of a request that stores no object of its kind, such as a Binding, an Eviction or a review.
+/// Admits the body of a request that stores no object of its kind, such as a Binding or an Eviction.
 ///
 /// # Errors
 /// The error of the first webhook or policy that rejects the request.
@@ -105,7 +105,7 @@ impl Request<'_> {
     pub(crate) fn validate<'f>(&'f self, object: &'f Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
             let mut outcome = Ok(());
-            for policy in self.policies(&self.config.validating_policies) {
+            for policy in &self.config.validating_policies {
                 // Later policies still add their warnings and audit annotations.
                 outcome = outcome.and(validating_policy::run(self, policy, object).await);
             }
@@ -122,7 +122,7 @@ impl Request<'_> {
     }
 
     async fn round(&self, object: &mut Value, rounds: &mut Rounds) -> Result<(), Status> {
-        for policy in self.policies(&self.config.mutating_policies) {
+        for policy in &self.config.mutating_policies {
             mutating_policy::run(self, policy, object, rounds).await?;
         }
         for (index, hook) in self.config.mutating_webhooks.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! The attributes of a request that webhooks and policies see.
 
 use super::GROUP;
-use super::config::{Bound, Config};
+use super::config::Config;
 use crate::http::RequestContext;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
@@ -43,7 +43,7 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// `None` if no webhook or policy can apply. They never apply to their own configuration, so that it can be repaired.
+    /// `None` if no webhook or policy can apply.
     pub(crate) fn new(
         registry: &'a Registry,
         kind: &'a Kind,
@@ -51,18 +51,9 @@ impl<'a> Request<'a> {
         operation: Operation<'a>,
     ) -> Option<Self> {
         let config = registry.dynamic_admission().config()?;
-        let http = cx.request.filter(|_| kind.info.group != GROUP || kind.custom().is_some())?;
+        let http = cx.request.filter(|_| !is_exempt(kind))?;
         let requested = http.kind(registry).map_or(kind, Arc::as_ref);
         Some(Self { registry, config, cx, http, kind, requested, operation })
-    }
-
-    /// The policies that can apply. None does to reviews of tokens and of access.
-    pub(super) fn policies<'p>(&self, all: &'p [Bound]) -> &'p [Bound] {
-        if matches!(self.kind.key().0, "authentication.k8s.io" | "authorization.k8s.io") && !self.kind.info.stored {
-            &[]
-        } else {
-            all
-        }
     }
 
     pub(super) fn served(&self) -> &'a Kinds {
@@ -127,6 +118,13 @@ impl<'a> Request<'a> {
         let name = Some(self.name(object)).filter(|name| !name.is_empty());
         Status::forbidden(self.requested.resource(), name.unwrap_or(crate::admission::name_of(object)), why)
     }
+}
+
+/// True for the configuration of webhooks and policies, so that it can be repaired, and for reviews of tokens and of access, with
+/// which kubelets and extension API servers check their clients.
+fn is_exempt(kind: &Kind) -> bool {
+    kind.custom().is_none()
+        && matches!(kind.info.group.as_str(), GROUP | "authentication.k8s.io" | "authorization.k8s.io")
 }
 
 /// Removes the fields that Go omits.

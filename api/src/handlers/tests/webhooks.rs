@@ -114,6 +114,18 @@ async fn a_validating_webhook_sees_each_write_once_and_can_deny_it() {
     }
 }
 
+#[tokio::test]
+async fn webhooks_are_not_called_for_reviews() {
+    let (server, backend) = (Server::start().await, backend().await);
+    for phase in ["mutating", "validating"] {
+        server.hooks(phase, &[hook(&backend, "deny", "*")]).await;
+    }
+    server.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &json!({})).await.expect(201);
+    let access = json!({"spec": {"nonResourceAttributes": {"verb": "get", "path": "/"}}});
+    server.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &access).await.expect(201);
+    assert!(backend.take().is_empty());
+}
+
 // proves: EX-10
 #[tokio::test]
 async fn an_added_container_gets_defaults_and_a_token_and_earlier_webhooks_see_it() {
