@@ -44,7 +44,13 @@ pub fn check(schema: &Value, path: &Path) -> ErrorList {
         schema,
         &root,
         path,
-        Place { name: "at the root", list_without_keys: None, forbids_defaults: None, count_max: Some(1) },
+        Place {
+            name: "at the root",
+            list_without_keys: None,
+            forbids_defaults: None,
+            is_in_map: false,
+            count_max: Some(1),
+        },
     );
     if checker.nodes > NODES_MAX {
         checker.forbid(path, format!("must not describe more than {NODES_MAX} values"));
@@ -70,6 +76,8 @@ struct Place<'a> {
     list_without_keys: Option<&'a Path>,
     /// The enclosing field of the root that the server owns.
     forbids_defaults: Option<&'a str>,
+    /// True below `additionalProperties`, where kube-apiserver does not validate defaults.
+    is_in_map: bool,
     /// The number of such values in one object; `None` if an enclosing list or map has no limit.
     count_max: Option<u64>,
 }
@@ -135,7 +143,7 @@ impl Checker {
                 values,
                 child,
                 &path.child("additionalProperties"),
-                Place { count_max: times("maxProperties"), ..field },
+                Place { is_in_map: true, count_max: times("maxProperties"), ..field },
             );
         }
         if let (Some(child), items @ Value::Object(_)) = (&node.items, &schema["items"]) {
@@ -283,6 +291,9 @@ impl Checker {
         let Some(default) = node.default.as_deref() else { return };
         if let Some(field) = place.forbids_defaults {
             return self.forbid(path, format!("must not be set in top-level {field}"));
+        }
+        if place.is_in_map {
+            return;
         }
         let mut pruned = default.clone();
         match node.prune(&mut pruned) {

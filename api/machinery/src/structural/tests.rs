@@ -150,6 +150,16 @@ fn invalid_schemas_are_rejected() {
 }
 
 #[test]
+fn a_default_within_a_map_is_checked_only_when_an_object_gets_it() {
+    let values = "{type: object, properties: {a: {type: string, enum: [b], default: c}}}";
+    let map = format!("{{type: object, additionalProperties: {values}}}");
+    assert_eq!(errors(&map, "{k: {a: b}}", None), "");
+    let (root, mut object) = (Node::root(&with_field(&map)), yaml("f: {k: {}}"));
+    root.set_defaults(&mut object);
+    assert!(root.validate(&object, None).aggregate().unwrap().contains("Unsupported value"));
+}
+
+#[test]
 fn a_pattern_may_repeat_a_class_of_unicode() {
     assert_eq!(errors(r"{type: string, pattern: '^[\p{L}\p{Z}\p{N}]{1,256}$'}", "ä 1", None), "");
 }
