@@ -99,6 +99,12 @@ fn tls_failure(error: &std::io::Error) -> String {
     }
 }
 
+/// The error of all calls if a `clientConfig` has a `caBundle` without certificates.
+pub(crate) fn ca_bundle_error(config: &Value) -> Option<String> {
+    config["caBundle"].as_str().filter(|bundle| !bundle.is_empty())?;
+    tls::Settings::of(config).connector().err()
+}
+
 /// A client for one server.
 pub struct Client {
     target: Target,

@@ -218,6 +218,20 @@ async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_versio
     assert!(server.redefine("/spec/versions", json!([only])).await.rejection().2.contains("status.storedVersions[0]"));
 }
 
+#[tokio::test]
+async fn a_placeholder_cannot_replace_the_ca_bundle_of_an_established_definition() {
+    const BUNDLE: &str = "/spec/conversion/webhook/clientConfig/caBundle";
+    let (server, webhook) = (Server::start().await, testing::Server::start(convert).await);
+    let mut definition = definition("example.com", "hats");
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
+        "clientConfig": {"url": webhook.url("/"), "caBundle": "Cg=="}}});
+    server.define(&definition).await;
+    server.redefine("/metadata/labels", json!({"a": "b"})).await.expect(200);
+    server.redefine(BUNDLE, webhook.config("/")["caBundle"].clone()).await.expect(200);
+    let rejected = server.redefine(BUNDLE, "Cg==".into()).await.expect(422);
+    assert_eq!(rejected["details"]["causes"][0]["field"], "spec.conversion.webhookClientConfig.caBundle");
+}
+
 // proves: EX-08, CT-32
 #[tokio::test]
 async fn a_deleted_definition_waits_for_its_objects_and_then_releases_its_names() {

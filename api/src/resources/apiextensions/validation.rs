@@ -2,6 +2,7 @@
 
 use super::{APPROVAL, Approval, REVIEW_VERSIONS, is_true};
 use crate::custom::SELECTABLE_FIELDS_MAX;
+use crate::outbound::ca_bundle_error;
 use crate::resources::admissionregistration::webhooks::client;
 use crate::resources::check;
 use crate::resources::value::{annotation, flag, has, list, name, text, texts};
@@ -50,6 +51,7 @@ pub(super) fn definition(object: &Value, old: &Value) -> ErrorList {
     }
     all_names(&spec["names"], &path.child("names"), &mut errors);
     conversion(&spec["conversion"], &path.child("conversion"), &mut errors);
+    errors.extend(broken_ca_bundle(object, old));
     // The name of the object fixes group and plural.
     for field in [&["spec", "scope"][..], &["spec", "names", "kind"]]
         .into_iter()
@@ -311,6 +313,17 @@ fn conversion(conversion: &Value, path: &Path, errors: &mut ErrorList) {
         let text = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.push(Error::invalid(&versions_path, webhook[VERSIONS].clone(), text));
     }
+}
+
+/// Rejects an update that would break the conversions of an established definition. Manifests often have a placeholder, which an
+/// injector replaces after the create.
+fn broken_ca_bundle(new: &Value, old: &Value) -> Option<Error> {
+    let [config, stored] = [new, old].map(|object| &object["spec"]["conversion"]["webhook"]["clientConfig"]);
+    if !is_true(&old["status"], "Established") || ca_bundle_error(stored).is_some() {
+        return None;
+    }
+    let path = Path::of(&["spec", "conversion", "webhookClientConfig", "caBundle"]);
+    ca_bundle_error(config).map(|error| Error::invalid(&path, text(config, "caBundle"), error))
 }
 
 /// Checks that no version is removed while objects may be stored in it.
