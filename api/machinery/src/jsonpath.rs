@@ -87,9 +87,12 @@ fn step(text: &str) -> Option<(Step, &str)> {
         let (name, rest) = name(rest, &['.', '[']);
         return (!name.is_empty()).then_some((Step::Field(name), rest));
     }
+    if let Some(rest) = text.strip_prefix("[]") {
+        return Some((Step::Slice(0, Some(1)), rest));
+    }
     if let Some(rest) = text.strip_prefix("[?(") {
         let (condition, rest) = rest.split_once(")]")?;
-        return Some((filter(condition.trim().strip_prefix('@')?)?, rest));
+        return Some((filter(condition.trim().trim_start_matches('@'))?, rest));
     }
     let (mut selectors, mut rest) = (Vec::new(), text.strip_prefix('[')?);
     loop {

@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 const ROW_BYTES_MAX: usize = 1024 * 1024;
 /// Columns that together take about as long as parsing the object, if each reads all of it.
 const COLUMNS_PER_PARSE: usize = 4;
+/// An unset `time.Time` of Go.
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 pub(super) struct Columns {
     /// The `columnDefinitions` of a Table.
@@ -68,6 +70,7 @@ fn cell(kind: &str, value: &Value, now: Timestamp) -> Value {
         }
         ("string", _) => value.to_string().into(),
         ("integer", Value::Number(number)) => number.as_i64().or(number.as_f64().map(|number| number as i64)).into(),
+        ("date", Value::String(text)) if text.is_empty() || text == ZERO_TIME => "<unknown>".into(),
         ("date", Value::String(text)) if time::parse(text).is_some() => cells::since(text, now).into(),
         ("date", Value::String(_)) => "<invalid>".into(),
         _ => Value::Null,
@@ -87,6 +90,21 @@ mod tests {
         list.push(1);
         let row = columns.row(&json!({"metadata": {"name": "a"}, "list": list}), Timestamp::UNIX_EPOCH);
         assert_eq!(row, [json!("a"), json!(1), Value::Null]);
+    }
+
+    #[test]
+    fn short_forms_of_paths_and_unset_dates_are_shown_as_by_kube_apiserver() {
+        let object =
+            json!({"list": [{"type": "A"}, {"type": "B", "reason": "b"}], "empty": "", "zero": "0001-01-01T00:00:00Z"});
+        for (kind, path, want) in [
+            ("string", r#".list[?(.type=="B")].reason"#, "b"),
+            ("string", ".list[].type", "A"),
+            ("date", ".empty", "<unknown>"),
+            ("date", ".zero", "<unknown>"),
+        ] {
+            let column = ColumnSpec { kind: kind.into(), json_path: path.into(), ..ColumnSpec::default() };
+            assert_eq!(Columns::new(&[column]).row(&object, Timestamp::UNIX_EPOCH)[1], want, "{path}");
+        }
     }
 
     #[test]
