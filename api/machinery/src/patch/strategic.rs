@@ -148,6 +148,9 @@ fn merge_map<'s>(
         let field = known.field(name);
         match (&mut *present, value) {
             (Value::Object(before), Value::Object(change)) => {
+                if field.is_some_and(|field| field.patch.replace) {
+                    before.clear();
+                }
                 *present = Value::Object(merge_map(std::mem::take(before), change, work.known(field), work)?);
             }
             (Value::Array(before), Value::Array(change)) => {

@@ -455,3 +455,14 @@ fn each_value_within_an_item_counts_in_the_work_of_a_strategic_patch() {
     let rejected = strategic(original, pod(json!({"containers": containers}))).map(drop);
     assert_eq!(rejected.map_err(|(code, _)| code), Err(413));
 }
+
+#[test]
+fn a_strategic_patch_replaces_the_selector_of_a_disruption_budget() {
+    let budget = |labels: Value| json!({"spec": {"selector": {"matchLabels": labels}}});
+    let (original, patch) = (budget(json!({"old": "a"})), budget(json!({"new": "b"})));
+    let patched = apply(PatchType::StrategicMerge, &gvk("policy", "PodDisruptionBudget"), &original, &patch);
+    assert_eq!(patched, Ok(patch));
+    // kubectl computes its patch by the strategy in OpenAPI.
+    let spec = Schema::built_in().named("io.k8s.api.policy.v1.PodDisruptionBudgetSpec").unwrap();
+    assert_eq!(spec.field("selector").unwrap().patch.name(), Some("replace"));
+}

@@ -266,16 +266,18 @@ pub struct PatchStrategy {
     pub merge: bool,
     /// A patch names the keys that stay (a union).
     pub retain_keys: bool,
+    /// A struct is replaced instead of merged.
+    pub replace: bool,
 }
 
 impl PatchStrategy {
-    /// As in OpenAPI; `None` for the default, which is to replace.
+    /// As in OpenAPI; `None` for the default, which replaces lists and merges structs.
     pub fn name(self) -> Option<&'static str> {
         match (self.merge, self.retain_keys) {
             (true, true) => Some("merge,retainKeys"),
             (true, false) => Some("merge"),
             (false, true) => Some("retainKeys"),
-            (false, false) => None,
+            (false, false) => self.replace.then_some("replace"),
         }
     }
 }

@@ -212,6 +212,7 @@ fn set(field: &mut Field, option: &str) {
         "patch" => {
             field.patch.merge = value.split(',').any(|one| one == "merge");
             field.patch.retain_keys = value.split(',').any(|one| one == "retainKeys");
+            field.patch.replace = value == "replace";
         }
         "key" => field.patch_key = Some(value.into()),
         "default" => field.default = Some(Box::new(serde_json::from_str(value).expect("a default is JSON"))),
