@@ -30,7 +30,7 @@ pub use conflict::Conflicts;
 pub use fields::FieldSet;
 pub use managers::{MANAGER_BYTES_MAX, UPDATE_MANAGERS_MAX, is_printable, validate_manager};
 pub use mutate::mutate;
-pub use update::{keep_times, record};
+pub use update::{keep_times, record, record_scale};
 pub use validate::{has_readable_owners, validate};
 
 /// A kind of objects whose fields have owners.

@@ -2,6 +2,7 @@
 
 use super::kind::Kind;
 use super::strategy::Cx;
+use super::subresource::replicas_paths;
 use super::update::Part;
 use crate::resources::GROUPS_WITH_PLAIN_FINALIZERS;
 use api_machinery::apply::{self, Author, Rejection};
@@ -10,6 +11,7 @@ use api_machinery::meta;
 use api_machinery::schema::{Definition, Reader, Schema};
 use api_machinery::status::Status;
 use api_machinery::time::format_seconds;
+use api_machinery::value;
 use serde_json::Value;
 
 const SCALE: &str = "scale";
@@ -23,7 +25,13 @@ impl Kind {
         let is_recorded = part != Part::Exact || cx.subresource == Some("finalize");
         let schema = self.schema();
         if let Some(definition) = self.definition(&schema).filter(|_| is_recorded && !cx.manager.has_applied) {
-            self.with_author(cx, &schema, definition, |kind, author| apply::record(kind, old, new, author));
+            self.with_author(cx, &schema, definition, |kind, author| match old {
+                Some(old) if author.subresource == SCALE => {
+                    let replicas = value::i64_at(new, &replicas_paths(self)[0]).unwrap_or(0);
+                    apply::record_scale(kind, old, new, author, replicas);
+                }
+                _ => apply::record(kind, old, new, author),
+            });
         }
     }
 

@@ -40,6 +40,22 @@ pub fn record(kind: &Kind<'_>, old: Option<&Value>, new: &mut Value, author: &Au
     set(new, managers.encode(kind));
 }
 
+/// [`record`] for an update or patch of `scale`, which sets `replicas`.
+///
+/// kube-apiserver tracks the owners in the Scale, which omits 0 replicas and, like any object, gets no owners if it has none. In
+/// both cases the field has no owner afterwards, so that the next apply has no conflict.
+pub fn record_scale(kind: &Kind<'_>, old: &Value, new: &mut Value, author: &Author<'_>, replicas: i64) {
+    let mut managers = Managers::read(kind, meta::metadata_mut(new).remove(LIST)).unwrap_or_default();
+    let changed = kind.compare(Old::Value(old), new).changed;
+    let had_owner = managers.0.iter_mut().any(|manager| !manager.fields(kind).intersection(&changed).is_empty());
+    managers.0.iter_mut().for_each(|manager| manager.lose(kind, &changed));
+    if had_owner && replicas != 0 {
+        managers.add(kind, Manager::new(author, Operation::Update, changed));
+    }
+    managers.limit_updates(kind);
+    set(new, managers.encode(kind));
+}
+
 pub(super) const LIST: &str = "managedFields";
 
 pub(super) fn set(object: &mut Value, list: Option<Value>) {

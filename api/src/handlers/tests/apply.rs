@@ -256,3 +256,17 @@ async fn a_configuration_with_another_uid_is_invalid_unless_its_resource_version
     assert_eq!(server.apply(&path, "fieldManager=one", &other).await.code, 409);
     assert_eq!(server.patch(&path, "merge-patch", &other).await.code, 409);
 }
+
+#[tokio::test]
+async fn replicas_have_no_owner_after_scaling_to_zero() {
+    let server = Server::start().await;
+    let path = format!("{DEPLOYMENTS}/d");
+    let scale = format!("{path}/scale?fieldManager=scaler");
+    server.apply(&path, "fieldManager=helm", &deployment("d")).await.expect(201);
+    for (steps, code) in [(&[0][..], 200), (&[0, 5][..], 200), (&[5][..], 409)] {
+        for replicas in steps {
+            server.patch(&scale, "merge-patch", &json!({"spec": {"replicas": replicas}})).await.expect(200);
+        }
+        assert_eq!(server.apply(&path, "fieldManager=helm", &deployment("d")).await.code, code, "{steps:?}");
+    }
+}
