@@ -57,7 +57,8 @@ impl Kind<'_> {
                 fields.push(step, false, below);
             } else {
                 let part = part(self.schema, of, value);
-                fields.push(step, part.contained || is_empty(value), part.below);
+                let contained = part.contained || is_owned_itself(&step, value);
+                fields.push(step, contained, part.below);
             }
         }
         self.without_reset(fields)
@@ -188,14 +189,16 @@ fn struct_part(
     for (name, value) in fields {
         if let Some(step) = step_to(definition, name).filter(|_| !is_unowned(name)) {
             let part = part(schema, below(schema, Type::Struct(definition), &step), value);
-            set.push(step, part.contained || is_empty(value), part.below);
+            let contained = part.contained || is_owned_itself(&step, value);
+            set.push(step, contained, part.below);
         }
     }
     set
 }
 
-fn is_empty(value: &Value) -> bool {
-    value.is_null() || value.as_object().is_some_and(Map::is_empty)
+/// True for a field of a struct that has an owner whatever its type: one that is undeclared, null or an empty map.
+fn is_owned_itself(step: &Step, value: &Value) -> bool {
+    matches!(step, Step::Text(_)) || value.is_null() || value.as_object().is_some_and(Map::is_empty)
 }
 
 /// The items of a list with their identities, sorted. Items without a key are identified by their content.
@@ -241,8 +244,10 @@ fn compare(schema: &Schema, of: Type<'_>, old: Old<'_>, new: Option<&Value>) -> 
         }
         _ => return whole(old, new),
     }
+    let is_leaf = |value: Option<&Value>| value.is_some_and(|value| !value.is_object() && !value.is_null());
+    let has_other_type = matches!(of, Type::Any) && (is_leaf(old_value) || is_leaf(new));
     NodeDifference {
-        changed: Part { contained: matches!(old, Old::Absent), below: difference.changed },
+        changed: Part { contained: has_other_type || matches!(old, Old::Absent), below: difference.changed },
         removed: Part { contained: new.is_none(), below: difference.removed },
     }
 }

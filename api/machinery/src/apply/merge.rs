@@ -28,6 +28,7 @@ pub(super) fn merge(schema: &Schema, of: Type<'_>, live: &mut Value, config: &Va
             *items = merge_items(schema, of, std::mem::take(items), config);
         }
         (Type::Struct(_) | Type::Map(_) | Type::List { .. } | Type::Set, live, Value::Null) if !is_empty(live) => {}
+        (Type::Any, Value::Object(fields), Value::Null) if !fields.is_empty() => {}
         _ => live.clone_from(config),
     }
 }

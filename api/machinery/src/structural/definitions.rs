@@ -12,7 +12,7 @@ pub fn schema(kind: GroupVersionKind, schema: &Value) -> Schema {
     let root = Node::root(schema);
     let mut builder = Builder { definitions: Vec::new(), metadata: 0 };
     builder.metadata = builder.import(Schema::built_in().named(OBJECT_META).expect("ObjectMeta is built in"));
-    let at = builder.object(&root);
+    let at = builder.object(&root, root.keeps_unknown_fields);
     builder.definitions[usize::from(at)].kinds.push(kind);
     Schema::new(builder.definitions).with_structure(root)
 }
@@ -50,28 +50,31 @@ impl Builder {
         }
     }
 
-    fn object(&mut self, node: &Node) -> u16 {
+    fn object(&mut self, node: &Node, is_open: bool) -> u16 {
         let own = node.properties.iter().filter(|(name, _)| !node.is_resource || !RESOURCE_FIELDS.contains(&&**name));
-        let mut fields: Vec<_> = own.map(|(name, node)| (name.clone(), self.field(node))).collect();
+        let mut fields: Vec<_> = own.map(|(name, node)| (name.clone(), self.field(node, is_open))).collect();
         if node.is_resource {
             let shapes = [Shape::String, Shape::String, Shape::Ref(self.metadata)];
             fields.extend(RESOURCE_FIELDS.map(Box::from).into_iter().zip(shapes.map(Field::new)));
         }
         let mut definition = Definition::new("", fields);
-        definition.open = node.keeps_unknown_fields || node.values.is_some();
+        definition.open = is_open || node.values.is_some();
         self.add(definition)
     }
 
-    fn field(&mut self, node: &Node) -> Field {
+    /// `is_open` is true below a node that keeps unknown fields. kube-apiserver accepts them in an applied configuration at any
+    /// depth below it, and prunes them afterwards.
+    fn field(&mut self, node: &Node, is_open: bool) -> Field {
+        let is_open = is_open || node.keeps_unknown_fields;
         let has_fields = node.is_resource || !node.properties.is_empty();
         let mut field = Field::new(match (node.type_name, &node.values, &node.items) {
             ("string", ..) => Shape::String,
             ("boolean", ..) => Shape::Boolean,
             ("integer", ..) => Shape::Int64,
             ("number", ..) => Shape::Double,
-            ("array", _, Some(item)) => Shape::List(Box::new(self.field(item))),
-            ("object", ..) if has_fields => Shape::Ref(self.object(node)),
-            ("object", Some(value), _) => Shape::Map(Box::new(self.field(value))),
+            ("array", _, Some(item)) => Shape::List(Box::new(self.field(item, is_open))),
+            ("object", ..) if has_fields => Shape::Ref(self.object(node, is_open)),
+            ("object", Some(value), _) => Shape::Map(Box::new(self.field(value, is_open))),
             _ => Shape::Any,
         });
         // Zero differs from an absent value.
