@@ -57,10 +57,10 @@ impl Quantity {
         Quantity { nanos: i128::from(millis) * (NANO / 1000), format: Format::DecimalSi }
     }
 
-    /// Reads a field that is a string or a number.
+    /// Reads a field that is a string or a number. Spaces around it are ignored, as in apimachinery.
     pub fn from_value(value: &Value) -> Result<Quantity, ParseError> {
         match value {
-            Value::String(text) => text.parse(),
+            Value::String(text) => text.trim_matches(' ').parse(),
             Value::Number(number) => number.to_string().parse(),
             Value::Null => Ok(Quantity::ZERO),
             _ => Err(ParseError::Format),
@@ -358,5 +358,10 @@ mod tests {
         assert_eq!(quantity("100u").milli_value(), 1);
         assert_eq!(Quantity::from_value(&serde_json::json!(0.5)).unwrap().to_string(), "500m");
         assert_eq!(Quantity::from_value(&serde_json::json!(true)), Err(ParseError::Format));
+    }
+
+    #[test]
+    fn spaces_around_the_quantity_of_a_field_are_ignored() {
+        assert_eq!(Quantity::from_value(&serde_json::json!(" 1Gi ")), Ok(quantity("1Gi")));
     }
 }
