@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Time between two checks if a terminated pod has stopped.
+/// Time between two checks if a pod has to end, or has stopped.
 const STOP_POLL: Duration = Duration::from_millis(200);
 
 /// Entries by pod UID, and the resources that cannot be resized.
@@ -102,6 +102,16 @@ impl Roster {
             entry.wake.notify_one();
         }
         while self.get(uid).is_some_and(|entry| !entry.has_ended) {
+            tokio::time::sleep(STOP_POLL).await;
+        }
+    }
+
+    /// Waits until the node has decided to end the pod.
+    pub(crate) async fn termination(&self, uid: &str) -> PodFailure {
+        loop {
+            if let Some(failure) = self.get(uid).and_then(|entry| entry.termination) {
+                return failure;
+            }
             tokio::time::sleep(STOP_POLL).await;
         }
     }

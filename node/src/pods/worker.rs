@@ -183,8 +183,6 @@ impl Worker {
                 Ok(Outcome::Gone) => return self.shared.roster.set_ended(uid(&pod)),
                 Ok(Outcome::Again) => continue,
                 Ok(Outcome::Wait(wait)) => wait,
-                // The change that interrupted the sync is pending, so the wait below ends at once.
-                Err(Failure::Interrupted) => None,
                 Err(error) => {
                     tracing::debug!(pod = pod.metadata.name, %error, "failed to sync the pod; retrying");
                     Some(RETRY)
@@ -278,7 +276,8 @@ impl Worker {
             }
             // A start can fail without waiting for anything, and a pod can have thousands of containers.
             tokio::task::coop::consume_budget().await;
-            let of_failure = plan.failure.as_ref().and_then(|failure| failure.grace_seconds);
+            // A deleted pod does not fail, but an eviction shortens its grace period.
+            let of_failure = self.health.termination.as_ref().or(plan.failure.as_ref()).and_then(|it| it.grace_seconds);
             acted |= self.act(pod, &observed, action, of_failure).await?;
         }
         if acted {
@@ -300,14 +299,16 @@ impl Worker {
         Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).chain(usage).min()))
     }
 
-    /// Runs work that can take long, such as an image pull or a hook. Fails when the pod is deleted meanwhile, so that its
-    /// containers are stopped without waiting for the work, and when the agent stops.
-    async fn unless_deleted<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
+    /// Runs work that can take long, such as an image pull or a hook. Fails when the pod is deleted or evicted meanwhile, so
+    /// that its containers are stopped without waiting for the work, and when the agent stops.
+    async fn unless_ending<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
         let mut changes = self.pod.clone();
+        let pod_uid = uid(&self.pod.borrow()).to_owned();
         tokio::select! {
             biased;
             done = work => Ok(done),
             () = self.removed.cancelled() => Err(Failure::Interrupted),
+            _ = self.shared.roster.termination(&pod_uid) => Err(Failure::Interrupted),
             _ = changes.wait_for(|pod| pod.metadata.deletion_timestamp.is_some()) => Err(Failure::Interrupted),
         }
     }
@@ -470,7 +471,7 @@ enum Failure {
     Api(#[from] kube::Error),
     #[error("the API server does not respond")]
     Timeout(#[from] Elapsed),
-    #[error("the pod was deleted or the agent stops")]
+    #[error("the pod was deleted or evicted, or the agent stops")]
     Interrupted,
     #[error("{0}")]
     Volumes(String),

@@ -22,3 +22,40 @@ async fn an_eviction_for_memory_does_not_wait_for_the_measurement_of_disk_usage(
     };
     until(|| api.writes().iter().any(is_evicted)).await;
 }
+
+/// Runs the pod on a node whose memory becomes short after a minute. Returns the time from the event with this reason until the
+/// end of the container `c`.
+async fn time_until_eviction(runtime: FaultyRuntime, mut pod: Value, reason: &str) -> Duration {
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod["status"] = json!({"containerStatuses": [{"name": "c"}]});
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let (mut options, mut real) = options(folder.path());
+    let config = "cgroupsPerQOS: false\nevictionHard: {}\n\
+        evictionSoft: {memory.available: 1Ei}\nevictionSoftGracePeriod: {memory.available: 1m}";
+    real.kubelet = kubelet_config(config).unwrap().into();
+    options.real = Some(real);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| api.writes().iter().any(|write| write.body["reason"] == reason)).await;
+    time_until_end(&runtime, "c").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_eviction_does_not_wait_for_hooks_and_grace_periods() {
+    let with_hook = |kind: &str| {
+        let mut pod = pod("p");
+        pod["spec"]["containers"][0]["lifecycle"] = json!({kind: {"sleep": {"seconds": 500}}});
+        pod["spec"]["terminationGracePeriodSeconds"] = json!(600);
+        pod
+    };
+    let mut times = vec![time_until_eviction(FaultyRuntime::new(), with_hook("postStart"), "Started").await];
+    let mut deleted = with_hook("preStop");
+    delete(&mut deleted);
+    // A container with another image is replaced.
+    for (stopping, image) in [(with_hook("preStop"), "old"), (deleted, "web")] {
+        let runtime = FaultyRuntime::new();
+        run_containers(&runtime, "p", &["c"], image).await;
+        times.push(time_until_eviction(runtime, stopping, "Killing").await);
+    }
+    assert!(times.iter().all(|time| time.as_secs() < 120), "{times:?}");
+}

@@ -26,7 +26,7 @@ impl Worker {
             return Ok(true);
         }
         let admitted = match &self.shared.setup {
-            Some(setup) => self.unless_deleted(setup.hardware.admit(pod, &self.shared.roster)).await?,
+            Some(setup) => self.unless_ending(setup.hardware.admit(pod, &self.shared.roster)).await?,
             None if has_claims(pod) => Err(Obstacle::Permanent(Rejection::unsupported("spec.resourceClaims"))),
             None => Ok(()),
         };
@@ -50,7 +50,7 @@ impl Worker {
     pub(super) async fn prepare_claims(&self, pod: &Pod) -> Result<(), Failure> {
         let Some(setup) = self.shared.setup.as_ref().filter(|_| has_claims(pod)) else { return Ok(()) };
         // Boxed, so that the syncs of other pods do not need its memory.
-        let prepared = self.unless_deleted(Box::pin(setup.hardware.dra.prepare(pod, &self.shared.roster))).await?;
+        let prepared = self.unless_ending(Box::pin(setup.hardware.dra.prepare(pod, &self.shared.roster))).await?;
         prepared.map_err(|error| {
             let message = format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
             self.shared.recorder.pod(pod, None, true, "FailedPrepareDynamicResources", message);

@@ -97,7 +97,7 @@ impl Worker {
         }
         recorder.pod(pod, Some(name), false, "Pulling", format!("Pulling image {image:?}"));
         let began = tokio::time::Instant::now();
-        match self.unless_deleted(self.pull(pod, image)).await?? {
+        match self.unless_ending(self.pull(pod, image)).await?? {
             Ok(()) => {
                 self.pulls.failed.remove(image);
                 let size = self.shared.runtime.image_status(image).await?.map_or(0, |image| image.size_bytes);

@@ -24,7 +24,7 @@ const GRACE_FORCED: Duration = Duration::from_secs(1);
 
 impl Worker {
     /// Stops containers at the same time, except for sidecars, which are stopped after the app containers. Returns early
-    /// if the pod is deleted or its grace period is shortened meanwhile: the next sync stops the rest.
+    /// if the pod is deleted or evicted, or its grace period is shortened meanwhile: the next sync stops the rest.
     pub(super) async fn stop(
         &mut self,
         pod: &Pod,
@@ -40,10 +40,17 @@ impl Worker {
             .iter()
             .zip(first)
             .map(|((one, grace), is_first)| self.stop_one(pod, observed, one, *grace, is_first, &order));
+        let evicted = async {
+            let failure = self.shared.roster.termination(uid(pod)).await;
+            if !runs_others && grace(pod, failure.grace_seconds) >= longest {
+                std::future::pending::<()>().await;
+            }
+        };
         let results = tokio::select! {
             // If one fails, the hooks and grace periods of the others continue.
             results = futures::future::join_all(stops) => Some(results),
             () = outdated(&mut changes, longest, runs_others) => None,
+            () = evicted => None,
             never = self.report_readiness(pod, observed) => match never {},
         };
         match results {
@@ -59,7 +66,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// Stops the pod's running containers or, if there are none, its sandboxes. `special` overrides the pod's grace
+    /// Stops the pod's running containers or, if there are none, its sandboxes. `special` shortens the pod's grace
     /// period.
     pub(super) async fn stop_pod(
         &mut self,
@@ -67,7 +74,8 @@ impl Worker {
         observed: &Observed,
         special: Option<i64>,
     ) -> Result<bool, Failure> {
-        let running: Vec<_> = observed.running().map(|one| (one, grace(pod, special))).collect();
+        let period = grace(pod, special).min(grace(pod, None));
+        let running: Vec<_> = observed.running().map(|one| (one, period)).collect();
         if !running.is_empty() {
             for (one, _) in running.iter().filter(|(one, _)| !self.stopping.contains(&one.id)) {
                 let message = format!("Stopping container {}", one.name);
@@ -121,7 +129,7 @@ impl Worker {
         let Some(hook) = hook.filter(|_| self.shared.setup.is_some()) else { return Ok(None) };
         let target = self.target(pod, observed, id);
         let run = hooks::run(&target, container, hook, hooks::POST_START_MAX);
-        let Err(error) = self.unless_deleted(run).await? else { return Ok(None) };
+        let Err(error) = self.unless_ending(run).await? else { return Ok(None) };
         tracing::debug!(pod = pod.metadata.name, container = container.name, error, "postStart hook failed");
         let recorder = &self.shared.recorder;
         recorder.pod(pod, Some(&container.name), true, "FailedPostStartHook", "PostStartHook failed".to_owned());
