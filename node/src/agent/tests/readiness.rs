@@ -67,3 +67,41 @@ async fn a_slow_patch_of_the_status_does_not_delay_a_forced_deletion() {
     api.remove("pods", pod("p"));
     assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
 }
+
+/// Starts an agent with the pod. Returns the first status in which the pod is not ready, and the time until it was written.
+async fn first_unready_status(runtime: &FaultyRuntime, mut pod: Value) -> (Value, Duration) {
+    pod["spec"]["terminationGracePeriodSeconds"] = json!(600);
+    let (api, began) = (FakeApi::new([("nodes", node()), ("pods", pod)]), tokio::time::Instant::now());
+    let _node = start_real_node(&api, runtime).await;
+    let is_unready = |write: &Write| {
+        write.path.ends_with("/pods/p/status") && condition(write, "Ready").is_some_and(|it| it["status"] == "False")
+    };
+    let status = api.until(|write| is_unready(write).then(|| write.body["status"].clone())).await;
+    (status, began.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_is_stopped_after_its_liveness_probe_does_not_stay_ready() {
+    let (runtime, mut hanging) = draining_pod().await;
+    hanging["metadata"] = pod("p")["metadata"].clone();
+    hanging["spec"]["containers"][0]["livenessProbe"]["failureThreshold"] = json!(1);
+    let (_, time) = first_unready_status(&runtime, hanging).await;
+    assert!(time.as_secs() < 100, "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_the_app_is_reported_while_its_sidecar_is_stopped() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    let drain = json!({"preStop": {"sleep": {"seconds": 300}}});
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["initContainers"] =
+        json!([{"name": "s", "image": "web", "restartPolicy": "Always", "lifecycle": drain}]);
+    pod["status"]["containerStatuses"] = json!([{"name": "c", "ready": true, "state": {"running": {}}}]);
+    run_containers(&runtime, "p", &["s", "c"], "web").await;
+    let containers = runtime.inner.list_containers(None).await.unwrap();
+    runtime.inner.crash(&containers.iter().find(|one| one.name == "c").unwrap().id, 0);
+    let (status, time) = first_unready_status(&runtime, pod).await;
+    assert!(time.as_secs() < 100, "{time:?}");
+    assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
+    assert_eq!(status["phase"], Value::Null, "the pod ends after its sidecar");
+}

@@ -9,6 +9,7 @@ use crate::pods::status;
 use crate::static_pods::is_static;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use node_cri::ContainerState;
 use serde_json::json;
 use std::convert::Infallible;
 
@@ -16,9 +17,9 @@ use std::convert::Infallible;
 const FIELDS: [&str; 3] = ["conditions", "containerStatuses", "initContainerStatuses"];
 
 impl Worker {
-    /// Reports the results of readiness probes until the future is dropped.
+    /// Reports the results of readiness probes, and containers that have already ended, until the future is dropped.
     pub(super) async fn report_readiness(&self, pod: &Pod, observed: &Observed) -> Infallible {
-        if pod.metadata.deletion_timestamp.is_none() || is_static(pod) || self.shared.setup.is_none() {
+        if is_static(pod) || self.shared.setup.is_none() {
             return std::future::pending().await;
         }
         let (mut changes, mut pod) = (self.pod.clone(), pod.clone());
@@ -35,12 +36,15 @@ impl Worker {
         }
     }
 
-    /// Writes the status if it differs from the result of a probe. Returns false if that has failed.
+    /// Writes the status if it differs from the result of a probe, or shows an ended container as running.
+    /// Returns false if that has failed.
     async fn report_if_changed(&self, pod: &Pod, observed: &Observed) -> bool {
         let (mut context, mut is_changed) = (self.context.clone(), false);
         let reported =
             pod.status.iter().flat_map(|all| all.container_statuses.iter().chain(&all.init_container_statuses));
         for one in reported.flatten() {
+            let has_ended = observed.newest(&one.name).is_some_and(|newest| newest.state == ContainerState::Exited);
+            is_changed |= has_ended && one.state.as_ref().is_some_and(|state| state.running.is_some());
             let result = observed.current(&one.name).and_then(|current| self.probes.readiness(&current.id));
             let Some(is_ready) = result else { continue };
             is_changed |= is_ready != one.ready;
