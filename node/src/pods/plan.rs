@@ -129,10 +129,8 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         return plan;
     }
     plan.recheck_seconds = deadline_seconds(pod, now);
-    if observed.sandbox().is_none() {
-        if is_done(spec, observed, health) {
-            return plan;
-        }
+    let has_finished = is_done(spec, observed, health);
+    if observed.sandbox().is_none() && !has_finished {
         for container in observed.running() {
             let message = format!("Stopping container {}", container.name);
             plan.actions.push(Action::Stop { id: container.id.clone(), message, grace_seconds: None });
@@ -142,15 +140,17 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         return plan;
     }
     let mut planner = Planner { spec, observed, backoff, health, now, plan };
-    if planner.init() {
-        // In a new sandbox, containers that have ended for good in an earlier one are not run again.
-        let left = spec.containers.iter().filter(|container| !is_container_done(spec, container, observed, health));
-        left.for_each(|container| planner.container(container, policy(spec, container)));
-        planner.stop_sidecars_of_a_finished_pod();
-    }
-    if !is_done(spec, observed, health) {
+    if !has_finished {
+        if planner.init() {
+            // In a new sandbox, containers that have ended for good in an earlier one are not run again.
+            let left = spec.containers.iter().filter(|container| !is_container_done(spec, container, observed, health));
+            left.for_each(|container| planner.container(container, policy(spec, container)));
+        }
         // These also start during initialisation, in order to debug it.
         ephemeral::all(pod).for_each(|container| planner.ephemeral(&container.name));
+    } else if !observed.is_stopped() {
+        // Sidecars are stopped before the final phase is reported, which frees the pod's resources.
+        planner.plan.actions.push(Action::StopPod);
     }
     planner.remove_old();
     planner.plan
@@ -274,20 +274,6 @@ impl Planner<'_> {
             return;
         }
         self.plan.actions.push(Action::Start { name: name.to_owned(), attempt, after: ended });
-    }
-
-    /// Stops the sidecars when all app containers have ended and none will be restarted.
-    fn stop_sidecars_of_a_finished_pod(&mut self) {
-        if !is_done(self.spec, self.observed, self.health) {
-            return;
-        }
-        for sidecar in self.spec.init_containers.iter().flatten().filter(|container| is_sidecar(container)) {
-            self.plan.actions.retain(|action| !matches!(action, Action::Start { name, .. } if *name == sidecar.name));
-            self.plan.backing_off.remove(&sidecar.name);
-        }
-        if !self.observed.is_stopped() {
-            self.plan.actions.push(Action::StopPod);
-        }
     }
 
     /// Removes old containers. The newest two of each name are kept for their logs.

@@ -135,7 +135,7 @@ fn the_restart_policy_of_a_container_overrides_that_of_its_pod() {
     never["restartPolicy"] = json!("Never");
     check(never, true, "c:0:exited=0", "start c#1");
     let init = json!({"initContainers": [{"name": "i", "restartPolicy": "Never"}]});
-    check(init.clone(), true, "i:0:exited=1", "");
+    check(init.clone(), true, "i:0:exited=1", "stop pod");
     assert!(plan::is_done(&pod(init).spec.unwrap(), &observed(true, "i:0:exited=1"), &Health::default()));
 }
 
@@ -166,7 +166,7 @@ fn init_containers_run_one_after_another_and_sidecars_keep_running() {
     check(init.clone(), true, "i1:0:exited=0", "start i2#0");
     check(init.clone(), true, "i1:0:exited=1", "start i1#1");
     check(init, true, "i1:0:exited=0 i2:0:exited=0", "start c#0");
-    check(json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}]}), true, "i:0:exited=1", "");
+    check(json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}]}), true, "i:0:exited=1", "stop pod");
     let sidecar = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}]});
     check(sidecar.clone(), true, "", "start s#0");
     check(sidecar.clone(), true, "s:0:running", "start c#0");
@@ -381,4 +381,16 @@ fn the_messages_of_waiting_containers_share_their_limit() {
         context.set_waiting(&pod, name, "ErrImagePull", &message);
     }
     assert_eq!(context.waiting.values().map(|(_, message)| message.len()).sum::<usize>(), 512 << 10);
+}
+
+#[test]
+fn no_init_container_starts_in_a_pod_that_is_done() {
+    let init = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
+    let spec = json!({"restartPolicy": "Never", "initContainers": init});
+    check(spec.clone(), true, "s:0:running i:0:exited=1", "stop pod");
+    check(spec.clone(), true, "s:0:exited=1 i:0:exited=1", "stop pod");
+    let mut observed = observed(true, "s:0:exited=137 i:0:exited=0 c:0:exited=137");
+    observed.containers.iter_mut().for_each(|one| one.sandbox_id = "earlier".to_owned());
+    let plan = plan::plan(&pod(spec), &observed, &Backoff::default(), &Health::default(), now());
+    assert_eq!(describe(&plan.actions), "stop pod");
 }
