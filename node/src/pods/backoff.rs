@@ -1,6 +1,8 @@
 //! Back-off of containers that keep ending (`CrashLoopBackOff`).
 
+use super::observed::containers;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::HashMap;
 
 /// Delay of the second restart, as in the kubelet. The first restart is immediate.
@@ -30,6 +32,15 @@ impl Backoff {
     /// The current delay in seconds, for the message of `CrashLoopBackOff`.
     pub fn wait_seconds(&self, container: &str) -> i64 {
         self.waits.get(container).map_or(0, |(wait, _)| *wait)
+    }
+
+    /// Ends the back-off of the containers whose image or resources have changed, as the kubelet does.
+    pub fn reset_changed(&mut self, old: &Pod, new: &Pod) {
+        for (old, new) in containers(old).zip(containers(new)) {
+            if old.image != new.image || old.resources != new.resources {
+                self.waits.remove(&new.name);
+            }
+        }
     }
 
     /// Records a restart, which doubles the next delay.

@@ -169,11 +169,15 @@ impl Worker {
 
     /// Runs until the pod is gone or the agent stops. A stopping agent leaves the pod running.
     pub async fn run(mut self, token: CancellationToken) {
+        let mut previous: Option<Arc<Pod>> = None;
         while !token.is_cancelled() {
             let woken = Arc::clone(&self.wake);
             let woken = woken.notified();
             let pod = self.next_pod();
             let pod = self.written.apply(pod);
+            if let Some(old) = previous.replace(Arc::clone(&pod)) {
+                self.backoff.reset_changed(&old, &pod);
+            }
             // Boxed, so that a waiting worker does not keep the memory of a whole sync.
             let outcome = Box::pin(self.step(&pod)).await;
             if self.removed.is_cancelled() {

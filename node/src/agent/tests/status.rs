@@ -18,3 +18,18 @@ async fn a_status_is_not_written_again_before_the_watch_shows_it() {
     until(|| reported.elapsed() > Duration::from_secs(10)).await;
     assert_eq!(count(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_image_ends_the_back_off_of_a_container() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["spec"]["containers"][0]["image"] = json!("exit:1");
+    let (api, supervisor) = (FakeApi::new([("pods", pod.clone())]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| api.writes().iter().any(|write| write.body["status"].to_string().contains("CrashLoopBackOff"))).await;
+    pod["spec"]["containers"][0]["image"] = json!("web");
+    api.change("pods", pod);
+    let changed_at = tokio::time::Instant::now();
+    until(|| runtime.created().iter().any(|one| one.image == "web")).await;
+    assert!(changed_at.elapsed() < Duration::from_secs(1));
+}
