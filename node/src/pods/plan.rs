@@ -379,9 +379,9 @@ fn failure(pod: &Pod, health: &Health, now: Timestamp) -> Option<PodFailure> {
     })
 }
 
-/// Seconds until the end of `activeDeadlineSeconds`; negative after it.
+/// Seconds until the end of `activeDeadlineSeconds`; negative after it. A pod that has ended has no deadline.
 fn deadline_seconds(pod: &Pod, now: Timestamp) -> Option<i64> {
-    let limit = pod.spec.as_ref()?.active_deadline_seconds?;
+    let limit = pod.spec.as_ref()?.active_deadline_seconds.filter(|_| !is_terminal(pod))?;
     let started = pod.status.as_ref()?.start_time.as_ref()?.0;
     Some(started.as_second() + limit - now.as_second())
 }

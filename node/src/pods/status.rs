@@ -1,6 +1,7 @@
 //! Computes a pod's status from its observed state. Pure.
 
 mod conditions;
+mod failed;
 mod patch;
 mod resources;
 
@@ -75,6 +76,14 @@ pub fn status(
     context: &Context,
     now: Timestamp,
 ) -> Value {
+    let mut status = fields(pod, observed, plan, health, context, now);
+    if status["phase"] == "Failed" && observed.is_stopped() {
+        failed::end_containers(pod, &mut status);
+    }
+    status
+}
+
+fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context: &Context, now: Timestamp) -> Value {
     let empty = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty);
     let old = pod.status.clone().unwrap_or_default();
@@ -99,7 +108,7 @@ pub fn status(
     let started = old.start_time.as_ref().map_or(now, |time| time.0);
     status.insert("startTime".into(), json!(rfc3339(started)));
     status.insert("observedGeneration".into(), json!(pod.metadata.generation));
-    if plan.failure.is_some()
+    if plan.failure.as_ref().is_some_and(|failure| failure.reason != plan::DEADLINE_EXCEEDED)
         && observed.containers.is_empty()
         && observed.sandboxes.is_empty()
         && health.termination.is_none()

@@ -394,3 +394,41 @@ fn no_init_container_starts_in_a_pod_that_is_done() {
     let plan = plan::plan(&pod(spec), &observed, &Backoff::default(), &Health::default(), now());
     assert_eq!(describe(&plan.actions), "stop pod");
 }
+
+/// The next status of a pod without a sandbox. Its deadline has passed.
+fn status_after_deadline(mut spec: Value, mut old: Value, containers: &str) -> Value {
+    spec["activeDeadlineSeconds"] = json!(60);
+    old["startTime"] = json!("2026-01-01T00:00:00Z");
+    let pod = Pod { status: Some(serde_json::from_value(old).unwrap()), ..pod(spec) };
+    let (observed, health) = (observed(false, containers), Health::default());
+    let plan = plan::plan(&pod, &observed, &Backoff::default(), &health, now());
+    status::status(&pod, &observed, &plan, &health, &status::Context::default(), now())
+}
+
+#[test]
+fn a_pod_that_has_ended_does_not_exceed_its_deadline() {
+    let status =
+        status_after_deadline(json!({"restartPolicy": "Never"}), json!({"phase": "Succeeded"}), "c:0:exited=0");
+    assert_eq!((&status["phase"], &status["reason"]), (&json!("Succeeded"), &Value::Null));
+}
+
+#[test]
+fn the_containers_of_a_failed_pod_do_not_wait() {
+    let exit_codes = |status: Value| {
+        let lists = ["initContainerStatuses", "containerStatuses"].map(|key| status[key].as_array());
+        Value::from_iter(
+            lists.into_iter().flatten().flatten().map(|one| one["state"]["terminated"]["exitCode"].clone()),
+        )
+    };
+    let init = json!({"initContainers": [{"name": "i"}, {"name": "j"}]});
+    let failed = json!({"phase": "Failed", "containerStatuses": [{"name": "c", "state": {"waiting": {}}}]});
+    for (spec, old, containers, wanted) in [
+        (json!({}), json!({}), "", json!([137])),
+        (json!({}), failed, "", json!([137])),
+        (init.clone(), json!({}), "", json!([137, null, null])),
+        (init.clone(), json!({}), "i:0:exited=1", json!([1, null, null])),
+        (init, json!({}), "i:0:exited=0 j:0:exited=0", json!([0, 0, 137])),
+    ] {
+        assert_eq!(exit_codes(status_after_deadline(spec, old, containers)), wanted, "{containers}");
+    }
+}
