@@ -1,13 +1,16 @@
 //! Computes the DNS settings, the host name and the `/etc/hosts` file of a pod. Pure.
 
 use crate::options::Real;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use node_cri::Dns;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
 /// Longest host name that the kernel accepts.
 const HOSTNAME_BYTES_MAX: usize = 64;
+/// Limits of a pod's `resolv.conf`, as in the kubelet. Further entries are dropped.
+const SERVERS_MAX: usize = 3;
+const SEARCHES_MAX: usize = 32;
 
 /// DNS settings of the host. The second file has the servers that systemd-resolved uses. Its own address, which is then in
 /// the first file, is a loopback address that pods cannot reach.
@@ -44,17 +47,20 @@ pub fn dns(pod: &Pod, settings: &Real, host: &str) -> Dns {
         add(&mut dns.searches, config.searches.iter().flatten().cloned());
         for option in config.options.iter().flatten() {
             let Some(name) = &option.name else { continue };
-            dns.options.push(option.value.as_ref().map_or_else(|| name.clone(), |value| format!("{name}:{value}")));
+            let value = option.value.as_ref().filter(|value| !value.is_empty());
+            dns.options.push(value.map_or_else(|| name.clone(), |value| format!("{name}:{value}")));
         }
-        // The last option of each name applies. The API does not limit their number.
-        let mut names = HashSet::new();
-        dns.options.reverse();
-        dns.options.retain(|one| names.insert(one.split(':').next().unwrap_or_default().to_owned()));
-        dns.options.reverse();
     }
+    // The last option of each name applies. The API does not limit their number.
+    let mut names = HashSet::new();
+    dns.options.reverse();
+    dns.options.retain(|one| names.insert(one.split(':').next().unwrap_or_default().to_owned()));
+    dns.options.reverse();
     let mut unique = Vec::new();
     add(&mut unique, std::mem::take(&mut dns.searches).into_iter());
     dns.searches = unique;
+    dns.searches.truncate(SEARCHES_MAX);
+    dns.servers.truncate(SERVERS_MAX);
     dns
 }
 
@@ -64,12 +70,12 @@ pub fn dns(pod: &Pod, settings: &Real, host: &str) -> Dns {
 /// The name is too long for the kernel. The message is the kubelet's.
 pub fn hostname(pod: &Pod, short: String, domain: &str) -> Result<String, String> {
     let Some(spec) = pod.spec.as_ref().filter(|spec| spec.set_hostname_as_fqdn == Some(true)) else { return Ok(short) };
-    let Some(subdomain) = spec.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty()) else { return Ok(short) };
+    let Some(subdomain) = subdomain(spec) else { return Ok(short) };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let name = format!("{short}.{subdomain}.{namespace}.svc.{domain}");
     if name.len() > HOSTNAME_BYTES_MAX {
         return Err(format!(
-            "failed to construct FQDN from Pod hostname and cluster domain, FQDN {name} is too long \
+            "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long \
              ({HOSTNAME_BYTES_MAX} characters is the max, {} characters requested)",
             name.len()
         ));
@@ -90,7 +96,7 @@ pub fn hosts(pod: &Pod, hostname: &str, pod_ips: &[String], settings: &Real, hos
         text.push_str("fe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n");
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         for ip in pod_ips {
-            match spec.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty()) {
+            match subdomain(&spec) {
                 Some(subdomain) => {
                     let domain = &settings.cluster_domain;
                     text.push_str(&format!("{ip}\t{hostname}.{subdomain}.{namespace}.svc.{domain}\t{hostname}\n"));
@@ -109,15 +115,24 @@ pub fn hosts(pod: &Pod, hostname: &str, pod_ips: &[String], settings: &Real, hos
     text
 }
 
+/// The subdomain, if it is a part of the pod's name.
+fn subdomain(spec: &PodSpec) -> Option<&str> {
+    let applies = spec.host_network != Some(true) && spec.hostname_override.is_none();
+    spec.subdomain.as_deref().filter(|subdomain| applies && !subdomain.is_empty())
+}
+
 fn parse(text: &str) -> Dns {
     let mut dns = Dns::default();
     for line in text.lines() {
         let mut words = line.split_whitespace().map(str::to_owned);
         match words.next().as_deref() {
             Some("nameserver") => dns.servers.extend(words.next()),
-            // If there are several such lines, the last one applies.
-            Some("search") => dns.searches = words.collect(),
-            Some("options") => dns.options = words.collect(),
+            // If there are several such lines, the last one applies. systemd-resolved writes `search .`, which breaks musl.
+            Some("search") => {
+                let domains = words.map(|word| word.trim_end_matches('.').to_owned());
+                dns.searches = domains.filter(|domain| !domain.is_empty()).collect();
+            }
+            Some("options") => dns.options.extend(words),
             _ => {}
         }
     }
@@ -213,5 +228,26 @@ mod tests {
         let merged = dns(&pod(json!({"dnsConfig": {"options": options}})), &settings(), "").options;
         assert_eq!(merged[0], "1");
         assert_eq!(merged[99_999..], ["0:x", "ndots:2"]);
+    }
+
+    #[test]
+    fn the_resolver_settings_are_cleaned_up_as_by_the_kubelet() {
+        let host = "nameserver 1.1.1.1\nnameserver 2.2.2.2\nsearch . a.org.\noptions edns0 ndots:1\noptions ndots:2\n";
+        let searches = Vec::from_iter((0..32).map(|number| format!("s{number}")));
+        let config = json!({"nameservers": ["3.3.3.3", "4.4.4.4"], "searches": searches,
+            "options": [{"name": "rotate", "value": ""}]});
+        let got = dns(&pod(json!({"dnsPolicy": "Default", "dnsConfig": config})), &settings(), host);
+        assert_eq!(got.servers, ["1.1.1.1", "2.2.2.2", "3.3.3.3"]);
+        assert_eq!((got.searches[0].as_str(), got.searches.len()), ("a.org", 32));
+        assert_eq!(got.options, ["edns0", "ndots:2", "rotate"]);
+    }
+
+    #[test]
+    fn the_subdomain_does_not_apply_in_the_hosts_network_or_to_an_overridden_name() {
+        let on_host = pod(json!({"hostNetwork": true, "subdomain": "s", "setHostnameAsFQDN": true}));
+        assert_eq!(hostname(&on_host, String::new(), "cluster.local"), Ok(String::new()));
+        let overridden = pod(json!({"hostnameOverride": "a.b", "subdomain": "s"}));
+        let text = hosts(&overridden, "a.b", &["10.1.0.2".to_owned()], &settings(), "");
+        assert!(text.ends_with("\n10.1.0.2\ta.b\n"), "{text}");
     }
 }
