@@ -119,7 +119,7 @@ impl Filter {
         let began = !std::mem::replace(&mut self.in_line, is_partial);
         let is_old = self.since.is_some_and(|since| time.parse::<Timestamp>().is_ok_and(|time| time < since));
         if self.timestamps && began {
-            out.extend_from_slice(time.as_bytes());
+            out.extend_from_slice(with_nanoseconds(time).as_bytes());
             out.push(b' ');
         }
         out.extend_from_slice(text);
@@ -327,6 +327,14 @@ fn parse(line: &[u8]) -> Option<(&str, bool, &[u8])> {
     let (_stream, tags) = (parts.next()?, parts.next()?);
     let is_partial = tags.split(|byte| *byte == b':').next() == Some(b"P");
     Some((time, is_partial, parts.next().unwrap_or_default()))
+}
+
+/// Adds the zeros that the runtime omits at the end of a time. Clients of the kubelet sort lines and cut them at a fixed column.
+fn with_nanoseconds(time: &str) -> String {
+    let Some((seconds, rest)) = time.split_at_checked("2006-01-02T15:04:05".len()) else { return time.to_owned() };
+    let rest = rest.trim_start_matches('.');
+    let zone = rest.trim_start_matches(|one: char| one.is_ascii_digit());
+    format!("{seconds}.{:0<9}{zone}", &rest[..rest.len() - zone.len()])
 }
 
 #[cfg(test)]

@@ -56,7 +56,8 @@ async fn a_client_gets_the_part_of_the_log_that_it_asks_for() {
         (LogOptions { follow: true, ..LogOptions::default() }, "one\ntwo\nthree\n"),
         (
             LogOptions { timestamps: true, ..LogOptions::default() },
-            "2026-01-01T00:00:01.5Z one\n2026-01-01T00:00:02Z two\n2026-01-01T00:00:03Z three\n",
+            "2026-01-01T00:00:01.500000000Z one\n2026-01-01T00:00:02.000000000Z two\n\
+            2026-01-01T00:00:03.000000000Z three\n",
         ),
     ] {
         assert_eq!(Logs::with(LOG).read(options.clone()).await, want, "{options:?}");
