@@ -144,9 +144,17 @@ fn destinations<'a>(own: &Peer, peers: &'a [Peer], network: Option<IpNet>) -> BT
 
 /// Replaces the table in one transaction. Packets that leave the network of pods get the node's address. VXLAN has no
 /// authentication, so only nodes may send it, and not pods with the address of their node.
+///
+/// For the first host port, the CNI plugin `portmap` turns on `route_localnet` for the bridge. Pods could then reach the sockets
+/// on the node's loopback addresses (CVE-2020-8558). Replies of host ports get such an address only after the priority `raw`.
 fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr>) -> String {
     let family = |address: IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
     let mut text = format!("table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n");
+    text += &format!(
+        "chain prerouting {{\ntype filter hook prerouting priority raw\n\
+         iifname \"{BRIDGE}\" ip saddr 127.0.0.0/8 drop\n\
+         iifname \"{BRIDGE}\" ip daddr 127.0.0.0/8 drop\n}}\n"
+    );
     text += "chain postrouting {\ntype nat hook postrouting priority srcnat + 5\n";
     for range in &own.ranges {
         let ip = family(range.addr());

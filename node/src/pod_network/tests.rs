@@ -45,3 +45,12 @@ fn vxlan_is_accepted_only_at_the_address_of_the_node() {
     let plan = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), &[peer("198.51.100.1", "10.42.1.0/24")], &[], &[]);
     assert!(plan.rules.contains("udp dport 8472 ip daddr != 192.0.2.1 drop"), "{}", plan.rules);
 }
+
+#[test]
+fn pods_cannot_use_the_loopback_addresses_of_the_node() {
+    let plan = Plan::new(&peer("127.0.0.1", "10.42.0.0/24"), &[], &[], &[]);
+    for field in ["saddr", "daddr"] {
+        let rule = format!("iifname \"raftsman0\" ip {field} 127.0.0.0/8 drop");
+        assert!(plan.rules.contains(&rule), "{}", plan.rules);
+    }
+}

@@ -20,7 +20,7 @@ pub struct Bridge {
     /// Each pod gets an address of each range.
     pub ranges: Vec<ipnet::IpNet>,
     pub mtu: u64,
-    /// True if all packets that leave the ranges get the address of the machine.
+    /// True if the node has no rules of its own. All packets that leave the ranges then get the address of the machine.
     pub masquerades: bool,
 }
 
@@ -130,7 +130,9 @@ pub(super) fn network(bridge: &Bridge, addresses: &Path, has_portmap: bool, has_
         },
     })];
     if has_portmap {
-        plugins.push(json!({ "type": "portmap", "capabilities": { "portMappings": true } }));
+        // `snat` turns on `route_localnet`, which is safe only with the node's rules.
+        let snat = !bridge.masquerades;
+        plugins.push(json!({ "type": "portmap", "snat": snat, "capabilities": { "portMappings": true } }));
     }
     format!("{:#}\n", json!({ "cniVersion": "0.4.0", "name": "raftsman", "plugins": plugins }))
 }
@@ -174,6 +176,7 @@ mod tests {
         let full = network(true);
         assert_eq!(full["plugins"][0]["ipam"]["ranges"][0][0]["subnet"], "10.42.7.0/24");
         assert_eq!((&full["plugins"][0]["ipMasq"], &full["plugins"][1]["type"]), (&json!(true), &json!("portmap")));
+        assert_eq!(full["plugins"][1]["snat"], false);
         let bare = network(false);
         assert_eq!((&bare["plugins"][0]["ipMasq"], bare["plugins"].get(1)), (&json!(false), None));
     }
