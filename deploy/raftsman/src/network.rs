@@ -59,7 +59,10 @@ pub(crate) async fn remove() -> Result<()> {
 /// The ports of nodes that no Service may take over.
 pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     let fixed = [SSH_PORT, DHCP_CLIENT_PORT, node::pod_network::VXLAN_PORT];
-    [config.secure_port, config.peer_port, config.join_port, config.node.port].into_iter().chain(fixed).collect()
+    let own = [config.secure_port, config.peer_port, config.join_port, config.node.port];
+    let etcd_urls = config.etcd.iter().flat_map(|etcd| &etcd.urls);
+    let of_etcd = etcd_urls.filter_map(|url| url.parse::<http::Uri>().ok()?.port_u16());
+    own.into_iter().chain(fixed).chain(of_etcd).collect()
 }
 
 async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) -> Result<Option<IpAddr>> {

@@ -52,3 +52,10 @@ pub(super) async fn shown_certificate(api: &Handle, pki: &Pki) -> CertificateDer
     };
     tokio::task::spawn_blocking(handshake).await.expect("a certificate")
 }
+
+#[test]
+fn services_cannot_take_the_ports_of_etcd() {
+    let settings = toml::from_str::<Settings>("etcd-servers = 'http://192.0.2.1:2379,http://[2001:db8::1]:12379/'");
+    let reserved = crate::network::reserved_ports(&settings.expect("settings").resolve().expect("a configuration"));
+    assert!(reserved.contains(&2379) && reserved.contains(&12379), "{reserved:?}");
+}
