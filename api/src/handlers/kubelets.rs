@@ -12,7 +12,7 @@ use api_machinery::{machines, meta, value};
 use api_streams::Io;
 use api_streams::client::{self, Reply};
 use api_streams::tls::Verifier;
-use daemon::Resolver;
+use daemon::resolver::{Resolver, is_dialable};
 use http_body_util::{BodyExt, Collected, Limited};
 use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -265,17 +265,6 @@ fn address(node: &Value) -> Option<&str> {
     ["InternalIP", "Hostname", "InternalDNS", "ExternalIP", "ExternalDNS"].iter().find_map(|kind| {
         addresses.iter().find(|address| address["type"] == **kind).and_then(|address| address["address"].as_str())
     })
-}
-
-/// False for link-local addresses, which cloud metadata services use, and for multicast and unspecified ones.
-fn is_dialable(ip: IpAddr) -> bool {
-    // `::ffff:169.254.169.254` leads to the same place as `169.254.169.254`.
-    let ip = ip.to_canonical();
-    let link_local = match ip {
-        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
-    };
-    !(link_local || ip.is_multicast() || ip.is_unspecified())
 }
 
 #[cfg(test)]

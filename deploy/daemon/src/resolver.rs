@@ -47,6 +47,17 @@ impl Resolver {
     }
 }
 
+/// False for link-local addresses, which cloud metadata services use, and for multicast and unspecified ones.
+pub fn is_dialable(ip: IpAddr) -> bool {
+    // `::ffff:169.254.169.254` leads to the same place as `169.254.169.254`.
+    let ip = ip.to_canonical();
+    let link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !(link_local || ip.is_multicast() || ip.is_unspecified())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Assigns the ports of the nodes to Services, and selects the addresses to publish. Pure.
 
 use api_client::slices;
+use daemon::resolver::is_dialable;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::IngressLoadBalancerIngress;
@@ -72,8 +73,8 @@ pub(super) fn usable(node: &Node) -> Option<Usable> {
     let status = node.status.as_ref().filter(|_| node.labels().get("type").is_none_or(|kind| kind != "hollow"))?;
     status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
     let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-    let parsed =
-        internal.filter_map(|address| address.address.parse::<IpAddr>().ok()).filter(|ip| !ip.is_unspecified());
+    // A node reports its addresses itself, and the proxies of all nodes take over the published ones.
+    let parsed = internal.filter_map(|address| address.address.parse::<IpAddr>().ok()).filter(|ip| is_dialable(*ip));
     let addresses =
         [IpAddr::is_ipv4, IpAddr::is_ipv6].iter().filter_map(|family| parsed.clone().find(family)).collect();
     Some(Usable { name: node.name_any(), addresses, is_excluded: node.labels().contains_key(EXCLUDED) })

@@ -87,3 +87,14 @@ fn the_number_of_ports_is_limited() {
         assert_eq!(assign_ports(vec![service], &[], &[])[0].1.is_some(), is_rejected);
     }
 }
+
+#[test]
+fn addresses_that_no_node_can_have_are_not_published() {
+    let service = from_value(json!({"spec": {"ipFamilies": ["IPv4", "IPv6"]}})).unwrap();
+    for address in ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1", "224.0.0.251", "255.255.255.255", "::"] {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}],
+            "addresses": [{"type": "InternalIP", "address": address}]});
+        let node = from_value(json!({"metadata": {"name": "a"}, "status": status})).unwrap();
+        assert!(Nodes::new(&[node]).of_service(&service, &[]).is_empty(), "{address}");
+    }
+}
