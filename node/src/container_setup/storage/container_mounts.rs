@@ -109,7 +109,17 @@ fn requested_sub_path(mount: &VolumeMount, lookup: impl Fn(&str) -> Option<Strin
             ));
         }
         let missing = Vec::from_iter(missing.into_inner()).join(", ");
-        return if missing.is_empty() { Ok(Some(text)) } else { Err(format!("missing value for {missing}")) };
+        if !missing.is_empty() {
+            return Err(format!("missing value for {missing}"));
+        }
+        // The API server has checked only the expression.
+        if text.starts_with('/') {
+            return Err(format!("error SubPath `{text}` must not be an absolute path"));
+        }
+        if text.split('/').any(|part| part == "..") {
+            return Err(format!("unable to provision SubPath `{text}`: must not contain '..'"));
+        }
+        return Ok(Some(text));
     }
     Ok(mount.sub_path.clone().filter(|path| !path.is_empty()))
 }
@@ -161,6 +171,15 @@ mod tests {
             requested_sub_path(&mount("subPathExpr", "$(C)/$(B)"), lookup),
             Err("missing value for B, C".to_owned())
         );
+    }
+
+    /// For an image volume, the runtime gets the path.
+    #[test]
+    fn an_expanded_sub_path_cannot_lead_out_of_its_volume() {
+        let mount = VolumeMount { sub_path_expr: Some("$(A)".to_owned()), ..VolumeMount::default() };
+        for (value, is_valid) in [("/etc", false), ("../../etc", false), ("a/..", false), ("./a..b/..c", true)] {
+            assert_eq!(requested_sub_path(&mount, |_| Some(value.to_owned())).is_ok(), is_valid, "{value}");
+        }
     }
 
     #[tokio::test]
