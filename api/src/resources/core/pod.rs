@@ -2,6 +2,7 @@
 
 mod columns;
 mod ephemeral_containers;
+mod label_keys;
 pub(crate) mod references;
 mod resize;
 mod status;
@@ -77,6 +78,7 @@ impl Strategy for Pod {
     fn prepare_for_create(&self, cx: &Cx<'_>, object: &mut Value) {
         set_generation(object, 1);
         annotations::apply_app_armor(object);
+        label_keys::merge(object);
         if let Some(spec) = existing_mut(object, "spec") {
             default_pod_resources(spec);
         }

@@ -7,8 +7,8 @@ use api_machinery::names;
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+pub(crate) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(crate) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 pub(crate) fn validate_affinity(affinity: &Value, path: &Path, errors: &mut ErrorList) {
     let node = &affinity["nodeAffinity"];
@@ -139,7 +139,7 @@ fn validate_pod_term(term: &Value, path: &Path, errors: &mut ErrorList) {
 }
 
 /// Validates `matchLabelKeys` and `mismatchLabelKeys` of an affinity term or a spread constraint. The selector may have each key
-/// once, because kube-apiserver adds a requirement for it when it creates a pod.
+/// once, because a new pod gets a requirement for it.
 pub(super) fn validate_label_keys(term: &Value, path: &Path, errors: &mut ErrorList) {
     for key in ["matchLabelKeys", "mismatchLabelKeys"] {
         if list(term, key).is_empty() {

@@ -4,7 +4,7 @@ use crate::algorithm::Algorithm;
 use crate::framework::{ClusterEvent, Cycle};
 use crate::snapshot::Snapshot;
 use crate::testing::{Bench, node, object, pod, queue};
-use crate::topology::{Nodes, Pods, Query};
+use crate::topology::{Nodes, Pods, Query, with_label_keys};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -245,5 +245,19 @@ fn other_labels_and_taints_of_a_node_discard_only_the_counts_of_topologies_in_wh
         assert_eq!((before.strong_count() > 0, bench.snapshot.epoch()), (is_kept, epoch), "{changed}");
         let counts: Vec<i64> = bench.snapshot.counts(query.clone()).by_domain().map(|(_, count)| count).collect();
         assert_eq!(counts, expected, "{changed}");
+    }
+}
+
+#[test]
+fn a_merged_label_key_keeps_the_value_that_the_pod_had_at_its_creation() {
+    let relabelled = serde_json::from_value(json!({"metadata": {"labels": {"merged": "new", "other": "x"}}})).unwrap();
+    let keys = ["merged".to_owned(), "other".to_owned()];
+    for operator in ["In", "NotIn"] {
+        let requirement = |key: &str, value: &str| json!({"key": key, "operator": operator, "values": [value]});
+        let selector = serde_json::from_value(json!({"matchExpressions": [requirement("merged", "old")]})).unwrap();
+        assert_eq!(
+            json!(with_label_keys(selector, &relabelled, Some(keys.as_slice()), operator)),
+            json!({"matchExpressions": [requirement("merged", "old"), requirement("other", "x")]})
+        );
     }
 }

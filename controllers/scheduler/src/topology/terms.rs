@@ -76,14 +76,21 @@ impl Term {
     }
 }
 
-/// Adds a requirement with the pod's own value for each of the keys that the pod has as a label.
+/// Adds a requirement with the pod's own value for each of the keys that the pod has as a label. The API server does this when it creates
+/// a pod, but older servers did not. A key that is merged already keeps its value, even if the label has changed since.
 pub fn with_label_keys(
     mut selector: LabelSelector,
     pod: &Pod,
     keys: Option<&[String]>,
     operator: &str,
 ) -> LabelSelector {
-    for key in keys.unwrap_or_default().iter().collect::<BTreeSet<_>>() {
+    let mut keys: BTreeSet<&String> = keys.unwrap_or_default().iter().collect();
+    for requirement in selector.match_expressions.iter().flatten() {
+        if requirement.operator == operator && requirement.values.as_ref().is_some_and(|values| values.len() == 1) {
+            keys.remove(&requirement.key);
+        }
+    }
+    for key in keys {
         let Some(value) = pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) else { continue };
         let (key, operator, values) = (key.clone(), operator.to_owned(), Some(vec![value.clone()]));
         selector.match_expressions.get_or_insert_default().push(LabelSelectorRequirement { key, operator, values });

@@ -654,3 +654,31 @@ fn a_gated_pod_cannot_lose_its_pod_affinity_with_its_node_affinity() {
     crate::resources::value::remove(&mut pod["spec"]["affinity"], "podAntiAffinity");
     assert!(is_valid(pod));
 }
+
+#[test]
+fn label_keys_are_merged_into_the_selectors_of_a_new_pod_once() {
+    let term = json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": ["hash", "absent"],
+        "mismatchLabelKeys": ["tenant"]});
+    let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term],
+        "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term}]});
+    let mut given = with("affinity", json!({"podAffinity": terms, "podAntiAffinity": terms}));
+    given["spec"]["topologySpreadConstraints"] = json!([{"maxSkew": 1, "topologyKey": "zone",
+        "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}, "matchLabelKeys": ["hash"]}]);
+    given["metadata"]["labels"] = json!({"hash": "1", "tenant": "t"});
+    let stored = created(&Pod, given.clone());
+    let same = json!({"key": "hash", "operator": "In", "values": ["1"]});
+    let both = json!({"matchExpressions": [same, {"key": "tenant", "operator": "NotIn", "values": ["t"]}]});
+    assert_eq!(stored["spec"]["topologySpreadConstraints"][0]["labelSelector"], json!({"matchExpressions": [same]}));
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        let terms = &stored["spec"]["affinity"][kind];
+        assert_eq!(terms["requiredDuringSchedulingIgnoredDuringExecution"][0]["labelSelector"], both);
+        assert_eq!(
+            terms["preferredDuringSchedulingIgnoredDuringExecution"][0]["podAffinityTerm"]["labelSelector"],
+            both
+        );
+    }
+    assert_eq!(messages(Pod.validate(&stored)), [""; 0]);
+    assert_eq!(created(&Pod, stored.clone()), stored, "a create is repeated if the generated name is taken");
+    given["spec"]["topologySpreadConstraints"][0]["labelSelector"] = json!({"matchLabels": {"hash": "2"}});
+    assert!(errors_of(&Pod, given).concat().ends_with("exists in both matchLabelKeys and labelSelector"));
+}
