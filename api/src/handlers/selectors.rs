@@ -41,6 +41,11 @@ impl Call<'_> {
         check_length("labelSelector", labels.requirements().len())?;
         check_length("fieldSelector", fields.requirements().len())?;
         let strategy = &*self.kind.strategy;
+        let renamed = fields.requirements().iter().map(|one| match strategy.renamed_field_label(&one.field) {
+            Some(label) => FieldRequirement { field: label.to_owned(), ..one.clone() },
+            None => one.clone(),
+        });
+        let fields = FieldSelector::of(renamed.collect());
         let fields = match self.form {
             Some(form) => {
                 form.select(&fields).map_err(|label| Status::bad_request(strategy.field_label_error(&label)))?

@@ -409,6 +409,11 @@ pub trait Strategy: Send + Sync {
         &[]
     }
 
+    /// The field label that has replaced an old one which selectors may still use.
+    fn renamed_field_label(&self, _label: &str) -> Option<&'static str> {
+        None
+    }
+
     /// kube-apiserver's message for an unknown field label.
     fn field_label_error(&self, label: &str) -> String {
         if self.field_labels().is_empty() {

@@ -203,6 +203,8 @@ fn check_kind<'s>(
     };
     let api_version = match meta::api_version(object) {
         "" => expected_version.clone(),
+        // kube-apiserver accepts this version for evictions, although it no longer serves it. The fields are the same.
+        "policy/v1beta1" if expected.group == "policy" && expected.kind == "Eviction" => expected_version.clone(),
         api_version => api_version.to_string(),
     };
     if kind == expected.kind && api_version == expected_version {

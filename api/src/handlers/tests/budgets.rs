@@ -110,3 +110,12 @@ async fn the_name_of_a_budget_can_be_any_path_segment() {
     server.post(BUDGETS, &budget("Web_PDB")).await.expect(201);
     server.post(BUDGETS, &budget("a%b")).await.expect(422);
 }
+
+#[tokio::test]
+async fn an_eviction_may_have_the_version_v1beta1() {
+    let server = start(&["p"], 1).await;
+    let mut body = eviction("p", json!({}));
+    body["apiVersion"] = json!("policy/v1beta1");
+    server.post(&format!("{PODS}/p/eviction"), &body).await.expect(201);
+    assert!(server.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["deletionTimestamp"].is_string());
+}

@@ -57,6 +57,7 @@ async fn field_selectors_select_what_the_kind_supports_and_nothing_else() {
         (format!("{MAPS}?fieldSelector=metadata.name%3Da"), vec!["a"]),
         (format!("{MAPS}?fieldSelector=metadata.name!%3Da"), vec!["b"]),
         (format!("{pods}?fieldSelector=spec.nodeName%3Dn1"), vec!["bound"]),
+        (format!("{pods}?fieldSelector=spec.host%3Dn1"), vec!["bound"]),
         (format!("{pods}?fieldSelector=spec.nodeName%3D"), vec!["free"]),
         (format!("{pods}?fieldSelector=status.phase%3DPending,metadata.namespace%3Ddefault"), vec!["bound", "free"]),
         ("/api/v1/pods?fieldSelector=metadata.namespace%3Dother".to_owned(), vec![]),

@@ -234,6 +234,10 @@ impl Strategy for Pod {
         ]
     }
 
+    fn renamed_field_label(&self, label: &str) -> Option<&'static str> {
+        (label == "spec.host").then_some("spec.nodeName")
+    }
+
     /// Each kubelet watches the pods of its node.
     fn indexed_fields(&self) -> &'static [&'static str] {
         &["spec.nodeName"]
