@@ -4,7 +4,7 @@ use crate::pods::unsupported::Rejection;
 use k8s_openapi::api::core::v1::Pod;
 
 /// Sysctls that affect only the pod itself and that every pod may set (Kubernetes: the safe sysctls).
-const SAFE_SYSCTLS: [&str; 13] = [
+const SAFE_SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",
@@ -17,6 +17,7 @@ const SAFE_SYSCTLS: [&str; 13] = [
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
+    "net.ipv4.tcp_slow_start_after_idle",
     "net.ipv4.tcp_notsent_lowat",
 ];
 
@@ -69,6 +70,7 @@ mod tests {
     fn only_safe_and_allowed_sysctls_in_namespaces_of_the_pod_are_admitted() {
         for (name, on_host, cause) in [
             ("net/ipv4/tcp_syncookies", false, None),
+            ("net.ipv4.tcp_slow_start_after_idle", false, None),
             ("net.core.somaxconn", false, None),
             ("kernel.msgmax", false, Some("not allowlisted")),
             ("net.core.somaxconn", true, Some("not allowed with host Net enabled")),
