@@ -51,18 +51,27 @@ pub(super) async fn check(
         Some(subresource) => !is_pod || IGNORED.contains(&subresource),
         None => false,
     };
-    if is_ignored
-        || registry.plugins().pod_security.exempts(cx, template)
-        || (is_pod && old.is_some_and(|old| !has_new_images(new, old)))
-    {
+    if is_ignored || (is_pod && old.is_some_and(|old| !has_new_images(new, old))) {
         return Ok(Vec::new());
     }
-    let Some(policy) = policy_of(registry, cx.namespace).await? else { return Ok(Vec::new()) };
+    let audit = cx.request.and_then(|request| request.audit.as_ref());
+    if let Some(reason) = registry.plugins().pod_security.exemption(cx, template) {
+        if let Some(audit) = audit {
+            audit.annotate("pod-security.kubernetes.io/exempt", reason);
+        }
+        return Ok(Vec::new());
+    }
+    let policy = policy_of(registry, cx.namespace).await?;
+    if is_pod && let Some(audit) = audit {
+        let enforced = policy.map_or(Standard::PRIVILEGED, |policy| policy.enforce);
+        audit.annotate("pod-security.kubernetes.io/enforce-policy", enforced.to_string());
+    }
+    let Some(policy) = policy else { return Ok(Vec::new()) };
     let warn = |standard: Standard| {
         evaluate(template, standard)
             .map(|found| format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), found.details))
     };
-    if let Some(audit) = cx.request.and_then(|request| request.audit.as_ref())
+    if let Some(audit) = audit
         && let Some(text) = warn(policy.audit)
     {
         audit.annotate("pod-security.kubernetes.io/audit-violations", text);
@@ -88,7 +97,7 @@ async fn policy_of(registry: &Registry, name: &str) -> Result<Option<Policy>, St
     let is_labelled = namespace.labels().any(|(key, _)| key.starts_with(LABEL_PREFIX));
     let config = &registry.plugins().pod_security;
     Ok((is_labelled || config.has_defaults())
-        .then(|| Policy::of(|key| namespace.label(key).or(config.default_of(key))).0))
+        .then(|| Policy::of(|key| namespace.label(key), |key| config.default_of(key)).0))
 }
 
 /// True if an update can change what the pod may do: it has other containers or images.
@@ -106,7 +115,7 @@ async fn check_namespace(
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
     let of = |namespace: &Value| {
-        Policy::of(|key| str_in(namespace, key).or(registry.plugins().pod_security.default_of(key)))
+        Policy::of(|key| str_in(namespace, key), |key| registry.plugins().pod_security.default_of(key))
     };
     let (policy, errors) = of(new);
     let before = old.map(of);

@@ -24,15 +24,13 @@ struct Exemptions {
 
 impl Config {
     pub(super) fn read(settings: Value) -> Result<Self, String> {
-        let mut config: Self =
+        let config: Self =
             crate::config::typed(settings, "pod-security.admission.config.k8s.io", "PodSecurityConfiguration")?;
         let is_known = |key: &str| matches!(key.strip_suffix("-version").unwrap_or(key), "enforce" | "audit" | "warn");
         if let Some(key) = config.defaults.keys().find(|key| !is_known(key)) {
             return Err(format!("unknown field `defaults.{key}`"));
         }
-        let errors = Policy::of(|label| config.default_of(label)).1.aggregate();
-        // Unlike a label, such a default must not keep warnings from following the enforced level.
-        config.defaults.retain(|_, value| value != "privileged" && value != "latest");
+        let errors = Policy::of(|_| None, |label| config.default_of(label)).1.aggregate();
         errors.map_or(Ok(config), Err)
     }
 
@@ -45,10 +43,15 @@ impl Config {
         self.defaults.get(label.strip_prefix(LABEL_PREFIX)?).map(String::as_str)
     }
 
-    pub(super) fn exempts(&self, cx: &Cx<'_>, pod: &Value) -> bool {
-        self.exemptions.usernames.contains(&cx.user.name)
-            || self.exempts_namespace(cx.namespace)
-            || self.exempts_runtime(pod)
+    /// The reason why a pod is exempt, as the audit log shows it.
+    pub(super) fn exemption(&self, cx: &Cx<'_>, pod: &Value) -> Option<&'static str> {
+        if self.exempts_namespace(cx.namespace) {
+            Some("namespace")
+        } else if self.exemptions.usernames.contains(&cx.user.name) {
+            Some("user")
+        } else {
+            self.exempts_runtime(pod).then_some("runtimeClass")
+        }
     }
 
     pub(super) fn exempts_namespace(&self, namespace: &str) -> bool {

@@ -212,3 +212,21 @@ async fn policies_and_pod_security_annotate_events() {
     assert!(annotation("validation.policy.admission.k8s.io/validation_failure").contains("failed expression: false"));
     assert!(annotation("pod-security.kubernetes.io/audit-violations").contains("hostPID=true"));
 }
+
+#[tokio::test]
+async fn the_event_of_a_new_pod_names_the_enforced_standard() {
+    let audited = Audited::start("[{level: Metadata, omitStages: [RequestReceived]}]", Mode::Blocking).await;
+    let mut admin = audited.server.admin().await;
+    let enforced = json!({"pod-security.kubernetes.io/enforce": "baseline"});
+    for (name, labels, want) in [("a", json!({}), "privileged:latest"), ("b", enforced, "baseline:latest")] {
+        let namespace = json!({"metadata": {"name": name, "labels": labels}});
+        assert_eq!(admin.post("/api/v1/namespaces", namespace).await.code, 201);
+        let account = json!({"metadata": {"name": "robot"}});
+        assert_eq!(admin.post(&format!("/api/v1/namespaces/{name}/serviceaccounts"), account).await.code, 201);
+        let path = format!("/api/v1/namespaces/{name}/pods");
+        let spec = json!({"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]});
+        assert_eq!(admin.post(&path, json!({"metadata": {"name": "p"}, "spec": spec})).await.code, 201);
+        let events = audited.wait_for(&path, 1).await;
+        assert_eq!(events[0]["annotations"]["pod-security.kubernetes.io/enforce-policy"], want);
+    }
+}

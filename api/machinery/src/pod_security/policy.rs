@@ -64,6 +64,11 @@ pub struct Standard {
     pub version: Version,
 }
 
+impl Standard {
+    /// The standard of a mode that has neither labels nor defaults.
+    pub const PRIVILEGED: Self = Self { level: Level::Privileged, version: Version::Latest };
+}
+
 impl fmt::Display for Standard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.version {
@@ -85,28 +90,31 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Reads the policy from the labels of a namespace; `label` returns the value of one. Modes without labels are privileged.
+    /// Reads the policy from the labels of a namespace; `label` returns the value of one, and `default` the configured value for a
+    /// missing one. Modes with neither are privileged.
     /// An invalid level to enforce counts as restricted; invalid levels of the other modes count as privileged. The errors are
     /// those of kube-apiserver.
-    pub fn of<'a>(label: impl Fn(&str) -> Option<&'a str>) -> (Self, ErrorList) {
+    pub fn of<'a>(
+        label: impl Fn(&str) -> Option<&'a str>,
+        default: impl Fn(&str) -> Option<&'a str>,
+    ) -> (Self, ErrorList) {
         let mut errors = ErrorList::new();
-        let none = Standard { level: Level::Privileged, version: Version::Latest };
         let mut read = |mode: &str, invalid: Level| {
-            let mut standard = none;
+            let mut standard = Standard::PRIVILEGED;
             let (level_label, version_label) =
                 (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
             let mut reject = |label: &str, value: &str, text: &'static str| {
                 errors.push(Error::invalid(&Path::of(&["metadata", "labels"]).key(label), value, text));
             };
             let level = label(&level_label);
-            if let Some(text) = level {
+            if let Some(text) = level.or_else(|| default(&level_label)) {
                 standard.level = Level::parse(text).unwrap_or_else(|| {
                     reject(&level_label, text, "must be one of privileged, baseline, restricted");
                     invalid
                 });
             }
             let version = label(&version_label);
-            if let Some(text) = version {
+            if let Some(text) = version.or_else(|| default(&version_label)) {
                 standard.version = Version::parse(text).unwrap_or_else(|| {
                     reject(&version_label, text, "must be \"latest\" or \"v1.x\"");
                     Version::Latest
@@ -117,7 +125,7 @@ impl Policy {
         let (enforce, enforced, _) = read("enforce", Level::Restricted);
         let (audit, ..) = read("audit", Level::Privileged);
         let (mut warn, warned, has_version) = read("warn", Level::Privileged);
-        // Without a label for warnings, clients are warned of what is enforced, for example when they create a Deployment.
+        // Without a label for warnings, clients are warned of what a label enforces, for example when they create a Deployment.
         if warned.is_none() && enforced.and_then(Level::parse).is_some_and(|level| level > warn.level) {
             warn.level = enforce.level;
             if !has_version {
@@ -135,9 +143,10 @@ mod tests {
     /// The three standards and the errors for labels such as `enforce=baseline warn-version=v1.2`.
     fn policy(labels: &str) -> String {
         let labels: Vec<(&str, &str)> = labels.split_whitespace().filter_map(|label| label.split_once('=')).collect();
-        let (policy, errors) = Policy::of(|name| {
+        let label = |name: &str| {
             labels.iter().find(|(label, _)| name == format!("{LABEL_PREFIX}{label}")).map(|(_, value)| *value)
-        });
+        };
+        let (policy, errors) = Policy::of(label, |_| None);
         let errors = errors.aggregate().map(|errors| format!(" {errors}")).unwrap_or_default();
         format!("{} {} {}{errors}", policy.enforce, policy.audit, policy.warn)
     }

@@ -93,3 +93,16 @@ async fn the_labels_of_an_exempt_namespace_cause_a_warning_that_they_are_ignored
         ["namespace \"default\" is exempt from Pod Security, and the policy (enforce=baseline:latest) will be ignored"]
     );
 }
+
+#[tokio::test]
+async fn warnings_follow_the_label_of_the_enforced_level_but_not_its_default() {
+    let settings = json!([{"name": "PodSecurity", "configuration": {
+        "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
+        "defaults": {"enforce": "restricted", "warn": "baseline"}}}]);
+    let server = super::plugins::server_with("", "", settings).await;
+    let path = "/apis/apps/v1/namespaces/default/deployments";
+    assert_eq!(server.post(path, &deployment("a")).await.warnings, [""; 0]);
+    label(&server, json!({"pod-security.kubernetes.io/enforce": "restricted"})).await;
+    let warnings = server.post(path, &deployment("b")).await.warnings;
+    assert!(warnings.concat().starts_with("would violate PodSecurity \"restricted:latest\""), "{warnings:?}");
+}
