@@ -50,10 +50,6 @@ impl Strategy for PersistentVolume {
         default_absent(spec, "volumeMode", "Filesystem");
         canonical_quantities(spec, "capacity");
         default_source(spec);
-        if let Some(disk) = existing_mut(spec, "scaleIO") {
-            default_zero(disk, "storageMode", "ThinProvisioned");
-            default_zero(disk, "fsType", "xfs");
-        }
     }
 
     fn prepare_for_create(&self, cx: &Cx<'_>, object: &mut Value) {

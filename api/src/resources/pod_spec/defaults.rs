@@ -244,6 +244,10 @@ pub(crate) fn default_source(volume: &mut Value) {
         default_zero(rbd, "user", "admin");
         default_zero(rbd, "keyring", "/etc/ceph/keyring");
     }
+    if let Some(disk) = existing_mut(volume, "scaleIO") {
+        default_zero(disk, "storageMode", "ThinProvisioned");
+        default_zero(disk, "fsType", "xfs");
+    }
     if let Some(disk) = existing_mut(volume, "azureDisk") {
         default_absent(disk, "cachingMode", "ReadWrite");
         default_absent(disk, "kind", "Shared");

@@ -8,6 +8,8 @@ use serde_json::Value;
 
 /// Maximum length of a Quobyte tenant.
 const TENANT_BYTES_MAX: usize = 64;
+/// Maximum length of a volume's name and its iSCSI portal together.
+const ISCSI_NAME_BYTES_MAX: usize = 64;
 
 pub(crate) fn validate_host_path(source: &Value, path: &Path, errors: &mut ErrorList) {
     let target = text(source, "path");
@@ -68,12 +70,17 @@ pub(crate) fn validate_iscsi(source: &Value, unknown: &str, path: &Path, errors:
     if authenticates && !has(source, "secretRef") {
         errors.push(Error::required(&path.child("secretRef"), ""));
     }
-    if has(source, "secretRef") {
-        required(&source["secretRef"], &["name"], &path.child("secretRef"), errors);
-    }
     if let Some(initiator) = source["initiatorName"].as_str() {
         check_name(initiator, &path.child("initiatorname"), errors);
     }
+}
+
+/// The message for an iSCSI volume with an initiator, if its name and its portal are too long together.
+pub(crate) fn iscsi_length_problem(source: &Value, name: &str) -> Option<&'static str> {
+    let is_too_long = name.len() + 1 + text(source, "targetPortal").len() > ISCSI_NAME_BYTES_MAX;
+    (is_too_long && has(source, "initiatorName")).then_some(
+        "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.",
+    )
 }
 
 /// True for a complete iSCSI name, as `iqn.2026-01.org.example:disk`, `eui.` with 16 characters or `naa.` with 32.

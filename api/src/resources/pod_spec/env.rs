@@ -85,9 +85,8 @@ pub(crate) fn validate_env_from(container: &Value, path: &Path, errors: &mut Err
             if name.is_empty() {
                 errors.push(Error::required(&name_path, ""));
             } else {
-                for message in names::is_dns1123_subdomain(name) {
-                    errors.push(Error::invalid(&name_path, name, message));
-                }
+                // kube-apiserver checks it as the prefix of a name, so it may end with a dash.
+                check::add_invalid(names::name_is_dns_subdomain(name, true), name, &name_path, errors);
             }
         }
         if count == 0 {

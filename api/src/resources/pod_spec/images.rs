@@ -1,5 +1,8 @@
 //! Parses image references to determine the default pull policy.
 
+/// Length of the ID of an image in hexadecimal digits.
+const ID_DIGITS: usize = 64;
+
 /// The default pull policy of an image: `Always` for the tag `latest` and for references with neither tag nor digest.
 pub(crate) fn default_pull_policy(image: &str) -> &'static str {
     if tag(image) == "latest" { "Always" } else { "IfNotPresent" }
@@ -23,11 +26,15 @@ fn tag(image: &str) -> &str {
 }
 
 /// True if the reference is valid. kube-apiserver ignores the tag of an invalid reference, such as one with upper case
-/// letters.
+/// letters in its path, or the ID of an image.
 fn is_reference(image: &str) -> bool {
+    if image.len() == ID_DIGITS && image.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return false;
+    }
+    let is_host = |part: &str| part == "localhost" || part.contains(|c: char| matches!(c, '.' | ':' | 'A'..='Z'));
     let name = image.split('@').next().unwrap_or(image);
     let (host, path) = match name.split_once('/') {
-        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
+        Some((host, path)) if is_host(host) => (host, path),
         _ => ("", name),
     };
     let path = match path.rsplit_once(':') {
@@ -61,6 +68,8 @@ mod tests {
             ("nginx@sha256:0123", "IfNotPresent"),
             ("nginx:latest@sha256:0123", "Always"),
             ("NotAReference", "IfNotPresent"),
+            ("Registry/nginx", "Always"),
+            ("0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef", "IfNotPresent"),
         ] {
             assert_eq!(default_pull_policy(image), want, "{image}");
         }

@@ -1,6 +1,7 @@
 //! Validation of security contexts of pods and containers.
 
 use crate::resources::check;
+use crate::resources::pod_spec::windows;
 use crate::resources::value::{flag, has, list, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::schema::Schema;
@@ -40,6 +41,7 @@ pub(crate) fn validate_pod_security(spec: &Value, path: &Path, errors: &mut Erro
         check::one_of(text(context, "fsGroupChangePolicy"), &policies, &path.child("fsGroupChangePolicy"), errors);
     }
     validate_seccomp(&context["seccompProfile"], &path.child("seccompProfile"), errors);
+    windows::validate_options(context, path, errors);
     validate_app_armor(&context["appArmorProfile"], &path.child("appArmorProfile"), errors);
     if has(context, "supplementalGroupsPolicy") {
         let path = path.child("supplementalGroupsPolicy");
@@ -79,6 +81,7 @@ pub(crate) fn validate_container_security(context: &Value, host_users: bool, pat
             errors.push(Error::invalid(path, context.clone(), text).shown(shown()));
         }
     }
+    windows::validate_options(context, path, errors);
     validate_app_armor(&context["appArmorProfile"], &path.child("appArmorProfile"), errors);
 }
 

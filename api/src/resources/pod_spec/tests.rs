@@ -374,3 +374,44 @@ fn a_template_may_omit_the_image_of_a_volume_but_not_have_an_empty_runtime_class
     let errors = check(json!({}), json!({"runtimeClassName": ""})).join("; ");
     assert!(errors.starts_with("s.runtimeClassName: Invalid value: \"\": a lowercase RFC 1123 subdomain"), "{errors}");
 }
+
+#[test]
+fn windows_options_of_pods_and_containers_are_validated() {
+    let (long_domain, long_user) = (format!("{}a\\u", "a.".repeat(128)), "u".repeat(105));
+    for (key, value, want) in [
+        ("runAsUserName", "ContainerUser", ""),
+        ("runAsUserName", "NT AUTHORITY\\NETWORK SERVICE", ""),
+        ("runAsUserName", "Long-Name.Example.com\\u", ""),
+        ("runAsUserName", "", "runAsUserName cannot be an empty string"),
+        ("runAsUserName", "a\tb", "runAsUserName cannot contain control characters"),
+        ("runAsUserName", "a\\b\\c", "runAsUserName cannot contain more than one backslash"),
+        ("runAsUserName", long_domain.as_str(), "runAsUserName's Domain length must be under 256 characters"),
+        ("runAsUserName", ".a\\u", "runAsUserName's Domain doesn't match the NetBios nor the DNS format"),
+        ("runAsUserName", "a\\", "runAsUserName's User cannot be empty"),
+        ("runAsUserName", long_user.as_str(), "runAsUserName's User length must not be longer than 104 characters"),
+        ("runAsUserName", ". .", "runAsUserName's User cannot contain only periods or spaces"),
+        ("runAsUserName", "a@b", r#"the following characters: "/\:;|=,+*?<>@[]"#),
+        ("gmsaCredentialSpec", "", "gmsaCredentialSpec cannot be an empty string"),
+        ("gmsaCredentialSpecName", long_domain.trim_end_matches("\\u"), "must be no more than 253 "),
+    ] {
+        let context = json!({"securityContext": {"windowsOptions": {key: value}}});
+        let errors = check(context.clone(), context);
+        assert_eq!(errors.len(), if want.is_empty() { 0 } else { 2 }, "{value}: {errors:?}");
+        assert!(errors.iter().all(|error| error.contains(want)), "{value}: {errors:?}");
+    }
+}
+
+#[test]
+fn rare_volumes_and_sources_of_variables_have_the_rules_of_kube_apiserver() {
+    let name = "eui.0123456789abcdef";
+    assert_eq!(volume(json!({"iscsi": {"targetPortal": "a", "iqn": name, "secretRef": {}}})), "");
+    assert_eq!(
+        volume(json!({"iscsi": {"targetPortal": "a".repeat(63), "iqn": name, "initiatorName": name}})),
+        "s.volumes[0].name: Invalid value: \"v\": Total length of <volume name>:<iscsi.targetPortal> must be under 64 \
+         characters if iscsi.initiatorName is specified."
+    );
+    assert_eq!(check(json!({"envFrom": [{"secretRef": {"name": "app-", "optional": true}}]}), json!({})), [""; 0]);
+    let mut spec = json!({"volumes": [{"name": "v", "scaleIO": {}}]});
+    default_pod_spec(&mut spec);
+    assert_eq!(spec["volumes"][0]["scaleIO"], json!({"storageMode": "ThinProvisioned", "fsType": "xfs"}));
+}

@@ -151,6 +151,9 @@ fn validate_source(volume: &Value, pod: Option<&Value>, path: &Path, errors: &mu
             "iscsi" => {
                 let unknown = "must be valid format starting with iqn, eui, or naa";
                 disks::validate_iscsi(source, unknown, &source_path, errors);
+                if let Some(problem) = disks::iscsi_length_problem(source, text(volume, "name")) {
+                    errors.push(Error::invalid(&path.child("name"), text(volume, "name"), problem));
+                }
             }
             "awsElasticBlockStore" => disks::validate_cloud_disk(source, "volumeID", &source_path, errors),
             // The path of this type has another name in kube-apiserver's messages.

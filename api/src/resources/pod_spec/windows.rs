@@ -1,7 +1,9 @@
 //! Validation of pods for Windows: Linux-only fields are forbidden, and HostProcess containers have their own rules.
 
+use crate::resources::check;
 use crate::resources::value::{flag, has, list};
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::names::is_dns1123_label;
 use serde_json::Value;
 
 const FORBIDDEN: &str = "cannot be set for a windows pod";
@@ -33,6 +35,13 @@ const OF_CONTAINER: [&str; 10] = [
     "runAsGroup",
 ];
 
+const CREDENTIAL_SPEC_BYTES_MAX: usize = 64 * 1024;
+const DOMAIN_BYTES_MAX: usize = 255;
+const NET_BIOS_CHARS_MAX: usize = 15;
+const USER_BYTES_MAX: usize = 104;
+const FORBIDDEN_IN_NET_BIOS: &str = r#"/:*?"<>|"#;
+const FORBIDDEN_IN_USER: &str = r#""/\:;|=,+*?<>@[]"#;
+
 /// Rejects fields that only exist on Linux.
 pub(super) fn validate(spec: &Value, path: &Path, errors: &mut ErrorList) {
     let mut reject = |value: &Value, key: &'static str, path: &Path| {
@@ -51,6 +60,61 @@ pub(super) fn validate(spec: &Value, path: &Path, errors: &mut ErrorList) {
     for (container, path) in containers(spec, path) {
         OF_CONTAINER.iter().for_each(|key| reject(&container["securityContext"], key, &path.child("securityContext")));
     }
+}
+
+/// Validates `windowsOptions` in the security context of a pod or container.
+pub(super) fn validate_options(context: &Value, path: &Path, errors: &mut ErrorList) {
+    let Some(options) = context.get("windowsOptions") else { return };
+    let path = path.child("windowsOptions");
+    if let Some(name) = options["gmsaCredentialSpecName"].as_str() {
+        check::subdomain(name, &path.child("gmsaCredentialSpecName"), errors);
+    }
+    if let Some(spec) = options["gmsaCredentialSpec"].as_str() {
+        let path = path.child("gmsaCredentialSpec");
+        if spec.is_empty() {
+            errors.push(Error::invalid(&path, spec, "gmsaCredentialSpec cannot be an empty string"));
+        } else if spec.len() > CREDENTIAL_SPEC_BYTES_MAX {
+            errors.push(Error::invalid(&path, spec, "gmsaCredentialSpec size must be under 64 KiB"));
+        }
+    }
+    if let Some(name) = options["runAsUserName"].as_str() {
+        check::add_invalid(user_name_problems(name), name, &path.child("runAsUserName"), errors);
+    }
+}
+
+/// Checks a name of the form `user` or `domain\user`.
+fn user_name_problems(name: &str) -> Vec<String> {
+    let (domain, user) = name.split_once('\\').map_or((None, name), |(domain, user)| (Some(domain), user));
+    let of_name = [
+        (name.is_empty(), "cannot be an empty string"),
+        (name.contains(|c: char| c.is_ascii_control()), "cannot contain control characters"),
+        (user.contains('\\'), "cannot contain more than one backslash"),
+    ];
+    if let Some((_, problem)) = of_name.into_iter().find(|(applies, _)| *applies) {
+        return vec![format!("runAsUserName {problem}")];
+    }
+    let characters = format!("User cannot contain the following characters: {FORBIDDEN_IN_USER}");
+    let of_parts = [
+        (domain.is_some_and(|domain| domain.len() > DOMAIN_BYTES_MAX), "Domain length must be under 256 characters"),
+        (domain.is_some_and(|domain| !is_domain(domain)), "Domain doesn't match the NetBios nor the DNS format"),
+        (user.is_empty(), "User cannot be empty"),
+        (user.len() > USER_BYTES_MAX, "User length must not be longer than 104 characters"),
+        (!user.is_empty() && user.trim_matches(['.', ' ']).is_empty(), "User cannot contain only periods or spaces"),
+        (user.contains(|c: char| FORBIDDEN_IN_USER.contains(c)), characters.as_str()),
+    ];
+    of_parts
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, problem)| format!("runAsUserName's {problem}"))
+        .collect()
+}
+
+/// True for a NetBIOS name, and for a DNS name in upper or lower case.
+fn is_domain(domain: &str) -> bool {
+    let is_net_bios = (1..=NET_BIOS_CHARS_MAX).contains(&domain.chars().count())
+        && !domain.starts_with('.')
+        && !domain.contains(|c: char| FORBIDDEN_IN_NET_BIOS.contains(c));
+    is_net_bios || domain.to_ascii_lowercase().split('.').all(|label| is_dns1123_label(label).is_empty())
 }
 
 /// Either all containers of a pod are HostProcess containers or none; they require the host network.

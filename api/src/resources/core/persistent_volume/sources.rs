@@ -58,13 +58,13 @@ const SOURCES: &[Source] = &[
         ..mounted("cephfs", |source, _, path, errors| monitors(source, path, errors))
     },
     mounted("iscsi", |source, name, path, errors| {
-        let portal = text(source, "targetPortal");
-        if has(source, "initiatorName") && name.len() + 1 + portal.len() > ISCSI_NAME_BYTES_MAX {
-            let text = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if \
-                        iscsi.initiatorName is specified.";
-            errors.push(Error::invalid(&path.child("targetportal"), portal, text));
+        if let Some(problem) = disks::iscsi_length_problem(source, name) {
+            errors.push(Error::invalid(&path.child("targetportal"), text(source, "targetPortal"), problem));
         }
         disks::validate_iscsi(source, "must be valid format", path, errors);
+        if has(source, "secretRef") {
+            required(&source["secretRef"], &["name"], &path.child("secretRef"), errors);
+        }
     }),
     mounted("cinder", |source, _, path, errors| {
         required(source, &["volumeID"], path, errors);
@@ -115,9 +115,6 @@ const SOURCES: &[Source] = &[
         }
     }),
 ];
-
-/// Maximum length of a volume's name and its iSCSI portal together.
-const ISCSI_NAME_BYTES_MAX: usize = 64;
 
 /// Validates that a volume has exactly one source, and validates that source.
 pub(super) fn validate(spec: &Value, name: &str, path: &Path, errors: &mut ErrorList) {
