@@ -1,6 +1,9 @@
 //! Defaults and validation of a pod's status.
 
+mod devices;
+
 use crate::resources::check;
+use crate::resources::pod_spec::security::validate_id;
 use crate::resources::value::{
     by_text, child, default_absent, existing_mut, has, int, items_mut, list, remove, set, text,
 };
@@ -101,6 +104,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
     }
     check::immutable(&status["qosClass"], &stored["qosClass"], &path.child("qosClass"), &mut errors);
     validate_restarts(status, old, &mut errors);
+    devices::validate_claims(status, &old["spec"], &mut errors);
+    devices::validate_extended_claim(status, &old["spec"], &mut errors);
     validate_addresses(status, "podIPs", &path.child("podIPs"), &mut errors);
     if list(status, "podIPs").first().is_some_and(|first| text(first, "ip").is_empty()) {
         let text = "podIP and podIPs must either both be set or both be unset";
@@ -114,7 +119,29 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
         }
         validate_addresses(status, "hostIPs", &path, &mut errors);
     }
+    validate_users(status, &old["spec"], &mut errors);
+    devices::validate_health(status, &old["spec"], &mut errors);
     errors
+}
+
+/// Validates the user and the groups with which the containers run.
+fn validate_users(status: &Value, spec: &Value, errors: &mut ErrorList) {
+    for key in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
+        for (index, container) in list(status, key).iter().enumerate() {
+            let Some(user) = container["user"].get("linux") else { continue };
+            let path = Path::of(&["status", key]).index(index).child("user").child("linux");
+            if text(&spec["os"], "name") == "windows" {
+                errors.push(Error::forbidden(&path, "cannot be set for a windows pod"));
+                continue;
+            }
+            for id in ["uid", "gid"] {
+                validate_id(&user[id], &path.child(id), errors);
+            }
+            for (index, group) in list(user, "supplementalGroups").iter().enumerate() {
+                validate_id(group, &path.child("supplementalGroups").index(index), errors);
+            }
+        }
+    }
 }
 
 /// Rejects transitions of terminated containers to other states, unless the pod or the container allows a restart.
@@ -276,6 +303,44 @@ mod tests {
                 let errors = validate(&pod(json!({"running": {}})), &pod(json!({"terminated": {"exitCode": code}})));
                 assert_eq!(errors.is_empty(), wanted, "{key}: {container}, exit code {code}");
             }
+        }
+    }
+
+    #[test]
+    fn claims_users_and_the_health_of_devices_must_fit_the_spec() {
+        let resources = json!({"requests": {"a.b/gpu": "1"}, "claims": [{"name": "c", "request": "r"}]});
+        let old =
+            json!({"spec": {"resourceClaims": [{"name": "c"}], "containers": [{"name": "a", "resources": resources}]}});
+        let health = |name: &str, devices: Value| {
+            let resource = json!({"name": name, "resources": devices});
+            json!({"containerStatuses": [{"name": "a", "allocatedResourcesStatus": [resource]}]})
+        };
+        let extended = |container: &str, resource: &str| {
+            let mapping = json!({"containerName": container, "resourceName": resource, "requestName": "r"});
+            json!({"extendedResourceClaimStatus": {"resourceClaimName": "x", "requestMappings": [mapping]}})
+        };
+        let user = |uid: i64| json!({"containerStatuses": [{"name": "a", "user": {"linux": {"uid": uid, "gid": 0}}}]});
+        let device = json!({"resourceID": "d", "health": "Healthy"});
+        let of_container = |field: &str| format!("status.containerStatuses[0].{field}");
+        let of_resource = |field: &str| of_container(&format!("allocatedResourcesStatus[0].{field}"));
+        let of_mapping = |field: &str| format!("status.extendedResourceClaimStatus.requestMappings[0].{field}");
+        for (status, want) in [
+            (json!({"resourceClaimStatuses": [{"name": "c", "resourceClaimName": "x"}]}), String::new()),
+            (json!({"resourceClaimStatuses": [{"name": "d"}]}), "status.resourceClaimStatuses[0].name".to_owned()),
+            (extended("a", "a.b/gpu"), String::new()),
+            (extended("b", "a.b/gpu"), of_mapping("containerName")),
+            (extended("a", "a.b/other"), of_mapping("resourceName")),
+            (user(0), String::new()),
+            (user(-1), of_container("user.linux.uid")),
+            (health("a.b/gpu", json!([device])), String::new()),
+            (health("claim:c/r", json!([device])), String::new()),
+            (health("claim:c", json!([device])), of_resource("name")),
+            (health("a.b/gpu", json!([device, device])), of_resource("resources[1].resourceID")),
+            (health("a.b/gpu", json!([{"resourceID": "d", "health": "Fine"}])), of_resource("resources[0].health")),
+        ] {
+            let errors = messages(validate(&json!({ "status": status }), &old));
+            let paths: Vec<&str> = errors.iter().filter_map(|error| error.split(':').next()).collect();
+            assert_eq!(paths.concat(), want, "{errors:?}");
         }
     }
 }
