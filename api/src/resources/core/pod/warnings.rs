@@ -2,17 +2,22 @@
 
 mod containers;
 pub(crate) mod deprecated;
+mod files;
 
 pub(crate) use deprecated::of_term as node_term_warnings;
 
 #[cfg(test)]
 mod tests;
 
-use crate::resources::value::{has, int, list, name, text};
+use crate::resources::pod_spec::affinity::{PREFERRED, REQUIRED};
+use crate::resources::value::{has, int, list, name, text, texts};
 use api_machinery::field::Path;
 use api_machinery::names;
 use serde_json::Value;
 use std::collections::HashSet;
+
+/// With so many warnings, further values of labels are not checked. A response has far fewer.
+const WARNINGS_MAX: usize = 1_000;
 
 pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -60,6 +65,7 @@ fn of_spec(pod: &Value, path: Option<&Path>, warnings: &mut Vec<String>) {
     let child = |name| path.map_or_else(|| Path::root(name), |path| path.child(name));
     let (spec, metadata, path) = (&pod["spec"], child("metadata"), child("spec"));
     deprecated::labels(spec, &path, warnings);
+    preferred_values(spec, &path, warnings);
     for (index, constraint) in list(spec, "topologySpreadConstraints").iter().enumerate() {
         let path = path.child("topologySpreadConstraints").index(index);
         deprecated::topology_key(constraint, &path, warnings);
@@ -67,6 +73,7 @@ fn of_spec(pod: &Value, path: Option<&Path>, warnings: &mut Vec<String>) {
     }
     deprecated::annotations(pod, is_template, &metadata, warnings);
     deprecated::volumes(spec, &path, warnings);
+    files::of_volumes(spec, warnings);
     repeated(spec, &path, "hostAliases", "ip", warnings);
     repeated(spec, &path, "imagePullSecrets", "name", warnings);
     for (index, secret) in list(spec, "imagePullSecrets").iter().enumerate() {
@@ -78,14 +85,30 @@ fn of_spec(pod: &Value, path: Option<&Path>, warnings: &mut Vec<String>) {
     containers::of_all(spec, &path, warnings);
     for kind in ["podAffinity", "podAntiAffinity"] {
         let (affinity, path) = (&spec["affinity"][kind], path.child("affinity").child(kind));
-        const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-        const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
         for (index, term) in list(affinity, REQUIRED).iter().enumerate() {
             null_selector(term, &path.child(REQUIRED).index(index), warnings);
         }
         for (index, term) in list(affinity, PREFERRED).iter().enumerate() {
             let path = path.child(PREFERRED).index(index).child("podAffinityTerm");
             null_selector(&term["podAffinityTerm"], &path, warnings);
+        }
+    }
+}
+
+/// Warns about invalid values of labels in the preferred node affinity. In the required one they are errors.
+fn preferred_values(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
+    for (index, term) in list(&spec["affinity"]["nodeAffinity"], PREFERRED).iter().enumerate() {
+        let path = path.child("affinity").child("nodeAffinity").child(PREFERRED).index(index).child("preference");
+        for (index, expression) in list(&term["preference"], "matchExpressions").iter().enumerate() {
+            let path = path.child("matchExpressions").index(index).child("values");
+            for (index, value) in texts(expression, "values").enumerate() {
+                if warnings.len() >= WARNINGS_MAX {
+                    return;
+                }
+                for problem in names::is_label_value(value) {
+                    warnings.push(format!("{}: {value} is invalid, {problem}", path.index(index)));
+                }
+            }
         }
     }
 }

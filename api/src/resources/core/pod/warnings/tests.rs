@@ -164,3 +164,31 @@ fn the_master_label_and_fractional_bytes_outside_of_containers_cause_warnings() 
         ],
     );
 }
+
+#[test]
+fn overlapping_files_and_empty_sources_of_volumes_cause_warnings() {
+    let items = json!([{"path": "a/"}, {"path": "ab"}, {"path": "a/b"}]);
+    let sources =
+        json!([{"configMap": {"name": "m", "items": [{"path": "t/x"}]}}, {}, {"serviceAccountToken": {"path": "t"}}]);
+    warned(
+        json!({"volumes": [{"name": "v", "secret": {"secretName": "s", "items": items}},
+            {"name": "w", "projected": {"sources": sources}}]}),
+        &[
+            r#"volume "v" (Secret "s"): overlapping paths: "a/b" with "a""#,
+            r#"volume "w" (Projected) has no sources provided"#,
+            r#"volume "w" (Projected): overlapping paths: "t" (ServiceAccountToken) with "t/x" (ConfigMap "m")"#,
+        ],
+    );
+    let volume = json!({"name": "v", "downwardAPI": {"items": vec![json!({"path": "a"}); 5_000]}});
+    assert!(of_pod(&json!({"metadata": {"name": "p"}, "spec": {"volumes": [volume]}})).len() < 100);
+}
+
+#[test]
+fn invalid_values_in_a_preferred_node_affinity_cause_warnings() {
+    let term = json!({"preference": {"matchExpressions": [{"key": "a", "operator": "In", "values": ["b", "-1"]}]}});
+    let path = "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference";
+    warned(
+        json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [term]}}}),
+        &[&format!("{path}.matchExpressions[0].values[1]: -1 is invalid, {}", names::is_label_value("-1").concat())],
+    );
+}
