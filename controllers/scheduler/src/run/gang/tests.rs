@@ -2,6 +2,7 @@
 
 use crate::testing::{node, object, pod};
 use crate::{Config, start};
+use api_client::leader::Fence;
 use api_client::{Informer, InformerFactory, Key};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -49,7 +50,7 @@ impl Cluster {
         });
         let (client, term) = (kube::Client::new(server, "a"), Supervisor::new());
         let informers = InformerFactory::new(client.clone());
-        start(client.into(), &informers, Config::default(), &term).await;
+        start(client.into(), Fence::open(), &informers, Config::default(), &term).await;
         let nodes = informers.informer::<Node>(&term);
         nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
         let claims = informers.informer(&term);
