@@ -141,7 +141,9 @@ impl Cached for Pod {
         let Some(status) = &mut self.status else { return };
         // They differ from the requests only after a resize.
         let allocated = status.allocated_resources.take().filter(|_| self.metadata.generation > Some(1));
-        trim_status(status, is_of_job);
+        let mut conditions = status.conditions.iter().flatten();
+        let is_resizing = allocated.is_some() && conditions.any(|one| one.type_ == "PodResizeInProgress");
+        trim_status(status, is_of_job, is_resizing);
         status.allocated_resources = allocated;
     }
 
@@ -150,8 +152,8 @@ impl Cached for Pod {
     }
 }
 
-/// Containers keep their name, image, ports, resources and restart rules. Volumes are kept only if they restrict the
-/// nodes of the pod.
+/// Containers keep their name, image, ports, resources and restart rules. Volumes are kept only if they affect the
+/// selection of a node.
 fn trim_spec(spec: &mut PodSpec) {
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
         let Container { name, image, ports, resources, restart_policy, restart_policy_rules, .. } =
@@ -163,15 +165,18 @@ fn trim_spec(spec: &mut PodSpec) {
     spec.ephemeral_containers = None;
     if let Some(volumes) = &mut spec.volumes {
         volumes.retain(|volume| {
-            volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() || inline_disk(volume).is_some()
+            volume.persistent_volume_claim.is_some()
+                || volume.ephemeral.is_some()
+                || volume.image.is_some()
+                || inline_disk(volume).is_some()
         });
         volumes.shrink_to_fit();
     }
 }
 
 /// Of the containers, only those that were restarted are kept. The policies of a Job need all conditions and the exit codes
-/// of all containers of its pods.
-fn trim_status(status: &mut PodStatus, is_of_job: bool) {
+/// of all containers of its pods. During a resize the scheduler needs the resources of all containers.
+fn trim_status(status: &mut PodStatus, is_of_job: bool, is_resizing: bool) {
     let PodStatus {
         phase,
         reason,
@@ -195,7 +200,9 @@ fn trim_status(status: &mut PodStatus, is_of_job: bool) {
         conditions
     });
     let exits = |statuses: Vec<ContainerStatus>| statuses.into_iter().map(exit_of).collect();
-    let (container_statuses, init_container_statuses) = if is_of_job {
+    let (container_statuses, init_container_statuses) = if is_resizing {
+        (container_statuses, init_container_statuses)
+    } else if is_of_job {
         (container_statuses.map(exits), init_container_statuses.map(exits))
     } else {
         let restarted = container_statuses.map(|mut statuses| {

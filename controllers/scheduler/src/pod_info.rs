@@ -19,6 +19,7 @@ const DEFAULT_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 const AMOUNT_MAX: i64 = 1 << 47;
 
 pub type Labels = BTreeMap<String, String>;
+type Quantities = BTreeMap<String, resource::Quantity>;
 
 /// Amounts of resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,13 +125,14 @@ static EMPTY_SPEC: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
 impl PodInfo {
     pub fn new(pod: Arc<Pod>) -> Self {
         let spec = pod.spec.as_ref().unwrap_or(&EMPTY_SPEC);
-        let requests = total(spec, container_requests);
+        let pod_level = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+        let requests = total(spec, pod_level, container_requests);
         let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let has_all_requests = containers.all(|one| has_request(one, "cpu") && has_request(one, "memory"));
-        let scored = if has_all_requests { requests.clone() } else { total(spec, scored_requests) };
+        let scored = if has_all_requests { requests.clone() } else { total(spec, pod_level, scored_requests) };
         let terms = Term::all_of(&pod);
         Self {
-            requests: during_resize(&pod, requests),
+            requests: during_resize(&pod, spec, requests),
             scored,
             host_ports: host_ports(spec),
             label_bits: LabelBits::of(pod.metadata.labels.as_ref()),
@@ -208,6 +210,10 @@ impl PodInfo {
         containers.filter_map(|container| container.image.as_deref())
     }
 
+    pub fn volume_images(&self) -> impl Iterator<Item = &str> {
+        self.spec().volumes.iter().flatten().filter_map(|volume| volume.image.as_ref()?.reference.as_deref())
+    }
+
     pub fn condition(&self, type_: &str) -> Option<&PodCondition> {
         self.pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
     }
@@ -227,12 +233,18 @@ pub(crate) fn nominated_node(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// A pod keeps its resources until the kubelet has accepted a resize. One that the node can never satisfy does not count.
-fn during_resize(pod: &Pod, requests: Resources) -> Resources {
+/// A pod keeps its resources until the kubelet has applied a resize. One that the node can never satisfy does not count.
+fn during_resize(pod: &Pod, spec: &PodSpec, requests: Resources) -> Resources {
     let Some(status) = pod.status.as_ref().filter(|status| status.allocated_resources.is_some()) else {
         return requests;
     };
     let mut allocated = Resources::read(status.allocated_resources.as_ref());
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let applied: BTreeMap<&str, &Quantities> =
+        containers.filter_map(|one| Some((one.name.as_str(), one.resources.as_ref()?.requests.as_ref()?))).collect();
+    if !applied.is_empty() {
+        allocated.raise_to(&total(spec, None, |one| Resources::read(applied.get(one.name.as_str()).copied())));
+    }
     let mut conditions = status.conditions.iter().flatten();
     if !conditions.any(|one| one.type_ == "PodResizePending" && one.reason.as_deref() == Some("Infeasible")) {
         allocated.raise_to(&requests);
@@ -242,7 +254,7 @@ fn during_resize(pod: &Pod, requests: Resources) -> Resources {
 
 /// Total requests of a pod: its containers run together, ordinary init containers one after another before them, and
 /// sidecars from their turn on (Kubernetes: `resourcehelper.PodRequests`).
-fn total(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resources {
+fn total(spec: &PodSpec, pod_level: Option<&Quantities>, requests: impl Fn(&Container) -> Resources) -> Resources {
     let mut sum = Resources::default();
     for container in &spec.containers {
         sum.add(&requests(container), 1);
@@ -262,9 +274,15 @@ fn total(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resource
         }
     }
     sum.raise_to(&peak);
-    if let Some(pod_level) = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()) {
-        let pod_level = Resources::read(Some(pod_level));
-        sum.raise_to(&pod_level);
+    if let Some(pod_level) = pod_level {
+        // They replace the sums of the containers, which can be larger because of the defaults for scores.
+        if pod_level.contains_key("cpu") {
+            sum.milli_cpu = 0;
+        }
+        if pod_level.contains_key("memory") {
+            sum.memory_bytes = 0;
+        }
+        sum.raise_to(&Resources::read(Some(pod_level)));
     }
     sum.add(&Resources::read(spec.overhead.as_ref()), 1);
     sum.limit();

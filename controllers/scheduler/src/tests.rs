@@ -4,6 +4,7 @@ mod config;
 mod devices;
 mod points;
 mod preemption;
+mod requests;
 mod topology;
 mod volumes;
 

@@ -5,7 +5,7 @@
 use super::in_place::{Object, fields, list, object, optional, optional_list, skip};
 use k8s_openapi::api::core::v1::{
     AWSElasticBlockStoreVolumeSource, Container, EphemeralVolumeSource, GCEPersistentDiskVolumeSource,
-    ISCSIVolumeSource, PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodStatus, Volume,
+    ISCSIVolumeSource, ImageVolumeSource, PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodStatus, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::de::{DeserializeSeed, MapAccess};
@@ -118,7 +118,7 @@ fields!(PodStatus {
     ..
 });
 
-/// A volume with only the sources that restrict the nodes of a pod: claims, and the disks of [`crate::volumes::inline_disk`].
+/// A volume with only the sources that affect the selection of a node: claims, images, and the disks of [`crate::volumes::inline_disk`].
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct PartialVolume {
@@ -126,6 +126,7 @@ struct PartialVolume {
     aws_elastic_block_store: Option<Box<AWSElasticBlockStoreVolumeSource>>,
     ephemeral: Option<Box<EphemeralVolumeSource>>,
     gce_persistent_disk: Option<Box<GCEPersistentDiskVolumeSource>>,
+    image: Option<Box<ImageVolumeSource>>,
     iscsi: Option<Box<ISCSIVolumeSource>>,
     persistent_volume_claim: Option<PersistentVolumeClaimVolumeSource>,
 }
@@ -135,6 +136,7 @@ impl PartialVolume {
         self.aws_elastic_block_store.is_some()
             || self.ephemeral.is_some()
             || self.gce_persistent_disk.is_some()
+            || self.image.is_some()
             || self.iscsi.is_some()
             || self.persistent_volume_claim.is_some()
     }
@@ -145,6 +147,7 @@ impl PartialVolume {
             aws_elastic_block_store: self.aws_elastic_block_store.map(|source| *source),
             ephemeral: self.ephemeral.map(|source| *source),
             gce_persistent_disk: self.gce_persistent_disk.map(|source| *source),
+            image: self.image.map(|source| *source),
             iscsi: self.iscsi.map(|source| *source),
             persistent_volume_claim: self.persistent_volume_claim,
             ..Volume::default()

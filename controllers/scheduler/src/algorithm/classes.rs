@@ -68,6 +68,7 @@ fn are_equal(left: &PodInfo, right: &PodInfo) -> bool {
         && left.scored == right.scored
         && left.host_ports == right.host_ports
         && left.images().eq(right.images())
+        && left.volume_images().eq(right.volume_images())
         && left.node_name() == right.node_name()
         && left.spec().node_selector == right.spec().node_selector
         && left.node_affinity() == right.node_affinity()

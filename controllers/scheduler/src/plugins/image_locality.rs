@@ -22,7 +22,7 @@ impl Plugin for ImageLocality {
     }
 
     fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot, _: &[usize]) -> bool {
-        for image in pod.images() {
+        for image in pod.images().chain(pod.volume_images()) {
             let image = if image.rfind(':') > image.rfind('/') { image.to_owned() } else { format!("{image}:latest") };
             let share = snapshot.nodes_with_image(&image) as f64 / snapshot.nodes().len() as f64;
             state.images.push((image, share));
@@ -31,9 +31,10 @@ impl Plugin for ImageLocality {
     }
 
     /// A rare image counts less, so that its pods do not all go to the first node that pulled it.
-    fn score(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> i64 {
+    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> i64 {
         let sizes = state.images.iter().filter_map(|(image, share)| Some(*node.info.images.get(image)? as f64 * share));
-        let range = CONTAINER_BYTES_MAX * state.images.len() as f64 - SUM_BYTES_MIN;
+        let containers = pod.spec().containers.len() + pod.spec().init_containers.as_ref().map_or(0, Vec::len);
+        let range = CONTAINER_BYTES_MAX * containers as f64 - SUM_BYTES_MIN;
         (((sizes.sum::<f64>() - SUM_BYTES_MIN) / range).clamp(0.0, 1.0) * SCORE_MAX as f64) as i64
     }
 }
