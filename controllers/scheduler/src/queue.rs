@@ -4,10 +4,11 @@
 //! gated          rejected by PreEnqueue; waits until the pod changes
 //! active         ready to be scheduled, highest priority first
 //! backoff        failed recently; by default waits 1 s, then twice as long each time, at most 10 s
+//!                an idle scheduler does not let a pod wait here after an event that may help it
 //! unschedulable  rejected by plugins; waits for an event that may help, at most 5 min
 //! ```
-//! The time is an argument, and no function waits; the clock is read only to limit the time for hints. Only events check all
-//! unschedulable pods; the cost of other calls does not depend on the number of waiting pods.
+//! The time is an argument, and no function waits; the clock is read only at the start and to limit the time for hints. Only events check
+//! all unschedulable pods; the cost of other calls does not depend on the number of waiting pods.
 
 mod gang;
 mod rank;
@@ -30,6 +31,10 @@ const MISSED_EVENTS_MAX: usize = 10_000;
 /// Time for the hints about one event or one rejected pod. Users choose the number and the size of pods, and all informers wait
 /// meanwhile. After this time the remaining pods are retried without asking the plugins.
 const HINTS_TIME_MAX: Duration = Duration::from_millis(250);
+
+/// Time between two attempts that end a backoff early, so that a stream of events cannot keep the scheduler busy with pods that
+/// never fit (kube-scheduler: `SchedulerPopFromBackoffQ`, whose client sends 50 requests per second).
+const EARLY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Delays after failures (kube-scheduler: `podInitialBackoffSeconds`, `podMaxBackoffSeconds`).
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +92,10 @@ pub struct SchedulingQueue {
     pods: HashMap<String, (Queued, Stage)>,
     active: BTreeMap<Rank, String>,
     backoff: BTreeSet<(Instant, String)>,
+    /// The pods in backoff that plugins rejected, as opposed to those that had an error.
+    helped: BTreeSet<(Instant, String)>,
+    /// Earliest time at which the backoff of one of them may be ended.
+    early_retry_at: Instant,
     unschedulable: BTreeSet<(Instant, String)>,
     /// The unschedulable pods that a new pod on a node may help.
     awaiting_pods: BTreeSet<(Instant, String)>,
@@ -120,6 +129,8 @@ impl SchedulingQueue {
             pods: HashMap::new(),
             active: BTreeMap::new(),
             backoff: BTreeSet::new(),
+            helped: BTreeSet::new(),
+            early_retry_at: Instant::now(),
             unschedulable: BTreeSet::new(),
             gated: HashSet::new(),
             in_flight: HashMap::new(),
@@ -191,7 +202,7 @@ impl SchedulingQueue {
     /// Returns the next pod to schedule. The pod stays in flight until [`Self::reject`] or [`Self::remove`].
     pub fn pop(&mut self, now: Instant) -> Option<Queued> {
         self.flush(now);
-        let (_, uid) = self.active.pop_first()?;
+        let Some((_, uid)) = self.active.pop_first() else { return self.pop_early(now) };
         let (queued, stage) = self.pods.get_mut(&uid)?;
         queued.attempts += 1;
         *stage = Stage::InFlight;
@@ -219,7 +230,8 @@ impl SchedulingQueue {
     pub fn next_due(&self) -> Option<Instant> {
         let backoff = self.backoff.first().map(|(at, _)| *at);
         let timeout = self.unschedulable.first().map(|(since, _)| *since + UNSCHEDULABLE_MAX);
-        backoff.into_iter().chain(timeout).min()
+        let early = self.helped.first().map(|_| self.early_retry_at);
+        backoff.into_iter().chain(timeout).chain(early).min()
     }
 
     /// Records that no node was found, or that binding failed. In the second case `rejected_by` is empty, and the pod is
@@ -227,10 +239,12 @@ impl SchedulingQueue {
     pub fn reject(&mut self, uid: &str, rejected_by: BTreeSet<&'static str>, now: Instant) {
         let in_flight = self.in_flight.get(uid).copied();
         let Some(queued) = self.take(uid) else { return };
+        // A rejection during the binding counts as an error.
+        let rejected_by = if in_flight.is_some() { rejected_by } else { BTreeSet::new() };
         // As in kube-scheduler, the pod loses its position. Enough pods with slow attempts would otherwise starve all newer ones.
         self.arrivals += 1;
         let queued = Queued { rejected_by, since: now, arrival: self.arrivals, ..queued };
-        let missed_help = in_flight.is_none_or(|InFlight { since, is_updated }| {
+        let missed_help = in_flight.is_some_and(|InFlight { since, is_updated }| {
             let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
             since < self.dropped
                 || is_updated && self.helps(&queued, &ClusterEvent::Updated)
@@ -271,6 +285,13 @@ impl SchedulingQueue {
     /// `scheduler_pending_pods`).
     pub fn lengths(&self) -> (usize, usize, usize, usize) {
         (self.active.len(), self.backoff.len(), self.unschedulable.len(), self.gated.len())
+    }
+
+    /// Returns a pod before the end of its backoff.
+    fn pop_early(&mut self, now: Instant) -> Option<Queued> {
+        let uid = self.helped.first().filter(|_| self.early_retry_at <= now)?.1.clone();
+        self.early_retry_at = now + EARLY_RETRY_INTERVAL;
+        self.pop_member(&uid)
     }
 
     /// Like [`Self::helps`], but always true once [`HINTS_TIME_MAX`] has passed since `start`.
@@ -332,6 +353,9 @@ impl SchedulingQueue {
             }
             Stage::Backoff(at) => {
                 self.backoff.insert((*at, uid.clone()));
+                if !queued.rejected_by.is_empty() {
+                    self.helped.insert((*at, uid.clone()));
+                }
                 "backoff"
             }
             Stage::Unschedulable(since) => {
@@ -355,7 +379,11 @@ impl SchedulingQueue {
         match stage {
             Stage::Gated => drop(self.gated.remove(uid)),
             Stage::Active(rank) => drop(self.active.remove(&rank)),
-            Stage::Backoff(at) => drop(self.backoff.remove(&(at, uid.to_owned()))),
+            Stage::Backoff(at) => {
+                let entry = (at, uid.to_owned());
+                self.backoff.remove(&entry);
+                self.helped.remove(&entry);
+            }
             Stage::Unschedulable(since) => {
                 let entry = (since, uid.to_owned());
                 self.unschedulable.remove(&entry);

@@ -306,6 +306,29 @@ async fn a_failed_pod_backs_off_longer_each_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_idle_scheduler_ends_the_backoff_of_a_helped_pod_at_a_limited_rate() {
+    let (mut queue, start) = (queue(), Instant::now());
+    let reject_and_help = |queue: &mut SchedulingQueue| {
+        queue.reject("p", ["DynamicResources"].into(), start);
+        queue.handle_event(&ClusterEvent::Devices, start);
+    };
+    queue.put(pod("p"), start);
+    pop(&mut queue).unwrap();
+    reject_and_help(&mut queue);
+    queue.put(pod("new"), start);
+    assert_eq!([pop(&mut queue), pop(&mut queue)].map(Option::unwrap_or_default), ["new", "p"]);
+    reject_and_help(&mut queue);
+    assert_eq!((pop(&mut queue), queue.next_due()), (None, Some(start + Duration::from_millis(20))));
+    tokio::time::advance(Duration::from_millis(20)).await;
+    assert_eq!(pop(&mut queue).as_deref(), Some("p"));
+    // A failed binding is not repeated early.
+    queue.start_binding("p");
+    reject_and_help(&mut queue);
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(pop(&mut queue), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rejected_pod_waits_for_an_event_that_can_help() {
     let mut queue = queue();
     queue.put(pod("p cpu=1"), Instant::now());
