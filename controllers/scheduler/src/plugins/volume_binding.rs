@@ -195,7 +195,7 @@ impl Shared {
                 } else if !is_bound(&claim) {
                     // A provisioner removes the annotation when it cannot create a volume for the node.
                     if *selected && annotation(claim.as_ref(), SELECTED_NODE) != Some(node) {
-                        return Err(format!("provisioning failed for PVC {key}"));
+                        return Err(format!("provisioning failed for PVC {:?}", key.name));
                     }
                     is_complete = false;
                 } else {

@@ -119,7 +119,7 @@ impl Attempt {
         }
         if let Err(failure) = self.profile.bind(pod, node).await {
             self.unreserve(node);
-            return self.fail(Failure { message: format!("binding rejected: {}", failure.message), ..failure }).await;
+            return self.fail(failure).await;
         }
         metrics().attempt(self.profile.name, "scheduled", self.since);
         metrics().pod_attempts.observe(f64::from(self.number));

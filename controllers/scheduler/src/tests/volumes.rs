@@ -92,6 +92,16 @@ fn pods_that_share_a_claim_follow_the_volume_that_the_first_one_chose() {
     assert_eq!(bench.feasible(&second), "a");
 }
 
+#[test]
+fn an_empty_term_of_allowed_topologies_selects_no_node() {
+    let mut bench = Bench::new(&["a label=host:a", "b label=host:b"], &[]);
+    let terms = json!([{}, {"matchLabelExpressions": [{"key": "host", "values": ["b"]}]}]);
+    bench.listers.classes.apply(object(json!({"metadata": {"name": "c"}, "provisioner": "p",
+        "volumeBindingMode": "WaitForFirstConsumer", "allowedTopologies": terms})));
+    put_shared_claim(&bench, &json!({}), "");
+    assert_eq!(bench.feasible(&format!("p {}", using("shared"))), "b");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_not_bound_if_its_claim_gets_a_volume_on_another_node() {
     for (volume, is_permitted) in [("a", true), ("b", false)] {

@@ -69,11 +69,16 @@ async fn a_device_passes_from_an_ended_pod_to_the_next_which_its_taint_evicts() 
         json!({"metadata": {"name": "n"}, "status": {"allocatable": {"pods": "9"}}}),
     )
     .await?;
-    add("DeviceClass", json!({"selectors": [{"cel": {"expression": "device.driver == 'd.io'"}}]})).await?;
-    let pool = json!({"name": "n", "generation": 1, "resourceSliceCount": 1});
-    add("ResourceSlice", json!({"driver": "d.io", "nodeName": "n", "pool": pool, "devices": [{"name": "only"}]}))
+    let config = json!([{"opaque": {"driver": "d.io", "parameters": {"a": 1}}}]);
+    add("DeviceClass", json!({"selectors": [{"cel": {"expression": "device.driver == 'd.io'"}}], "config": config}))
         .await?;
-    let requests = json!([{"name": "r", "exactly": {"deviceClassName": "gpu"}}]);
+    let pool = json!({"name": "n", "generation": 1, "resourceSliceCount": 1});
+    add(
+        "ResourceSlice",
+        json!({"driver": "d.io", "nodeName": "n", "pool": pool, "devices": [{"name": "only"}, {"name": "other"}]}),
+    )
+    .await?;
+    let requests = ["r", "s"].map(|name| json!({"name": name, "exactly": {"deviceClassName": "gpu"}}));
     add("ResourceClaimTemplate", json!({"spec": {"devices": {"requests": requests}}})).await?;
     let spec = json!({"containers": [{"name": "c", "image": "busybox"}], "tolerations": [{"operator": "Exists"}],
         "resourceClaims": [{"name": "x", "resourceClaimTemplateName": "gpu"}]});
@@ -86,6 +91,8 @@ async fn a_device_passes_from_an_ended_pod_to_the_next_which_its_taint_evicts() 
         status["allocation"]["devices"]["results"][0]["device"] == "only"
             && status["reservedFor"][0]["name"] == "first"
     );
+    ensure!(status["allocation"]["devices"]["config"][0]["requests"] == json!(["r", "s"]), "{status}");
+    ensure!(status["allocation"]["allocationTimestamp"].is_string(), "{status}");
 
     create(&pods, json!({"metadata": {"name": "second"}, "spec": spec})).await?;
     let message =

@@ -5,7 +5,9 @@ use crate::listers::Listers;
 use crate::pod_info::PodInfo;
 use api_client::Key;
 use api_client::devices::{FINALIZER, allocation, consumer, is_reserved_for};
+use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
@@ -117,7 +119,10 @@ impl Reservations {
                 return Ok(claim);
             }
             let status = claim.status.get_or_insert_default();
-            status.allocation.get_or_insert_with(|| wanted.clone());
+            status.allocation.get_or_insert_with(|| AllocationResult {
+                allocation_timestamp: Some(Time(Timestamp::now())),
+                ..wanted.clone()
+            });
             status.reserved_for.get_or_insert_default().push(consumer(&pod.pod));
             match api.replace_status(&name, &parameters, &claim).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSele
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClaim, DeviceRequestAllocationResult,
 };
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -229,9 +229,15 @@ fn configuration(claim: Option<&DeviceClaim>, requests: &[&Request]) -> Vec<Devi
     let mut add = |source: &str, opaque, requests| {
         all.push(DeviceAllocationConfiguration { source: source.to_owned(), opaque, requests })
     };
-    for request in requests {
-        for config in request.class.spec.iter().flat_map(|spec| spec.config.iter().flatten()) {
-            add("FromClass", config.opaque.clone(), Some(vec![request.name.clone()]));
+    // Requests of one class share its entries, whose number the API limits.
+    let mut classes = HashSet::new();
+    for class in
+        requests.iter().map(|request| &request.class).filter(|class| classes.insert(class.metadata.name.clone()))
+    {
+        let users = requests.iter().filter(|request| request.class.metadata.name == class.metadata.name);
+        let names: Vec<String> = users.map(|request| request.name.clone()).collect();
+        for config in class.spec.iter().flat_map(|spec| spec.config.iter().flatten()) {
+            add("FromClass", config.opaque.clone(), Some(names.clone()));
         }
     }
     for config in claim.iter().flat_map(|claim| claim.config.iter().flatten()) {

@@ -187,8 +187,8 @@ fn allows(class: &StorageClass, node: &Node) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     terms.is_empty()
         || terms.iter().any(|term| {
-            let mut all = term.match_label_expressions.iter().flatten();
-            all.all(|one| label(&one.key).is_some_and(|value| one.values.contains(value)))
+            let all = term.match_label_expressions.as_deref().unwrap_or_default();
+            !all.is_empty() && all.iter().all(|one| label(&one.key).is_some_and(|value| one.values.contains(value)))
         })
 }
 

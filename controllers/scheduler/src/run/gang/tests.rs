@@ -28,8 +28,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings and has no objects. Requests for a
-    /// single ResourceClaim hang.
+    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings, except that of the pod `forbidden`, and has no
+    /// objects. Requests for a single ResourceClaim hang.
     async fn start() -> Self {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&requests);
@@ -42,7 +42,11 @@ impl Cluster {
                 if path.contains("/resourceclaims/") {
                     std::future::pending::<()>().await;
                 }
-                let code: u16 = if path.ends_with("/binding") { 201 } else { 404 };
+                let code: u16 = match path.strip_suffix("/binding") {
+                    Some(target) if target.ends_with("/forbidden") => 403,
+                    Some(_) => 201,
+                    None => 404,
+                };
                 let status = json!({"kind": "Status", "status": "Failure", "code": code, "reason": "", "message": ""});
                 let response = http::Response::builder().status(code).body(Body::from(status.to_string().into_bytes()));
                 Ok::<_, Infallible>(response.unwrap())
@@ -187,4 +191,12 @@ async fn slow_writes_of_resource_claims_do_not_delay_other_pods() {
     assert_eq!(cluster.settle().await.1.matches("/resourceclaims/").count(), 16);
     cluster.add("other");
     assert_eq!(cluster.settle().await.0, "other");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_binding_begins_with_its_plugin() {
+    let cluster = Cluster::start().await;
+    cluster.add("forbidden");
+    let (_, requests) = cluster.settle().await;
+    assert!(requests.contains(r#""message":"running Bind plugin"#), "{requests}");
 }
