@@ -4,6 +4,7 @@
 //! There are no built-in drivers: provisioners create and delete volumes, as those of CSI drivers do.
 
 mod binding;
+mod consumers;
 mod controller;
 mod plan;
 

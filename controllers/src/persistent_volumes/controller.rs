@@ -29,6 +29,7 @@ const IS_DEFAULT: [&str; 2] =
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
+    super::consumers::start(context, controller.recorder.clone());
     let queue = controller.queue.clone();
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
         let controller = Arc::clone(&controller);
@@ -203,8 +204,11 @@ impl Controller {
             }
             None => None,
         };
-        if let Some(message) = claim.as_ref().and_then(|claim| plan::mode_mismatch(volume, claim)) {
-            self.recorder.event(volume, Level::Warning, "VolumeMismatch", message);
+        if let Some(claim) = claim.as_deref()
+            && let Some([for_volume, for_claim]) = plan::mode_mismatch(volume, claim)
+        {
+            self.recorder.event(volume, Level::Warning, "VolumeMismatch", for_volume);
+            self.recorder.event(claim, Level::Warning, "VolumeMismatch", for_claim);
         }
         let (api, own) = (self.volumes(), name(&volume.metadata));
         match plan::volume_step(volume, claim.as_deref()) {

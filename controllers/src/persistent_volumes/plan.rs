@@ -157,13 +157,15 @@ pub(super) fn volume_step(volume: &PersistentVolume, claim: Option<&PersistentVo
     VolumeStep::Unbind
 }
 
-/// The event about a volume that is reserved for a claim of the other mode, so that they cannot be bound.
-pub(super) fn mode_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
-    let name = claim.metadata.name.as_deref().unwrap_or_default();
+/// The messages for a volume and for the claim that it is reserved for, if their modes differ so that they cannot be bound.
+pub(super) fn mode_mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<[String; 2]> {
     (volumes::volume_name(claim).is_empty() && !has_same_mode(volume, claim)).then(|| {
-        format!(
-            "Cannot bind PersistentVolume to requested PersistentVolumeClaim {name:?} due to incompatible volumeMode."
-        )
+        let [volume, claim] = [&volume.metadata, &claim.metadata].map(crate::objects::name);
+        let cause = "due to incompatible volumeMode.";
+        [
+            format!("Cannot bind PersistentVolume to requested PersistentVolumeClaim {claim:?} {cause}"),
+            format!("Cannot bind PersistentVolume {volume:?} to requested PersistentVolumeClaim {cause}"),
+        ]
     })
 }
 

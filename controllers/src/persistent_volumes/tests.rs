@@ -247,3 +247,40 @@ fn a_new_claim_of_a_partly_expanded_volume_has_the_size_of_the_file_system() {
         assert_eq!(bound.status.unwrap().capacity.unwrap()["storage"].0, expected);
     }
 }
+
+/// Runs the controller for a minute with these objects and the class `c`, which waits for pods. Returns the messages of the events.
+async fn messages_of_events(claim: Value, volume: Option<Value>, pod: Option<Value>) -> String {
+    let (server, events) = (Server::with([(CLAIM, claim.clone())]), Server::default());
+    let mut context = testing::context(&server.client());
+    context.recorder = api_client::Recorder::start(events.client(), "test", &context.supervisor);
+    controller::start(&context);
+    let class =
+        json!({"metadata": {"name": "c"}, "provisioner": "x.io/p", "volumeBindingMode": "WaitForFirstConsumer"});
+    context.informers.storage_classes.apply(testing::typed(class));
+    context.informers.claims.apply(testing::typed(claim));
+    if let Some(volume) = volume {
+        context.informers.volumes.apply(testing::typed(volume));
+    }
+    if let Some(pod) = pod {
+        context.informers.pods.apply(testing::typed(pod));
+    }
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    context.supervisor.shut_down();
+    events.objects().iter().filter_map(|(_, event)| event["message"].as_str()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_claim_names_its_unscheduled_pod() {
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let pod = json!({"metadata": {"name": "p", "namespace": "a"}, "spec": {"containers": [], "volumes": volumes}});
+    let messages = messages_of_events(claim(json!({}), json!({})), None, Some(pod)).await;
+    assert!(messages.contains("waiting for pod p to be scheduled"), "{messages}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_different_volume_mode_is_reported_on_volume_and_claim() {
+    let (claim, volume) = (claim(json!({}), json!({"volumeMode": "Block"})), volume(json!({}), reference("data", "u")));
+    let messages = messages_of_events(claim, Some(volume), None).await;
+    assert!(messages.contains(r#"to requested PersistentVolumeClaim "data" due to"#), "{messages}");
+    assert!(messages.contains(r#"Cannot bind PersistentVolume "disk" to requested"#), "{messages}");
+}
