@@ -15,8 +15,8 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Characters that a claim's name takes from each of the names of pod and entry. The server shortens longer prefixes.
-const NAME_PART_CHARS_MAX: usize = 28;
+/// Longest prefix of a claim's name. The server would shorten longer ones at the end, and drop the name of the entry.
+const PREFIX_BYTES_MAX: usize = 57;
 
 impl Controller {
     pub(super) async fn sync_pod(self: Arc<Self>, key: Key) -> Result<Next, kube::Error> {
@@ -92,9 +92,8 @@ impl Controller {
         let template = template.ok_or_else(|| format!("resource claim template {wanted:?}: not found"))?;
         let ObjectMeta { labels, mut annotations, .. } = template.metadata.unwrap_or_default();
         annotations.get_or_insert_default().insert(POD_CLAIM_NAME.to_owned(), entry.name.clone());
-        let part = |name: &str| format!("{}-", name.get(..NAME_PART_CHARS_MAX).unwrap_or(name).trim_end_matches('.'));
         let metadata = ObjectMeta {
-            generate_name: Some(part(&key.name) + &part(&entry.name)),
+            generate_name: Some(name_prefix(&key.name, &entry.name)),
             owner_references: Some(vec![controller_reference(pod)]),
             labels,
             annotations,
@@ -105,5 +104,33 @@ impl Controller {
         let created = created.map_err(|error| format!("create ResourceClaim: {}", error_message(&error)))?;
         self.writes.record(key, &created);
         Ok(name(&created.metadata).to_owned())
+    }
+}
+
+/// The `generateName` of a claim. Long names of pod and entry are shortened in proportion, as by kube-controller-manager.
+fn name_prefix(pod: &str, entry: &str) -> String {
+    let whole = format!("{pod}-{entry}-");
+    if whole.len() <= PREFIX_BYTES_MAX {
+        return whole;
+    }
+    // A name must not begin with a hyphen, or have one after a dot.
+    let [pod, entry] = [pod, entry].map(|part| {
+        let length = (part.len() * PREFIX_BYTES_MAX / whole.len()).max(1);
+        part.get(..length).unwrap_or(part).trim_end_matches('.')
+    });
+    format!("{pod}-{entry}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_claims_are_shortened_only_if_they_are_too_long() {
+        let (p, e) = (|length: usize| "p".repeat(length), |length: usize| "e".repeat(length));
+        assert_eq!(name_prefix(&p(52), "gpu"), format!("{}-gpu-", p(52)));
+        assert_eq!(name_prefix(&p(80), &e(32)), format!("{}-{}", p(40), e(16)));
+        assert_eq!(name_prefix(&format!("{}.{}", p(39), p(40)), &e(32)), format!("{}-{}", p(39), e(16)));
+        assert_eq!(name_prefix("p", &e(63)), format!("p-{}", e(54)));
     }
 }
