@@ -22,9 +22,9 @@ const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 /// Certificates that are valid for less time also expire without [`BACKDATE`].
 const SHORT: SignedDuration = SignedDuration::from_hours(8);
 const SERIAL_BYTES: usize = 16;
-/// Last byte of the object identifiers of the subject's attributes, in the order of Go: country, organization,
-/// organizational unit, locality, province, street, postal code, common name, serial number.
-const SUBJECT: [u8; 9] = [6, 10, 11, 7, 8, 9, 17, COMMON_NAME, SERIAL_NUMBER];
+/// Last byte of the object identifiers of the subject's attributes, in the order of Go: country, province, locality,
+/// street, postal code, organization, organizational unit, common name, serial number.
+const SUBJECT: [u8; 9] = [6, 8, 7, 9, 17, 10, 11, COMMON_NAME, SERIAL_NUMBER];
 const COMMON_NAME: u8 = 3;
 const SERIAL_NUMBER: u8 = 5;
 /// Characters per line of PEM.

@@ -92,3 +92,16 @@ fn wrong_requests_are_rejected() {
     let expired = authority.issue(good.as_bytes(), ["any"], SignedDuration::from_hours(1), late);
     assert!(matches!(expired, Err(IssueError::Expired)));
 }
+
+#[test]
+fn the_attributes_of_a_subject_have_the_order_of_go() {
+    let mut params = node();
+    params.distinguished_name.push(DnType::LocalityName, "l");
+    params.distinguished_name.push(DnType::StateOrProvinceName, "s");
+    let hour = SignedDuration::from_hours(1);
+    let pem =
+        authority().0.issue(request(&params).as_bytes(), ["client auth"], hour, Timestamp::now()).expect("issued");
+    let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("PEM");
+    let certificate = pem.parse_x509().expect("a certificate");
+    assert_eq!(certificate.subject().to_string(), "ST=s, L=l, O=system:nodes, CN=system:node:a");
+}
