@@ -18,6 +18,7 @@ mod validating_policy;
 mod view;
 mod webhook;
 
+use crate::registry::metadata::dedup_owners;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Part, Registry};
 use crate::resources::value::child;
@@ -95,6 +96,7 @@ impl Request<'_> {
                 rounds.changes += usize::from(before != *object);
                 rounds.is_second = true;
                 self.round(object, &mut rounds).await?;
+                dedup_owners(self.http, object, true);
             }
             Ok(())
         }

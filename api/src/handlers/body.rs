@@ -4,6 +4,7 @@ use super::Call;
 use super::negotiate::{self, Input};
 use crate::filters::body_limit;
 use crate::http::RequestBody;
+use crate::registry::metadata::dedup_owners;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
 use api_machinery::schema::{self, FieldValidation, Schema};
@@ -11,16 +12,6 @@ use api_machinery::status::Status;
 use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;
-
-/// kube-apiserver's warning about duplicate owner references, in a body or in the result of a patch.
-fn repeated_owners(is_patched: bool, uids: &[String]) -> String {
-    let when = if is_patched { " after mutating admission happens" } else { "" };
-    format!(
-        ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may \
-         reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
-        uids.join(", ")
-    )
-}
 
 impl Call<'_> {
     /// Reads the whole body, up to the server's limit.
@@ -44,19 +35,11 @@ impl Call<'_> {
                 object
             });
         }
-        self.dedup_owners(&mut object, false);
+        dedup_owners(self.cx, &mut object, false);
         if let Some(form) = self.form {
             form.store(&mut object, self.kind);
         }
         Ok(object)
-    }
-
-    /// Removes duplicate owner references and adds a warning about them.
-    pub(super) fn dedup_owners(&self, object: &mut Value, is_patched: bool) {
-        let repeated = meta::dedup_owner_references(object);
-        if !repeated.is_empty() {
-            self.cx.warn(repeated_owners(is_patched, &repeated));
-        }
     }
 
     /// Group, version and kind of the request body.

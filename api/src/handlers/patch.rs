@@ -4,6 +4,7 @@
 use super::{Call, negotiate};
 use crate::http::{Body, RequestBody};
 use crate::registry::Part;
+use crate::registry::metadata::dedup_owners;
 use crate::registry::options::WriteOptions;
 use crate::registry::update::check_patched_uid;
 use ::http::Response;
@@ -42,7 +43,7 @@ impl Call<'_> {
                 form.show(shown.to_mut(), self.shown);
             }
             let mut patched = patch.apply(&self.body_schema(), &shown, &expected, validation)?;
-            self.dedup_owners(&mut patched.object, true);
+            dedup_owners(self.cx, &mut patched.object, true);
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
             self.check_name(&patched.object)?;
             check_patched_uid(self.kind, &patched.object, current)?;

@@ -3,9 +3,9 @@
 use super::Call;
 use crate::auth::authz::Attributes;
 use crate::http::{Body, RequestBody};
-use crate::registry::Part;
 use crate::registry::options::WriteOptions;
 use crate::registry::update::check_uid;
+use crate::registry::{Cx, Part, Written};
 use ::http::Response;
 use api_machinery::field::{ErrorList, Path};
 use api_machinery::meta;
@@ -16,27 +16,35 @@ use serde_json::Value;
 impl Call<'_> {
     pub(super) async fn update(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "UpdateOptions")?;
-        let mut wanted = self.object_body(body, options.field_validation).await?;
+        let wanted = self.object_body(body, options.field_validation).await?;
         self.check_name(&wanted)?;
         let cx = self.registry_cx(options.dry_run);
         let written = match self.cx.info.subresource() {
             "scale" => self.registry().update_scale(self.kind, &cx, self.name(), |_| Ok(wanted.clone())).await?,
-            "" => match self
-                .registry()
-                .update(self.kind, &cx, self.name(), Part::Main, |old| self.change(&wanted, old))
-                .await
-            {
-                Err(status) if status.reason == reason::NOT_FOUND && self.kind.strategy.allow_create_on_update() => {
-                    check_uid(self.kind, self.namespace(), self.name(), meta::uid(&wanted), "")?;
-                    self.may_create().await?;
-                    meta::set_resource_version(&mut wanted, "");
-                    self.registry().create(self.kind, &cx, wanted).await?
-                }
-                updated => updated?,
-            },
+            "" => self.update_or_create(&cx, &wanted).await?,
             _ => self.registry().update(self.kind, &cx, self.name(), Part::Status, |_| Ok(wanted.clone())).await?,
         };
         self.written(&written)
+    }
+
+    /// Updates the object, or creates it if there is none and the kind allows this.
+    async fn update_or_create(&self, cx: &Cx<'_>, wanted: &Value) -> Result<Written, Status> {
+        let (registry, kind, name) = (self.registry(), self.kind, self.name());
+        let change = |old: &Value| self.change(wanted, old);
+        match registry.update(kind, cx, name, Part::Main, change).await {
+            Err(status) if status.reason == reason::NOT_FOUND && kind.strategy.allow_create_on_update() => {}
+            updated => return updated,
+        }
+        check_uid(kind, self.namespace(), name, meta::uid(wanted), "")?;
+        self.may_create().await?;
+        let mut new = wanted.clone();
+        meta::set_resource_version(&mut new, "");
+        match registry.create(kind, cx, new).await {
+            // Another client has created the object meanwhile.
+            Err(status) if status.reason == reason::ALREADY_EXISTS => {}
+            created => return created,
+        }
+        registry.update(kind, cx, name, Part::Main, change).await
     }
 
     /// Returns the wanted object if the form's rules allow the change.

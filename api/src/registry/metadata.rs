@@ -1,5 +1,6 @@
 //! Metadata that the server owns: uid, times, generation, generated names.
 
+use crate::http::RequestContext;
 use api_machinery::meta;
 use api_machinery::time::format_seconds;
 use jiff::Timestamp;
@@ -69,6 +70,21 @@ fn restore(fields: &mut Map<String, Value>, old: &Map<String, Value>, name: &str
         Some(value) => fields.insert(name.into(), value.clone()),
         None => fields.remove(name),
     };
+}
+
+/// Removes duplicate owner references and adds kube-apiserver's warning about them. `is_mutated` is true for the result of a
+/// patch or of admission.
+pub(crate) fn dedup_owners(request: &RequestContext, object: &mut Value, is_mutated: bool) {
+    let uids = meta::dedup_owner_references(object);
+    if uids.is_empty() {
+        return;
+    }
+    let when = if is_mutated { " after mutating admission happens" } else { "" };
+    request.warn(format!(
+        ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may \
+         reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+        uids.join(", ")
+    ));
 }
 
 /// Removes the list of field owners.

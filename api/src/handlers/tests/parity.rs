@@ -363,3 +363,11 @@ async fn malformed_metadata_is_rejected_with_the_name_of_the_go_type() {
         "you requested PartialObjectMetadata, but the requested object is a list (*rbac.RoleList)"
     );
 }
+
+#[tokio::test]
+async fn a_dry_run_of_a_create_accepts_a_resource_version() {
+    let server = Server::start().await;
+    let mut exported = map("a");
+    exported["metadata"]["resourceVersion"] = "5".into();
+    server.post(&format!("{MAPS}?dryRun=All"), &exported).await.expect(201);
+}

@@ -56,6 +56,10 @@ async fn backend() -> testing::Server {
             "/move" => add("/metadata/namespace", json!("kube-system")),
             "/uid" => add("/metadata/uid", json!("chosen")),
             "/disown" => add("/metadata/managedFields/0/fieldsType", json!(null)),
+            "/owner" => add(
+                "/metadata/ownerReferences/-",
+                review["request"]["object"]["metadata"]["ownerReferences"][0].clone(),
+            ),
             "/mistype" => add("/data", json!(1)),
             _ => json!({}),
         };
@@ -390,4 +394,24 @@ async fn a_patch_that_waits_for_a_webhook_does_not_keep_its_body() {
         reply = &mut patch => panic!("the patch has ended with {}", reply.code),
         () = called => assert!(body.is_unique()),
     }
+}
+
+#[tokio::test]
+async fn an_owner_that_a_webhook_repeats_is_removed() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.hooks("mutating", &[hook(&backend, "owner", "configmaps")]).await;
+    let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true}]);
+    let reply = server.post(MAPS, &json!({"metadata": {"name": "m", "ownerReferences": owners}})).await;
+    assert!(reply.warnings.concat().contains("duplicate entries after mutating admission"), "{reply:?}");
+    assert_eq!(reply.expect(201)["metadata"]["ownerReferences"], owners);
+}
+
+/// Both requests find no object before they wait for the webhook.
+#[tokio::test]
+async fn of_two_updates_that_create_an_object_the_second_changes_it() {
+    let (server, backend) = (Server::start().await, backend().await);
+    server.hooks("validating", &[hook(&backend, "allow", "endpoints")]).await;
+    let (path, object) = ("/api/v1/namespaces/default/endpoints/e", json!({"metadata": {"name": "e"}}));
+    let (first, second) = tokio::join!(server.put(path, &object), server.put(path, &object));
+    assert_eq!((first.code.min(second.code), first.code.max(second.code)), (200, 201));
 }
