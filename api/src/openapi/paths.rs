@@ -79,12 +79,13 @@ impl<'a> Builder<'a> {
         }
         self.path(&collection, info, false, item);
 
+        let deleted = if info.returns_deleted_object { own } else { STATUS };
         let mut item = Map::new();
         for (verb, method, action, body, reply, parameters) in [
             ("get", "get", "get", None, own, &[][..]),
             ("update", "put", "put", Some(own), own, WRITE),
             ("patch", "patch", "patch", Some(PATCH_BODY), own, PATCH),
-            ("delete", "delete", "delete", Some(DELETE_OPTIONS), STATUS, DELETE),
+            ("delete", "delete", "delete", Some(DELETE_OPTIONS), deleted, DELETE),
         ] {
             if info.verbs.contains(&verb) {
                 let id = id(if verb == "get" { "read" } else { if verb == "update" { "replace" } else { verb } }, "");

@@ -118,3 +118,19 @@ async fn the_v2_document_is_json_or_protobuf_and_nothing_else() {
     assert_eq!(bytes[..5], *b"\x0a\x032.0");
     assert_eq!(get(&openapi, "/openapi/v2", &accept("text/html")).status(), StatusCode::NOT_ACCEPTABLE);
 }
+
+#[tokio::test]
+async fn the_deletion_of_a_pod_is_declared_to_return_it() {
+    let store = Arc::new(store_client::MemoryStore::new());
+    let storage = api_storage::Storage::new(store, api_storage::ContinueKey::new(b"test"));
+    let kinds = Kinds::new(crate::resources::TABLE, &storage);
+    let served = ["pods", "configmaps"].map(|resource| Arc::clone(&kinds.stored("", resource).expect("a kind").info));
+    let openapi = OpenApi::of(Schema::built_in(), served.into_iter());
+    let document = json(get(&openapi, "/openapi/v3/api/v1", &HeaderMap::new())).await;
+    for (path, kind) in [("pods/{name}", ".Pod"), ("pods", ".Status"), ("configmaps/{name}", ".Status")] {
+        let operation = &document["paths"][format!("/api/v1/namespaces/{{namespace}}/{path}")]["delete"];
+        let mut references = Vec::new();
+        collect(&operation["responses"], &mut references);
+        assert!(references[0].ends_with(kind), "{path}: {references:?}");
+    }
+}

@@ -22,6 +22,8 @@ pub struct Info {
     pub stored: bool,
     /// Group and version of the objects in the store.
     pub stored_as: (String, String),
+    /// True if a deletion returns the object instead of a Status.
+    pub returns_deleted_object: bool,
     /// The definition of a custom kind.
     pub(crate) definition: Option<Arc<Spec>>,
 }
@@ -61,6 +63,7 @@ impl From<&KindInfo> for Info {
             name_rule: info.name_rule,
             stored: info.stored,
             stored_as: (info.group.into(), info.version.into()),
+            returns_deleted_object: false,
             definition: None,
         }
     }

@@ -58,11 +58,16 @@ impl Kind {
                 Some(Version { api_version: other.info().api_version(), names: form.names() })
             })
             .collect();
-        let mut stored = table.iter().filter(|other| other.form().is_none()).map(|other| other.info());
-        let stored = strategy.form().and_then(|form| stored.find(|other| form.is_stored_as(other))).unwrap_or(info);
+        let mut candidates = table.iter().copied().filter(|other| other.form().is_none());
+        let stored = strategy.form().and_then(|form| candidates.find(|other| form.is_stored_as(other.info())));
+        let stored = stored.unwrap_or(strategy);
         Self {
             strategy: SharedStrategy::BuiltIn(strategy),
-            info: Arc::new(Info { stored_as: (stored.group.into(), stored.version.into()), ..info.into() }),
+            info: Arc::new(Info {
+                stored_as: (stored.info().group.into(), stored.info().version.into()),
+                returns_deleted_object: stored.returns_deleted_object(),
+                ..info.into()
+            }),
             api_version: info.api_version(),
             other_versions,
             store,
