@@ -127,3 +127,15 @@ async fn a_condition_without_a_time_gets_one() {
     let updated = server.put(&format!("{SERVICES}/a/status"), &created).await.expect(200);
     assert_eq!(updated["status"]["conditions"][0]["lastTransitionTime"], "1970-01-01T00:00:00Z");
 }
+
+#[tokio::test]
+async fn the_deletion_of_a_service_deletes_its_endpoints() {
+    let server = Server::start().await;
+    let endpoints = "/api/v1/namespaces/default/endpoints";
+    server.post(SERVICES, &service("a", json!({}))).await.expect(201);
+    server.post(endpoints, &json!({"metadata": {"name": "a"}})).await.expect(201);
+    server.delete(&format!("{SERVICES}/a?dryRun=All")).await.expect(200);
+    server.get(&format!("{endpoints}/a")).await.expect(200);
+    server.delete(&format!("{SERVICES}/a")).await.expect(200);
+    server.get(&format!("{endpoints}/a")).await.expect(404);
+}

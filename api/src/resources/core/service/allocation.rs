@@ -2,8 +2,10 @@
 
 use super::families::{IPV4, IPV6, default_families};
 use super::{INFO, has_node_ports, is_headless, needs_cluster_ip, needs_health_check, needs_node_ports, update};
+use crate::bootstrap;
 use crate::registry::Registry;
 use crate::registry::alloc::{AddressError, PortError};
+use crate::registry::options::DeleteOptions;
 use crate::registry::strategy::{Cx, Hooks, Reservation};
 use crate::resources::value::{existing_mut, int, list, name, namespace, set, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -11,7 +13,7 @@ use api_machinery::gotext::quote;
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
 use api_machinery::names::SUBDOMAIN_BYTES_MAX;
-use api_machinery::status::Status;
+use api_machinery::status::{Status, reason};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +52,9 @@ impl Hooks for Allocation {
         let deleted_at = meta::resource_version(&object).parse().unwrap_or(0);
         let addresses: Vec<IpAddr> = addresses_of(&object["spec"]).collect();
         let ports: Vec<u16> = node_ports_of(&object["spec"]).collect();
+        let (own_namespace, own_name) = (namespace(&object).to_owned(), name(&object).to_owned());
         drop(object);
+        delete_endpoints(registry, &own_namespace, &own_name).await;
         for address in addresses {
             if let Err(error) = registry.addresses().release(address, &owner, deleted_at).await {
                 tracing::warn!(%address, %error, "failed to release the address of a deleted service; the repair loop will release it");
@@ -61,6 +65,19 @@ impl Hooks for Allocation {
                 tracing::warn!(port, %error, "failed to release a node port of a deleted service; the repair loop will release it");
             }
         }
+    }
+}
+
+/// Deletes the Endpoints of a deleted service, as kube-apiserver does. The endpoints controller would keep them if the service is
+/// created again before its next sync.
+async fn delete_endpoints(registry: &Registry, namespace: &str, name: &str) {
+    let Some(kind) = registry.kinds().stored("", "endpoints") else { return };
+    let (user, options) = (bootstrap::server(), DeleteOptions::default());
+    let cx = bootstrap::own_write(&user, namespace);
+    if let Err(status) = registry.delete(kind, &cx, name, &options).await
+        && status.reason != reason::NOT_FOUND
+    {
+        tracing::warn!(namespace, name, error = %status.message, "failed to delete the Endpoints of a deleted service");
     }
 }
 
