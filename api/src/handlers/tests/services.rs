@@ -139,3 +139,27 @@ async fn the_deletion_of_a_service_deletes_its_endpoints() {
     server.delete(&format!("{SERVICES}/a")).await.expect(200);
     server.get(&format!("{endpoints}/a")).await.expect(404);
 }
+
+#[tokio::test]
+async fn a_node_port_cannot_also_be_the_port_for_health_checks() {
+    let server = Server::start().await;
+    let ports = |node_port: u16| json!([{"port": 80, "nodePort": node_port}]);
+    server.post(SERVICES, &service("a", json!({"type": "LoadBalancer", "ports": ports(30_001)}))).await.expect(201);
+    let local = |port: u16| json!({"spec": {"externalTrafficPolicy": "Local", "healthCheckNodePort": port}});
+    let path = format!("{SERVICES}/a");
+    server.patch(&path, "merge-patch", &local(30_001)).await.expect(422);
+    server.patch(&path, "merge-patch", &local(30_002)).await.expect(200);
+    server.patch(&path, "merge-patch", &json!({"spec": {"ports": ports(30_002)}})).await.expect(422);
+}
+
+#[tokio::test]
+async fn the_node_ports_of_an_external_name_are_not_allocated() {
+    let server = Server::start().await;
+    let ports = json!([{"port": 80, "nodePort": 30_001}]);
+    let external = json!({"type": "ExternalName", "externalName": "a.example", "ports": ports});
+    server.post(SERVICES, &service("a", external)).await.expect(201);
+    server.post(SERVICES, &service("b", json!({"type": "NodePort", "ports": ports}))).await.expect(201);
+    let change = json!({"spec": {"type": "NodePort", "externalName": null}});
+    let message = server.patch(&format!("{SERVICES}/a"), "merge-patch", &change).await.rejection().2;
+    assert!(message.ends_with("provided port is already allocated"), "{message}");
+}

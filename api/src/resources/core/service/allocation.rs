@@ -7,7 +7,7 @@ use crate::registry::Registry;
 use crate::registry::alloc::{AddressError, PortError};
 use crate::registry::options::DeleteOptions;
 use crate::registry::strategy::{Cx, Hooks, Reservation};
-use crate::resources::value::{existing_mut, int, list, name, namespace, set, text, texts};
+use crate::resources::value::{existing_mut, int, list, name, namespace, set, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gotext::quote;
 use api_machinery::gvk::GroupKind;
@@ -121,9 +121,11 @@ impl Write<'_> {
             let text = self.registry.node_ports().out_of_range().to_string();
             return Err(self.invalid(Error::invalid(&path, number, text).into()));
         }
+        if has_node_ports(spec) {
+            self.claim_node_ports(spec, old).await?;
+            self.claim_health_port(spec, old).await?;
+        }
         let owned: BTreeSet<u16> = node_ports_of(old).collect();
-        self.claim_node_ports(spec, &owned, old.is_null()).await?;
-        self.claim_health_port(spec, &owned).await?;
         let kept: BTreeSet<u16> = node_ports_of(spec).collect();
         for port in owned.difference(&kept) {
             self.claims.push(self.registry.node_ports().release_after(*port, &self.own));
@@ -189,9 +191,9 @@ impl Write<'_> {
 
     /// Allocates node ports. Ports with the same number but different protocols share one. As in kube-apiserver, only
     /// an update can give one node port to ports with different numbers.
-    async fn claim_node_ports(&mut self, spec: &mut Value, owned: &BTreeSet<u16>, is_new: bool) -> Result<(), Status> {
+    async fn claim_node_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), Status> {
         let all = needs_node_ports(spec);
-        let mut claimed = owned.clone();
+        let mut claimed: BTreeSet<u16> = traffic_ports_of(old).collect();
         let mut shared: BTreeMap<i64, u16> = BTreeMap::new();
         let mut holders: BTreeMap<u16, i64> = BTreeMap::new();
         for port in list(spec, "ports") {
@@ -214,11 +216,11 @@ impl Write<'_> {
                 _ => continue,
             };
             let holder = *holders.entry(number).or_insert(service_port);
-            if is_new && holder != service_port && text(spec, "type") != "ClusterIP" {
+            if old.is_null() && holder != service_port {
                 let path = Path::of(&["spec", "ports"]).index(index).child("nodePort");
                 return Err(self.invalid(Error::invalid(&path, number, PortError::Taken.to_string()).into()));
             }
-            if !claimed.contains(&number) && text(spec, "type") != "ClusterIP" {
+            if !claimed.contains(&number) {
                 self.claim_port(number, &Path::of(&["spec", "ports"]).index(index).child("nodePort")).await?;
                 claimed.insert(number);
             }
@@ -227,12 +229,12 @@ impl Write<'_> {
         Ok(())
     }
 
-    async fn claim_health_port(&mut self, spec: &mut Value, owned: &BTreeSet<u16>) -> Result<(), Status> {
+    async fn claim_health_port(&mut self, spec: &mut Value, old: &Value) -> Result<(), Status> {
         if !needs_health_check(spec) {
             return Ok(());
         }
         match port_at(spec, "healthCheckNodePort") {
-            Some(number) if owned.contains(&number) => Ok(()),
+            Some(number) if port_at(old, "healthCheckNodePort") == Some(number) => Ok(()),
             Some(number) => self.claim_port(number, &Path::of(&["spec", "healthCheckNodePort"])).await,
             None => {
                 let number = self.claim_any_port().await?;
@@ -276,7 +278,12 @@ pub(crate) fn addresses_of(spec: &Value) -> impl Iterator<Item = IpAddr> + '_ {
 
 /// Node ports of a service, including that for health checks.
 pub(crate) fn node_ports_of(spec: &Value) -> impl Iterator<Item = u16> + '_ {
-    list(spec, "ports").iter().filter_map(node_port).chain(port_at(spec, "healthCheckNodePort"))
+    traffic_ports_of(spec).chain(port_at(spec, "healthCheckNodePort"))
+}
+
+/// Node ports in `ports`. Those of an ExternalName service are valid, but have no effect.
+fn traffic_ports_of(spec: &Value) -> impl Iterator<Item = u16> + '_ {
+    list(spec, "ports").iter().filter_map(node_port).filter(|_| has_node_ports(spec))
 }
 
 /// The first requested node port that is negative or above 65535, which the allocation would take for an absent one. Numbers
