@@ -9,7 +9,7 @@ use crate::registry::options::WriteOptions;
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gotext::quote;
-use api_machinery::gvk::{GroupKind, GroupResource};
+use api_machinery::gvk::{GroupKind, GroupResource, GroupVersion};
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::time::format_seconds;
@@ -36,6 +36,7 @@ impl Call<'_> {
         admission::check_token(self.registry(), &self.registry_cx(options.dry_run), name, &request).await?;
         self.admit_body(&mut request, options.dry_run).await?;
         let account = self.look_up("serviceaccounts", name).await?;
+        check_account_uid(&request, name, account.uid())?;
         let seconds = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
         check_seconds(seconds)?;
         let mut bound = Kubernetes {
@@ -58,7 +59,7 @@ impl Call<'_> {
         let expires = now.checked_add(SignedDuration::from_secs(seconds)).map_err(Status::internal_error)?;
         value::set(&mut request, &["metadata", "name"], name);
         value::set(&mut request, &["metadata", "namespace"], namespace);
-        value::set(&mut request, &["metadata", "uid"], uuid::Uuid::new_v4().to_string());
+        value::set(&mut request, &["metadata", "uid"], account.uid());
         value::set(&mut request, &["metadata", "creationTimestamp"], format_seconds(now));
         value::set(&mut request, &["spec", "audiences"], audiences.clone());
         value::set(&mut request, &["spec", "expirationSeconds"], seconds);
@@ -81,14 +82,14 @@ impl Call<'_> {
     async fn bind_token(&self, bound: &mut Kubernetes, reference: &Value, account: &str) -> Result<(), Status> {
         let (api_version, kind) = (meta::api_version(reference), meta::kind(reference));
         let name = value::str_or_empty(reference, &["name"]);
-        let resource = match (api_version, kind) {
-            ("v1", "Pod") => "pods",
-            ("v1", "Secret") => "secrets",
-            ("v1", "Node") => "nodes",
+        let GroupVersion { group, version } = GroupVersion::parse(api_version).unwrap_or_default();
+        let resource = match (group.as_str(), kind) {
+            ("", "Pod") => "pods",
+            ("", "Secret") => "secrets",
+            ("", "Node") => "nodes",
             _ => {
-                let version =
-                    if api_version.contains('/') { api_version.to_owned() } else { format!("/{api_version}") };
-                return Err(Status::bad_request(format!("cannot bind token to object of type {version}, Kind={kind}")));
+                let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
+                return Err(Status::bad_request(why));
             }
         };
         let object = self.look_up(resource, name).await?;
@@ -137,6 +138,17 @@ fn check_place(request: &Value, name: &str, namespace: &str) -> Result<(), Statu
     }
     let why = "must match the service account name if specified";
     Err(Status::invalid(KIND, name, &Error::invalid(&Path::of(&["metadata", "name"]), own_name, why).into()))
+}
+
+/// Checks that the uid in the request, if any, is that of the account, and not of an earlier one with the same name.
+fn check_account_uid(request: &Value, name: &str, account_uid: &str) -> Result<(), Status> {
+    let uid = meta::uid(request);
+    if uid.is_empty() || uid == account_uid {
+        return Ok(());
+    }
+    let why =
+        format!("the UID in the token request ({uid}) does not match the UID of the service account ({account_uid})");
+    Err(Status::conflict(GroupResource { group: KIND.group, resource: KIND.kind }, name, why))
 }
 
 fn check_seconds(seconds: i64) -> Result<(), Status> {

@@ -28,7 +28,7 @@ pub fn subject(spec: &Value) -> UserInfo {
         name: text(spec, "user").to_owned(),
         uid: text(spec, "uid").to_owned(),
         groups: texts(&spec["groups"]),
-        extra: extra.map(|(key, values)| (key.to_lowercase(), texts(values))).collect::<BTreeMap<_, _>>(),
+        extra: extra.map(|(key, values)| (key.clone(), texts(values))).collect::<BTreeMap<_, _>>(),
     }
 }
 
@@ -45,7 +45,7 @@ pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo,
         is_review: true,
         verb: text(on, "verb"),
         group: text(on, "group"),
-        version: text(on, "version"),
+        version: Some(text(on, "version")).filter(|version| !version.is_empty()).unwrap_or("*"),
         resource: text(on, "resource"),
         subresource: text(on, "subresource"),
         name: text(on, "name"),

@@ -350,3 +350,9 @@ fn a_decision_compares_a_limited_number_of_bytes() {
         assert_eq!(authorizer.allows(&asked(&user, "delete", "a@pods/p")), want, "after {repetitions} MiB of rules");
     }
 }
+
+#[test]
+fn a_review_keeps_the_case_of_extra_keys() {
+    let user = review::subject(&json!({"user": "a", "extra": {"accessKeyId": ["k"]}}));
+    assert!(user.extra.contains_key("accessKeyId"), "{user:?}");
+}

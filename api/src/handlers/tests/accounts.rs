@@ -54,3 +54,22 @@ async fn the_pull_secrets_of_an_account_count_toward_the_memory_of_requests() {
     drop(all);
     assert_eq!(server.post(PODS, &object).await.expect(201)["spec"]["imagePullSecrets"][999]["name"], "s999");
 }
+
+#[tokio::test]
+async fn a_token_request_has_the_uid_of_its_account_and_needs_no_version_of_its_bound_object() {
+    let server = Server::start().await;
+    let account = "/api/v1/namespaces/default/serviceaccounts/default";
+    let (uid, path) = (server.get(account).await.expect(200)["metadata"]["uid"].clone(), format!("{account}/token"));
+    let message = format!(
+        "Operation cannot be fulfilled on TokenRequest.authentication.k8s.io \"default\": the UID in the token request (old) \
+         does not match the UID of the service account ({})",
+        uid.as_str().expect("a uid")
+    );
+    let stale = server.post(&path, &json!({"metadata": {"uid": "old"}})).await;
+    assert_eq!(stale.rejection(), (409, "Conflict".into(), message));
+    server.post(&path, &json!({"metadata": {"uid": uid}})).await.expect(201);
+
+    server.post(PODS, &pod("p")).await.expect(201);
+    let bound = json!({"spec": {"boundObjectRef": {"kind": "Pod", "name": "p"}}});
+    assert_eq!(server.post(&path, &bound).await.expect(201)["metadata"]["uid"], uid);
+}
