@@ -19,9 +19,7 @@ impl Call<'_> {
             let mut object = self.object_body(body, options.field_validation).await?;
             if let Some(rules) = self.form.and_then(|form| form.rules.as_ref()) {
                 set_scope(self.kind, self.namespace(), &mut object)?;
-                let mut errors = self.kind.strategy.validate(&object);
-                errors.append((rules.create)(&object));
-                self.check(&object, &errors)?;
+                self.check(&object, &(rules.create)(&object))?;
             }
             let cx = self.registry_cx(options.dry_run);
             let written = self.registry().create(self.kind, &cx, object).await?;

@@ -1,5 +1,6 @@
 //! Validation functions that several kinds share. Each appends to `errors`. The messages are those of kube-apiserver.
 
+mod notation;
 mod references;
 
 use crate::resources::value::{list, quantity, same, texts};
@@ -11,6 +12,7 @@ use api_machinery::{meta, names};
 use serde_json::Value;
 use std::net::IpAddr;
 
+pub(crate) use notation::ipv6_notation;
 pub(crate) use references::*;
 
 /// Message for a negative number.

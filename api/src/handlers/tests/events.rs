@@ -82,3 +82,12 @@ async fn the_newer_group_is_strict_where_the_older_is_not() {
     let shown = server.get(&format!("{NEW}/c")).await.expect(200);
     assert_eq!((&shown["deprecatedCount"], shown.get("reportingController")), (&json!(3), None));
 }
+
+#[tokio::test]
+async fn errors_name_the_reporting_controller_as_the_group_does() {
+    let server = Server::start().await;
+    let mut anonymous = event("a");
+    anonymous["reportingController"] = json!("");
+    let message = server.post(NEW, &anonymous).await.rejection().2;
+    assert!(message.contains("[reportingController: Required value, reportingController: Invalid"), "{message}");
+}

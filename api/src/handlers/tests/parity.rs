@@ -371,3 +371,34 @@ async fn a_dry_run_of_a_create_accepts_a_resource_version() {
     exported["metadata"]["resourceVersion"] = "5".into();
     server.post(&format!("{MAPS}?dryRun=All"), &exported).await.expect(201);
 }
+
+#[tokio::test]
+async fn ipv6_addresses_that_are_not_canonical_cause_warnings() {
+    let server = Server::start().await;
+    let address = r#"IPv6 address "2001:DB8::1" should be in RFC 5952 canonical format ("2001:db8::1")"#;
+    let range = r#"IPv6 CIDR value "2001:db8:0::/64" should be in RFC 5952 canonical format ("2001:db8::/64")"#;
+    let block = json!({"cidr": "2001:db8::/32", "except": ["2001:db8:0::/64"]});
+    let cases = [
+        (
+            "/api/v1/namespaces/default/services",
+            json!({"spec": {"ports": [{"port": 80}], "externalIPs": ["192.0.2.1", "2001:DB8::1"]}}),
+            format!("spec.externalIPs[1]: {address}"),
+        ),
+        (
+            "/api/v1/namespaces/default/endpoints",
+            json!({"subsets": [{"addresses": [{"ip": "2001:DB8::1"}]}]}),
+            format!("subsets[0].addresses[0].ip: {address}"),
+        ),
+        ("/api/v1/nodes", json!({"spec": {"podCIDRs": ["2001:db8:0::/64"]}}), format!("spec.podCIDRs[0]: {range}")),
+        (
+            "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",
+            json!({"spec": {"egress": [{"to": [{"ipBlock": block}]}]}}),
+            format!("spec.egress[0].to[0].ipBlock.except[0]: {range}"),
+        ),
+    ];
+    for (path, mut object, warning) in cases {
+        object["metadata"]["name"] = "a".into();
+        let reply = server.post(path, &object).await;
+        assert!(reply.warnings.contains(&warning), "{reply:?}");
+    }
+}

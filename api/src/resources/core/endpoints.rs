@@ -70,8 +70,18 @@ impl Strategy for Endpoints {
         if same(&new["subsets"], &old["subsets"]) { ErrorList::new() } else { self.validate(new) }
     }
 
-    fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {
-        vec!["v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".to_owned()]
+    fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut warnings =
+            vec!["v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice".to_owned()];
+        for (at, subset) in list(object, "subsets").iter().enumerate() {
+            for key in ["addresses", "notReadyAddresses"] {
+                for (index, address) in list(subset, key).iter().enumerate() {
+                    let ip = text(address, "ip");
+                    check::ipv6_notation(ip, format_args!("subsets[{at}].{key}[{index}].ip"), &mut warnings);
+                }
+            }
+        }
+        warnings
     }
 
     fn columns(&self) -> &'static [Column] {

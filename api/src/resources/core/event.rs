@@ -54,23 +54,7 @@ impl Strategy for Event {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = ErrorList::new();
-        let involved = text(&object["involvedObject"], "namespace");
-        let own = namespace(object);
-        let misplaced = match (has(object, "eventTime"), involved) {
-            (false, "") => own != "default",
-            (false, involved) => own != involved,
-            (true, "") => own != "default" && own != "kube-system",
-            (true, _) => false,
-        };
-        if misplaced {
-            let path = Path::of(&["involvedObject", "namespace"]);
-            errors.push(Error::invalid(&path, involved, "does not match event.namespace"));
-        }
-        if has(object, "eventTime") {
-            validate_new_form(object, &mut errors);
-        }
-        errors
+        validate(object, "reportingComponent")
     }
 
     fn field_labels(&self) -> &'static [&'static str] {
@@ -176,10 +160,31 @@ fn source(object: &Value) -> String {
     if instance.is_empty() { component } else { format!("{component}, {instance}") }
 }
 
+/// Validates an event. `controller_field` is the name of `reportingComponent` in the group of the request.
+pub(crate) fn validate(object: &Value, controller_field: &'static str) -> ErrorList {
+    let mut errors = ErrorList::new();
+    let involved = text(&object["involvedObject"], "namespace");
+    let own = namespace(object);
+    let misplaced = match (has(object, "eventTime"), involved) {
+        (false, "") => own != "default",
+        (false, involved) => own != involved,
+        (true, "") => own != "default" && own != "kube-system",
+        (true, _) => false,
+    };
+    if misplaced {
+        let path = Path::of(&["involvedObject", "namespace"]);
+        errors.push(Error::invalid(&path, involved, "does not match event.namespace"));
+    }
+    if has(object, "eventTime") {
+        validate_new_form(object, controller_field, &mut errors);
+    }
+    errors
+}
+
 /// Validates an event with `eventTime`, for which the reporting controller, instance, action and reason are required.
-fn validate_new_form(object: &Value, errors: &mut ErrorList) {
+fn validate_new_form(object: &Value, controller_field: &'static str, errors: &mut ErrorList) {
     let controller = text(object, "reportingComponent");
-    let path = Path::root("reportingComponent");
+    let path = Path::root(controller_field);
     if controller.is_empty() {
         errors.push(Error::required(&path, ""));
     }

@@ -151,7 +151,11 @@ impl Strategy for Node {
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
         let is_named = !text(&object["spec"], "externalID").is_empty();
         let warning = "spec.externalID: this field is deprecated, and is unused by Kubernetes";
-        is_named.then(|| warning.to_owned()).into_iter().collect()
+        let mut warnings: Vec<String> = is_named.then(|| warning.to_owned()).into_iter().collect();
+        for (index, range) in texts(&object["spec"], "podCIDRs").enumerate() {
+            check::ipv6_notation(range, format_args!("spec.podCIDRs[{index}]"), &mut warnings);
+        }
+        warnings
     }
 
     fn validate_status_update(&self, new: &Value, old: &Value) -> ErrorList {

@@ -11,11 +11,17 @@ use api_machinery::field::{Error, ErrorList, Path};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use jiff::Timestamp;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use serde_json::Value;
 use smallvec::smallvec;
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const REDACTED: &str = "<secret contents redacted>";
+/// A longer private key is not compared with its certificate, because loading it could be slow. RSA with 4,096 bits fits.
+const CHECKED_KEY_BYTES_MAX: usize = 4096;
 
 static INFO: KindInfo = KindInfo {
     group: "",
@@ -109,19 +115,26 @@ impl Strategy for Secret {
     }
 }
 
-/// Warns if the certificate or key is not PEM. kube-apiserver also warns if the two do not match; this is not checked here.
+/// Warns if the certificate or key is not PEM, or if the two do not match. kube-apiserver also warns about malformed ones.
 fn tls_warning(object: &Value) -> Option<String> {
-    let data = &object["data"];
-    let whole = !text(data, "tls.crt").is_empty() && !text(data, "tls.key").is_empty();
-    if text(object, "type") != "kubernetes.io/tls" || !whole {
+    if text(object, "type") != "kubernetes.io/tls" {
         return None;
     }
-    let is_pem = |key: &str| {
-        let bytes = BASE64_STANDARD.decode(text(data, key)).unwrap_or_default();
-        memchr::memmem::find(&bytes, b"-----BEGIN ").is_some()
-    };
-    let which = [("tls.crt", "certificate"), ("tls.key", "key")].into_iter().find(|(key, _)| !is_pem(key))?.1;
-    Some(format!("tls: failed to find any PEM data in {which} input"))
+    let [certificate, key] =
+        ["tls.crt", "tls.key"].map(|field| BASE64_STANDARD.decode(text(&object["data"], field)).unwrap_or_default());
+    for (pem, which) in [(&certificate, "certificate"), (&key, "key")] {
+        if memchr::memmem::find(pem, b"-----BEGIN ").is_none() {
+            return Some(format!("tls: failed to find any PEM data in {which} input"));
+        }
+    }
+    if key.len() > CHECKED_KEY_BYTES_MAX {
+        return None;
+    }
+    let (leaf, key) = (CertificateDer::from_pem_slice(&certificate).ok()?, PrivateKeyDer::from_pem_slice(&key).ok()?);
+    match CertifiedKey::from_der(vec![leaf], key, &default_provider()) {
+        Err(rustls::Error::InconsistentKeys(_)) => Some("tls: private key does not match public key".to_owned()),
+        _ => None,
+    }
 }
 
 /// Checks that the keys which the type requires are present.

@@ -3,7 +3,7 @@
 
 use crate::registry::form::{Conversion, Form, Rules};
 use crate::registry::strategy::{ALL_VERBS, Column, KindInfo, NameRule, SelectableFields, Strategy};
-use crate::resources::core::event::Event as CoreEvent;
+use crate::resources::core::event::{self as core_event, Event as CoreEvent};
 use crate::resources::value::{has, int, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::meta::validate_immutable_field;
@@ -54,7 +54,7 @@ static FORM: Form = Form {
         ("reportingController", "reportingComponent"),
         ("type", "type"),
     ],
-    rules: Some(Rules { create: validate, update: validate_update }),
+    rules: Some(Rules { create: validate_new, update: validate_update }),
 };
 
 #[derive(Debug)]
@@ -88,6 +88,12 @@ impl Strategy for Event {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         CoreEvent.row(object, now)
     }
+}
+
+fn validate_new(event: &Value) -> ErrorList {
+    let mut errors = core_event::validate(event, "reportingController");
+    errors.append(validate(event));
+    errors
 }
 
 /// Validates an event. Error messages contain the field names of the stored form, as in kube-apiserver.

@@ -57,6 +57,22 @@ impl Strategy for NetworkPolicy {
         validate(&new["spec"], Some(&old["spec"]))
     }
 
+    fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (direction, peers) in RULES {
+            for (at, rule) in list(&object["spec"], direction).iter().enumerate() {
+                for (index, peer) in list(rule, peers).iter().enumerate() {
+                    let (block, path) = (&peer["ipBlock"], format!("spec.{direction}[{at}].{peers}[{index}].ipBlock"));
+                    check::ipv6_notation(text(block, "cidr"), format_args!("{path}.cidr"), &mut warnings);
+                    for (index, range) in texts(block, "except").enumerate() {
+                        check::ipv6_notation(range, format_args!("{path}.except[{index}]"), &mut warnings);
+                    }
+                }
+            }
+        }
+        warnings
+    }
+
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[Column::NAME, Column::new("Pod-Selector", "string"), Column::AGE];
         COLUMNS

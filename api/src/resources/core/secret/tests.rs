@@ -69,3 +69,16 @@ fn invalid_certificates_cause_a_warning() {
     assert_eq!(of("-----BEGIN CERTIFICATE-----"), ["tls: failed to find any PEM data in key input"]);
     assert_eq!(Secret.warnings(&json!({"type": "Opaque", "data": {"tls.crt": "YQ=="}}), None), [""; 0]);
 }
+
+#[test]
+fn a_key_of_another_certificate_causes_a_warning() {
+    let of = |certificate: &str, key: &str| {
+        let data = json!({"tls.crt": BASE64_STANDARD.encode(certificate), "tls.key": BASE64_STANDARD.encode(key)});
+        Secret.warnings(&secret("kubernetes.io/tls", data), None)
+    };
+    let (own, other) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let certificate = rcgen::CertificateParams::default().self_signed(&own).unwrap().pem();
+    assert_eq!(of(&certificate, &own.serialize_pem()), [""; 0]);
+    assert_eq!(of(&certificate, &other.serialize_pem()), ["tls: private key does not match public key"]);
+    assert_eq!(of("", ""), ["tls: failed to find any PEM data in certificate input"]);
+}

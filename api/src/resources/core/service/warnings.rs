@@ -1,11 +1,12 @@
 //! Warnings about service fields that are ignored or deprecated.
 
-use crate::resources::value::{annotation, list, text};
+use crate::resources::check;
+use crate::resources::value::{annotation, list, text, texts};
 use serde_json::Value;
 
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 
-/// The warnings of kube-apiserver, in its order, except those about unusual notations of addresses.
+/// The warnings of kube-apiserver, in its order, except that those about notations of addresses come last.
 pub(super) fn of_service(service: &Value) -> Vec<String> {
     let spec = &service["spec"];
     let kind = text(spec, "type");
@@ -40,7 +41,15 @@ pub(super) fn of_service(service: &Value) -> Vec<String> {
             "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
         ),
     ];
-    cases.iter().filter(|(holds, _)| *holds).map(|(_, text)| (*text).to_owned()).collect()
+    let mut warnings: Vec<String> =
+        cases.iter().filter(|(holds, _)| *holds).map(|(_, text)| (*text).to_owned()).collect();
+    for key in ["clusterIPs", "externalIPs", "loadBalancerSourceRanges"] {
+        for (index, value) in texts(spec, key).enumerate() {
+            check::ipv6_notation(value, format_args!("spec.{key}[{index}]"), &mut warnings);
+        }
+    }
+    check::ipv6_notation(text(spec, "loadBalancerIP"), format_args!("spec.loadBalancerIP"), &mut warnings);
+    warnings
 }
 
 #[cfg(test)]
