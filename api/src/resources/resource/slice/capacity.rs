@@ -1,6 +1,6 @@
 //! Capacities of devices: shared counters, and the amounts that claims can request.
 
-use super::super::rules::items;
+use super::super::rules::{as_text, items, unique};
 use crate::resources::check;
 use crate::resources::value::{has, list, pairs, quantity, size, text};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -66,6 +66,9 @@ fn validate_options(policy: &Value, default: Quantity, all: Quantity, path: &Pat
             errors.push(Error::invalid(path, option.to_string(), text));
         }
     });
+    if list(policy, "validValues").len() <= OPTIONS_MAX {
+        unique(policy, "validValues", path, errors, as_text);
+    }
     if !options.contains(&default) {
         let text = "default value is not valid according to the requestPolicy";
         errors.push(Error::invalid(&options_path, default.to_string(), text));
@@ -91,6 +94,8 @@ fn validate_range(range: &Value, default: Quantity, all: Quantity, path: &Path, 
         report(default > max, "max", default, format!("default is more than max: {max}"));
     }
     let Some(step) = quantity(&range["step"]) else { return };
+    let first = min.plus(step);
+    report(first > all, "step", step, format!("one step {first} is larger than capacity value: {all}"));
     for value in [Some(default), max].into_iter().flatten() {
         // With 64 bits, both the difference and the remainder can overflow.
         let millis = |amount: Quantity| i128::from(amount.milli_value());

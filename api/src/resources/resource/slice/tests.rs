@@ -110,3 +110,18 @@ fn extreme_ranges_of_a_capacity_are_rejected_without_overflow() {
         assert!(errors[0].contains("default is less than min"), "{errors:?}");
     }
 }
+
+#[test]
+fn repeated_values_and_a_step_beyond_the_capacity_are_rejected() {
+    let cases = [
+        (json!({"default": "1", "validValues": ["1", "1"]}), "validValues[1]: Duplicate value: \"1\""),
+        (
+            json!({"default": "1", "validRange": {"min": "1", "step": "8"}}),
+            "validRange.step: Invalid value: \"8\": one step 9 is larger than capacity value: 8",
+        ),
+    ];
+    for (policy, error) in cases {
+        let errors = errors_of(&ResourceSlice, with_policy("memory", policy));
+        assert_eq!(errors, [format!("spec.devices[0].capacity[memory].requestPolicy.{error}")]);
+    }
+}
