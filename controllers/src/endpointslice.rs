@@ -5,6 +5,7 @@ mod controller;
 pub mod plan;
 pub mod ports;
 pub mod selection;
+mod topology;
 
 #[cfg(test)]
 mod tests;

@@ -40,6 +40,25 @@ pub(crate) fn context(client: &Client) -> Context {
     }
 }
 
+/// Creates a context, and the server that receives its events.
+pub(crate) fn context_with_events(client: &Client) -> (Context, Server) {
+    let (mut context, server) = (context(client), Server::default());
+    context.recorder = Recorder::start(server.client(), "test", &context.supervisor);
+    (context, server)
+}
+
+/// Advances the paused clock until all tasks are idle. Returns source, reason and message of each event, sorted.
+pub(crate) async fn posted_events(server: &Server) -> Vec<String> {
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut events = Vec::new();
+    for (_, event) in server.objects() {
+        let fields = [&event["source"]["component"], &event["reason"], &event["message"]];
+        events.push(fields.map(|field| field.as_str().unwrap()).join(" "));
+    }
+    events.sort();
+    events
+}
+
 /// Creates a client that calls `before` with method and path before it sends a request.
 pub(crate) fn client_with(server: &Server, before: impl Fn(&str, &str) + Send + Sync + 'static) -> Client {
     let (service, before) = (server.service(), Arc::new(before));

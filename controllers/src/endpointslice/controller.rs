@@ -1,33 +1,42 @@
-//! Watches Services, pods and slices, and carries out the plan.
+//! Watches Services, pods, nodes and slices, and carries out the plan.
 
-use super::plan::{self, MANAGED_BY, MANAGER, SERVICE_NAME};
+use super::plan::{self, Groups, MANAGED_BY, MANAGER, SERVICE_NAME};
 use super::selection::{has_endpoints, pods_of, queue_on_change};
-use crate::Context;
-use crate::objects::{is_namespace_terminating, is_terminating, name};
+use super::topology::{self, Shares};
+use crate::objects::{error_message, is_namespace_terminating, is_terminating, name, node_name};
 use crate::trigger_time::{Tracker, set_trigger_time};
+use crate::{Context, Informers};
+use api_client::events::Level;
 use api_client::worker::{self, Next};
-use api_client::{Informer, Key, Queue, Writes};
-use k8s_openapi::api::core::v1::Node;
+use api_client::{Informer, Key, Queue, Recorder, Writes};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::Api;
 use kube::api::{DeleteParams, PostParams};
+use kube::{Api, Client};
+use parking_lot::Mutex;
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "endpointslice-controller";
+/// Source of events.
+const COMPONENT: &str = "endpoint-slice-controller";
 /// Services reconciled at a time (kube-controller-manager: 5).
 const WORKERS: usize = 5;
-/// Label with the zone of a node.
-const ZONE: &str = "topology.kubernetes.io/zone";
 /// Time after which a Service is reconciled again if the informer does not show this controller's own writes yet. Mostly the
 /// watch triggers that earlier.
 const STALE_RETRY: Duration = Duration::from_secs(1);
+/// Longest delay after a failure or a missing Node (kube-controller-manager: `maxSyncBackOff`).
+const BACKOFF_MAX: Duration = Duration::from_secs(100);
 
 pub fn start(context: &Context) {
-    let queue: Queue<Key> = Queue::new("endpointslice");
-    queue_on_change(&context.informers, &queue);
-    let (keys, writes) = (queue.clone(), Arc::new(Writes::new(&context.informers.endpoint_slices)));
-    context.informers.endpoint_slices.on_change(move |delta| {
+    let informers = &context.informers;
+    let queue: Queue<Key> = Queue::with_backoff_max("endpointslice", BACKOFF_MAX);
+    queue_on_change(informers, &queue);
+    let keys = queue.clone();
+    informers.endpoint_slices.on_change(move |delta| {
         let meta = &delta.object().metadata;
         let label = |key: &str| meta.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str);
         if label(MANAGED_BY) == Some(MANAGER)
@@ -36,41 +45,148 @@ pub fn start(context: &Context) {
             keys.add(Key::new(meta.namespace.clone().unwrap_or_default(), service));
         }
     });
-    let (client, informers) = ((context.client_for)(NAME), context.informers.clone());
-    let tracker = Arc::new(Tracker::default());
+    let controller = Arc::new(Controller {
+        client: (context.client_for)(NAME),
+        recorder: context.recorder.named(COMPONENT),
+        informers: Arc::clone(informers),
+        writes: Writes::new(&informers.endpoint_slices),
+        tracker: Tracker::default(),
+        shares: Mutex::new(Arc::new(topology::shares(&informers.nodes.index().list()))),
+        hinted: Mutex::default(),
+    });
+    follow_nodes(context, Arc::clone(&controller), queue.clone());
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
-        let (client, informers, tracker) = (client.clone(), informers.clone(), Arc::clone(&tracker));
-        let writes = Arc::clone(&writes);
-        async move {
-            if !writes.are_seen(&key) {
-                return Ok(Next::After(STALE_RETRY));
-            }
-            let Some(service) = informers.services.index().get(&key) else {
-                tracker.forget(&key);
-                return Ok(Next::Wait);
-            };
-            if !has_endpoints(&service) {
-                return Ok(Next::Wait);
-            }
-            let pods = pods_of(&informers.pods, &service);
-            let changed = tracker.last_change(&key, &service, &pods);
-            let mut slices = slices_of(&informers.endpoint_slices, &key, MANAGER);
-            slices.retain(|slice| !is_terminating(&slice.metadata));
-            let zone = |node: &str| zone(informers.nodes.index().get(&Key::new("", node)).as_deref());
-            let mut plan = plan::plan(&service, &pods, &slices, zone);
-            plan.create
-                .iter_mut()
-                .chain(&mut plan.update)
-                .for_each(|slice| set_trigger_time(&mut slice.metadata, changed));
-            let record = |slice: &EndpointSlice| writes.record(&key, slice);
-            carry_out(&Api::namespaced(client, &key.namespace), plan, record).await.map(|()| Next::Wait)
-        }
+        let controller = Arc::clone(&controller);
+        async move { controller.reconcile(key).await }
     });
 }
 
-fn zone(node: Option<&Node>) -> Option<String> {
-    let zone = node?.metadata.labels.as_ref()?.get(ZONE)?;
-    Some(zone.clone()).filter(|zone| !zone.is_empty())
+/// Keeps the shares of the zones current, and queues the Services that depend on them.
+fn follow_nodes(context: &Context, controller: Arc<Controller>, services: Queue<Key>) {
+    // The queue has only one key, so that one run handles the changes of many nodes.
+    let queue: Queue<Key> = Queue::new("endpointslice_topology");
+    let keys = queue.clone();
+    context.informers.nodes.on_change(move |delta| {
+        let [old, new] = delta.states();
+        if old.and_then(topology::capacity) != new.and_then(topology::capacity) {
+            keys.add(Key::default());
+        }
+    });
+    worker::start(&queue, 1, &context.supervisor, move |_| {
+        let shares = Arc::new(topology::shares(&controller.informers.nodes.index().list()));
+        let old = std::mem::replace(&mut *controller.shares.lock(), Arc::clone(&shares));
+        if old != shares {
+            let all = controller.informers.services.index().list();
+            for service in all.iter().filter(|service| topology::is_automatic(service)) {
+                services.add(Key::of(service.as_ref()));
+            }
+        }
+        std::future::ready(Ok::<_, Infallible>(Next::Wait))
+    });
+}
+
+struct Controller {
+    client: Client,
+    recorder: Recorder,
+    informers: Arc<Informers>,
+    writes: Writes<EndpointSlice>,
+    tracker: Tracker,
+    shares: Mutex<Arc<Shares>>,
+    /// Services whose last event about topology hints was that they are enabled.
+    hinted: Mutex<HashSet<Key>>,
+}
+
+impl Controller {
+    async fn reconcile(&self, key: Key) -> Result<Next, Failure> {
+        if !self.writes.are_seen(&key) {
+            return Ok(Next::After(STALE_RETRY));
+        }
+        let Some(service) = self.informers.services.index().get(&key) else {
+            self.tracker.forget(&key);
+            self.hinted.lock().remove(&key);
+            return Ok(Next::Wait);
+        };
+        if !has_endpoints(&service) {
+            return Ok(Next::Wait);
+        }
+        let mut pods = pods_of(&self.informers.pods, &service);
+        let changed = self.tracker.last_change(&key, &service, &pods);
+        let mut errors = self.skip_pods_without_node(&key, &service, &mut pods);
+        let next = if errors.is_empty() { Next::Wait } else { Next::Retry };
+        let mut slices = slices_of(&self.informers.endpoint_slices, &key, MANAGER);
+        slices.retain(|slice| !is_terminating(&slice.metadata));
+        let mut wanted = plan::wanted(&service, &pods, |node| self.zone(node));
+        self.add_hints(&key, &service, &mut wanted);
+        let mut plan = plan::plan(&service, wanted, &slices);
+        plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| set_trigger_time(&mut slice.metadata, changed));
+        let api = Api::namespaced(self.client.clone(), &key.namespace);
+        let outcome = carry_out(&api, plan, |slice| self.writes.record(&key, slice)).await;
+        // A slice that is gone or has changed shows only that the informer is behind.
+        if let Err(Failure { action, error }) = &outcome
+            && !matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409))
+        {
+            errors.push(format!("failed to {action} EndpointSlice for Service {key}: {}", error_message(error)));
+        }
+        if !errors.is_empty() {
+            let all = if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) };
+            let message = format!("Error updating Endpoint Slices for Service {key}: {all}");
+            self.recorder.event(service.as_ref(), Level::Warning, "FailedToUpdateEndpointSlices", message);
+        }
+        outcome.map(|()| next)
+    }
+
+    /// Returns a message for each pod that it removes.
+    fn skip_pods_without_node(&self, key: &Key, service: &Service, pods: &mut Vec<Arc<Pod>>) -> Vec<String> {
+        let nodes = self.informers.nodes.index();
+        let mut messages = Vec::new();
+        pods.retain(|pod| {
+            let (own, node) = (name(&pod.metadata), node_name(pod));
+            let is_skipped = plan::needs_node(service, pod) && nodes.get(&Key::new("", node)).is_none();
+            if is_skipped {
+                messages.push(format!("skipping Pod {own} for Service {key}: Node {node} Not Found"));
+            }
+            !is_skipped
+        });
+        messages
+    }
+
+    fn zone(&self, node: &str) -> Option<String> {
+        let node = self.informers.nodes.index().get(&Key::new("", node))?;
+        topology::zone(&node).map(str::to_owned)
+    }
+
+    /// Adds the hints of the topology mode `Auto`. Events report when they begin and end, and why there are none.
+    fn add_hints(&self, key: &Key, service: &Service, wanted: &mut Groups) {
+        let shares = self.shares.lock().clone();
+        for family in plan::families(service) {
+            let outcome = topology::is_automatic(service).then(|| topology::add_hints(wanted, &family, &shares));
+            let has_changed = match outcome {
+                Some(Ok(())) => self.hinted.lock().insert(key.clone()),
+                _ => self.hinted.lock().remove(key),
+            };
+            let (level, reason, text) = match &outcome {
+                Some(Err(text)) => (Level::Warning, "TopologyAwareHintsDisabled", text.as_str()),
+                _ if !has_changed => continue,
+                Some(Ok(())) => (Level::Normal, "TopologyAwareHintsEnabled", "Topology Aware Hints has been enabled"),
+                None => (Level::Warning, "TopologyAwareHintsDisabled", "Topology Aware Hints has been disabled"),
+            };
+            self.recorder.event(service, level, reason, format!("{text}, addressType: {family}"));
+        }
+    }
+}
+
+/// A failed write of a slice.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The verb, and the name of the slice if it has one.
+    action: String,
+    error: kube::Error,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "failed to {} EndpointSlice: {}", self.action, self.error)
+    }
 }
 
 /// Creates, updates and deletes the slices of a plan. Calls `record` for each slice that was written.
@@ -78,23 +194,27 @@ pub(crate) async fn carry_out(
     api: &Api<EndpointSlice>,
     plan: plan::Plan,
     record: impl Fn(&EndpointSlice),
-) -> Result<(), kube::Error> {
+) -> Result<(), Failure> {
     let parameters = PostParams::default();
     for slice in plan.create {
         match api.create(&parameters, &slice).await {
             Ok(created) => record(&created),
             Err(error) if is_namespace_terminating(&error) => return Ok(()),
-            Err(error) => return Err(error),
+            Err(error) => return Err(Failure { action: "create".to_owned(), error }),
         }
     }
     for slice in plan.update {
-        record(&api.replace(name(&slice.metadata), &parameters, &slice).await?);
+        let own = name(&slice.metadata);
+        match api.replace(own, &parameters, &slice).await {
+            Ok(updated) => record(&updated),
+            Err(error) => return Err(Failure { action: format!("update {own}"), error }),
+        }
     }
     for slice in plan.delete {
         match api.delete(&slice, &DeleteParams::default()).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            Err(error) => return Err(error),
+            Err(error) => return Err(Failure { action: format!("delete {slice}"), error }),
         }
     }
     Ok(())

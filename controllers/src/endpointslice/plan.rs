@@ -1,6 +1,6 @@
 //! Computes the EndpointSlices of a Service. Pure.
 
-use super::ports;
+use super::{ports, topology};
 use crate::objects::{controller_reference, is_finished, is_terminating, name, ready_condition, reference, uid};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{
@@ -31,14 +31,12 @@ pub struct Plan {
     pub delete: Vec<String>,
 }
 
-/// Compares the pods with the existing slices. An endpoint stays in the slice that already contains it, so that few slices
-/// change.
-pub fn plan(
-    service: &Service,
-    pods: &[Arc<Pod>],
-    existing: &[Arc<EndpointSlice>],
-    zone: impl Fn(&str) -> Option<String>,
-) -> Plan {
+/// The endpoints of a Service by address family and resolved ports, in the order of their addresses.
+pub(super) type Groups = BTreeMap<(String, Vec<Port>), Vec<Endpoint>>;
+
+/// Compares the wanted endpoints with the existing slices. An endpoint stays in the slice that already contains it, so that few
+/// slices change.
+pub(super) fn plan(service: &Service, wanted: Groups, existing: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
     // The garbage collector deletes the slices of an earlier Service with this name, so they cannot be reused.
     let is_own = |slice: &Arc<EndpointSlice>| {
@@ -46,8 +44,7 @@ pub fn plan(
     };
     let (mut left, foreign): (Vec<_>, Vec<_>) = existing.iter().cloned().partition(is_own);
     plan.delete.extend(foreign.iter().map(|slice| name(&slice.metadata).to_owned()));
-    for ((family, ports), mut endpoints) in wanted(service, pods, zone) {
-        endpoints.sort_by(|one, other| one.addresses.cmp(&other.addresses));
+    for ((family, ports), endpoints) in wanted {
         let ports: Vec<EndpointPort> = ports.into_iter().map(|port| port.0).collect();
         let (same, others) = left.into_iter().partition(|slice: &Arc<EndpointSlice>| {
             slice.address_type == family && slice.ports.as_deref().unwrap_or_default() == ports
@@ -71,7 +68,7 @@ pub fn plan(
 
 /// A port with an order, so that ports can be part of a map's key.
 #[derive(Clone, Debug, PartialEq)]
-struct Port(EndpointPort);
+pub(super) struct Port(EndpointPort);
 
 impl Port {
     fn key(&self) -> (&Option<String>, Option<i32>, &Option<String>) {
@@ -93,16 +90,13 @@ impl Ord for Port {
     }
 }
 
-/// Groups the endpoints by address family and resolved ports.
-fn wanted(
-    service: &Service,
-    pods: &[Arc<Pod>],
-    zone: impl Fn(&str) -> Option<String>,
-) -> BTreeMap<(String, Vec<Port>), Vec<Endpoint>> {
+/// Makes endpoints from the pods. `zone` returns the zone of a node.
+pub(super) fn wanted(service: &Service, pods: &[Arc<Pod>], zone: impl Fn(&str) -> Option<String>) -> Groups {
     let spec = service.spec.clone().unwrap_or_default();
     let publish = spec.publish_not_ready_addresses.unwrap_or(false);
-    let families = spec.ip_families.unwrap_or_else(|| vec!["IPv4".to_owned()]);
-    let mut wanted: BTreeMap<(String, Vec<Port>), Vec<Endpoint>> = BTreeMap::new();
+    let distribution = spec.traffic_distribution.as_deref().filter(|_| !topology::is_automatic(service));
+    let families = families(service);
+    let mut wanted = Groups::new();
     for pod in pods.iter().filter(|pod| !is_finished(pod)) {
         for family in &families {
             let Some(address) = address(pod, family) else { continue };
@@ -112,7 +106,7 @@ fn wanted(
                 zone: pod.spec.as_ref().and_then(|spec| zone(spec.node_name.as_deref()?)),
                 ..endpoint(service, pod, address, publish)
             };
-            endpoint.hints = hints(spec.traffic_distribution.as_deref(), &endpoint);
+            endpoint.hints = hints(distribution, &endpoint);
             wanted.entry((family.clone(), ports)).or_default().push(endpoint);
         }
     }
@@ -122,7 +116,24 @@ fn wanted(
             wanted.insert((family, Vec::new()), Vec::new());
         }
     }
+    for endpoints in wanted.values_mut() {
+        endpoints.sort_by(|one, other| one.addresses.cmp(&other.addresses));
+    }
     wanted
+}
+
+pub(super) fn families(service: &Service) -> Vec<String> {
+    service.spec.as_ref().and_then(|spec| spec.ip_families.clone()).unwrap_or_else(|| vec!["IPv4".to_owned()])
+}
+
+/// True if the pod would be an endpoint only while its Node exists. With `publishNotReadyAddresses` the Node may be missing.
+pub(super) fn needs_node(service: &Service, pod: &Pod) -> bool {
+    let publish = service.spec.as_ref().is_some_and(|spec| spec.publish_not_ready_addresses == Some(true));
+    !publish && !is_finished(pod) && pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some())
+}
+
+pub(super) fn is_ready(endpoint: &Endpoint) -> bool {
+    endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(true))
 }
 
 /// Makes the service proxies in the zone or on the node of a ready endpoint prefer it.
@@ -133,7 +144,7 @@ fn hints(distribution: Option<&str>, endpoint: &Endpoint) -> Option<EndpointHint
         _ => return None,
     };
     let hints = EndpointHints { for_nodes, for_zones: endpoint.zone.clone().map(|name| vec![ForZone { name }]) };
-    (endpoint.conditions.as_ref()?.ready? && hints != EndpointHints::default()).then_some(hints)
+    (is_ready(endpoint) && hints != EndpointHints::default()).then_some(hints)
 }
 
 fn fill(

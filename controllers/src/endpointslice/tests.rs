@@ -1,4 +1,6 @@
-//! Tests of the EndpointSlice plan.
+//! Tests of the EndpointSlice plan. `reconciling` tests the controller against a server.
+
+mod reconciling;
 
 use super::plan::{self, Plan};
 use api_client::testing::Server;
@@ -22,6 +24,15 @@ fn pod(number: usize, ready: bool) -> Arc<Pod> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
+fn planned(
+    service: &Service,
+    pods: &[Arc<Pod>],
+    slices: &[Arc<EndpointSlice>],
+    zone: fn(&str) -> Option<String>,
+) -> Plan {
+    plan::plan(service, plan::wanted(service, pods, zone), slices)
+}
+
 fn existing(plan: &Plan) -> Vec<Arc<EndpointSlice>> {
     let named = plan.create.iter().enumerate().map(|(index, slice)| {
         let mut slice = slice.clone();
@@ -38,7 +49,7 @@ fn sizes(slices: &[EndpointSlice]) -> Vec<usize> {
 // proves: CT-13
 #[test]
 fn a_service_gets_the_addresses_and_ports_of_its_pods() {
-    let plan = plan::plan(&service(), &[pod(0, true), pod(1, false)], &[], |_| None);
+    let plan = planned(&service(), &[pod(0, true), pod(1, false)], &[], |_| None);
     assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (1, 0, 0));
     let slice = &plan.create[0];
     assert_eq!(slice.ports.as_ref().unwrap()[0].port, Some(8080));
@@ -59,7 +70,7 @@ fn a_traffic_distribution_becomes_hints() {
     ] {
         let mut service = service();
         service.spec.as_mut().unwrap().traffic_distribution = distribution.map(str::to_owned);
-        let plan = plan::plan(&service, &[pod(0, true)], &[], |_| Some("z".to_owned()));
+        let plan = planned(&service, &[pod(0, true)], &[], |_| Some("z".to_owned()));
         assert_eq!(json!(plan.create[0].endpoints)[0]["hints"], wanted);
     }
 }
@@ -67,21 +78,21 @@ fn a_traffic_distribution_becomes_hints() {
 #[test]
 fn correct_slices_are_not_changed() {
     let pods = [pod(0, true), pod(1, true)];
-    let slices = existing(&plan::plan(&service(), &pods, &[], |_| None));
-    assert_eq!(plan::plan(&service(), &pods, &slices, |_| None), Plan::default());
-    let empty = existing(&plan::plan(&service(), &[], &[], |_| None));
+    let slices = existing(&planned(&service(), &pods, &[], |_| None));
+    assert_eq!(planned(&service(), &pods, &slices, |_| None), Plan::default());
+    let empty = existing(&planned(&service(), &[], &[], |_| None));
     assert_eq!(empty.len(), 1, "a service without pods has an empty slice");
-    assert_eq!(plan::plan(&service(), &[], &empty, |_| None), Plan::default());
+    assert_eq!(planned(&service(), &[], &empty, |_| None), Plan::default());
 }
 
 #[test]
 fn a_slice_has_at_most_100_endpoints_and_keeps_them() {
     let pods: Vec<_> = (0..150).map(|number| pod(number, true)).collect();
-    let first = plan::plan(&service(), &pods, &[], |_| None);
+    let first = planned(&service(), &pods, &[], |_| None);
     assert_eq!(sizes(&first.create), [100, 50]);
     let slices = existing(&first);
     let fewer: Vec<_> = pods.iter().skip(1).cloned().collect();
-    let plan = plan::plan(&service(), &fewer, &slices, |_| None);
+    let plan = planned(&service(), &fewer, &slices, |_| None);
     assert_eq!(
         (plan.create.len(), plan.update.len(), plan.delete.len()),
         (0, 1, 0),
@@ -91,8 +102,8 @@ fn a_slice_has_at_most_100_endpoints_and_keeps_them() {
 
 #[test]
 fn the_empty_slice_of_a_service_is_used_for_its_first_pods() {
-    let empty = existing(&plan::plan(&service(), &[], &[], |_| None));
-    let plan = plan::plan(&service(), &[pod(0, true)], &empty, |_| None);
+    let empty = existing(&planned(&service(), &[], &[], |_| None));
+    let plan = planned(&service(), &[pod(0, true)], &empty, |_| None);
     assert_eq!((plan.create.len(), sizes(&plan.update), plan.delete.len()), (0, vec![1], 0));
     assert_eq!(plan.update[0].metadata.name.as_deref(), Some("web-0"));
 }
@@ -102,7 +113,7 @@ fn a_terminating_pod_is_serving_but_not_ready() {
     let mut leaving = pod(0, true).as_ref().clone();
     leaving.metadata.deletion_timestamp =
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time("2026-01-01T00:00:00Z".parse().unwrap()));
-    let plan = plan::plan(&service(), &[Arc::new(leaving)], &[], |_| None);
+    let plan = planned(&service(), &[Arc::new(leaving)], &[], |_| None);
     let conditions = plan.create[0].endpoints.as_ref().unwrap()[0].conditions.clone().unwrap();
     assert_eq!((conditions.ready, conditions.serving, conditions.terminating), (Some(false), Some(true), Some(true)));
 }
@@ -110,10 +121,10 @@ fn a_terminating_pod_is_serving_but_not_ready() {
 #[test]
 fn slices_have_the_labels_of_their_service() {
     let pods = [pod(0, true)];
-    let slices = existing(&plan::plan(&service(), &pods, &[], |_| None));
+    let slices = existing(&planned(&service(), &pods, &[], |_| None));
     let mut labelled = service();
     labelled.metadata.labels = Some([("team".to_owned(), "a".to_owned())].into());
-    let plan = plan::plan(&labelled, &pods, &slices, |_| None);
+    let plan = planned(&labelled, &pods, &slices, |_| None);
     assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (0, 1, 0));
     assert_eq!(plan.update[0].metadata.labels.as_ref().unwrap()["team"], "a");
 }
@@ -123,10 +134,10 @@ fn a_pod_with_the_services_name_as_subdomain_keeps_its_hostname() {
     let mut named = pod(0, true).as_ref().clone();
     let spec = named.spec.as_mut().unwrap();
     (spec.hostname, spec.subdomain) = (Some("zero".to_owned()), Some("web".to_owned()));
-    let plan = plan::plan(&service(), &[Arc::new(named.clone())], &[], |_| None);
+    let plan = planned(&service(), &[Arc::new(named.clone())], &[], |_| None);
     assert_eq!(plan.create[0].endpoints.as_ref().unwrap()[0].hostname.as_deref(), Some("zero"));
     named.spec.as_mut().unwrap().subdomain = Some("other".to_owned());
-    let plan = plan::plan(&service(), &[Arc::new(named)], &[], |_| None);
+    let plan = planned(&service(), &[Arc::new(named)], &[], |_| None);
     assert_eq!(plan.create[0].endpoints.as_ref().unwrap()[0].hostname, None);
 }
 
@@ -135,45 +146,45 @@ fn a_pod_with_the_services_name_as_subdomain_keeps_its_hostname() {
 fn each_family_has_its_own_slices() {
     let mut dual = service();
     dual.spec.as_mut().unwrap().ip_families = Some(vec!["IPv4".to_owned(), "IPv6".to_owned()]);
-    let empty = existing(&plan::plan(&dual, &[], &[], |_| None));
+    let empty = existing(&planned(&dual, &[], &[], |_| None));
     let mut both = pod(0, true).as_ref().clone();
     both.status.as_mut().unwrap().pod_ips =
         serde_json::from_value(json!([{"ip": "10.0.0.1"}, {"ip": "fd00::1"}])).unwrap();
-    let plan = plan::plan(&dual, &[Arc::new(both)], &empty, |_| None);
+    let plan = planned(&dual, &[Arc::new(both)], &empty, |_| None);
     let show = |slice: &EndpointSlice| {
         json!([slice.metadata.name, slice.address_type, json!(slice.endpoints)[0]["addresses"]])
     };
     let updated: Vec<_> = plan.update.iter().map(show).collect();
     assert_eq!(updated, [json!(["web-0", "IPv4", ["10.0.0.1"]]), json!(["web-1", "IPv6", ["fd00::1"]])]);
 
-    let plan = plan::plan(&dual, &[pod(0, true)], &empty, |_| None);
+    let plan = planned(&dual, &[pod(0, true)], &empty, |_| None);
     assert_eq!(
         (plan.create.len(), sizes(&plan.update), plan.delete.len()),
         (0, vec![1], 0),
         "IPv6 keeps its empty slice"
     );
-    let plan = plan::plan(&service(), &[pod(0, true)], &empty[1..], |_| None);
+    let plan = planned(&service(), &[pod(0, true)], &empty[1..], |_| None);
     assert_eq!((sizes(&plan.create), plan.update.len(), plan.delete), (vec![1], 0, vec!["web-1".to_owned()]));
 }
 
 #[test]
 fn slices_of_an_earlier_service_with_the_same_name_are_replaced() {
     let pods = [pod(0, true)];
-    let slices = existing(&plan::plan(&service(), &pods, &[], |_| None));
+    let slices = existing(&planned(&service(), &pods, &[], |_| None));
     let mut recreated = service();
     recreated.metadata.uid = Some("t".to_owned());
-    let plan = plan::plan(&recreated, &pods, &slices, |_| None);
+    let plan = planned(&recreated, &pods, &slices, |_| None);
     assert_eq!((sizes(&plan.create), plan.update.len(), plan.delete), (vec![1], 0, vec!["web-0".to_owned()]));
 }
 
 #[test]
 fn slices_of_a_terminating_service_are_updated_but_not_created() {
     let pods = [pod(0, true), pod(1, true)];
-    let slices = existing(&plan::plan(&service(), &pods, &[], |_| None));
+    let slices = existing(&planned(&service(), &pods, &[], |_| None));
     let mut leaving = service();
     leaving.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
-    assert_eq!(sizes(&plan::plan(&leaving, &pods[1..], &slices, |_| None).update), [1]);
-    assert_eq!(plan::plan(&leaving, &pods, &[], |_| None), Plan::default());
+    assert_eq!(sizes(&planned(&leaving, &pods[1..], &slices, |_| None).update), [1]);
+    assert_eq!(planned(&leaving, &pods, &[], |_| None), Plan::default());
 }
 
 #[tokio::test]
@@ -181,6 +192,6 @@ async fn a_forbidden_creation_of_a_slice_is_an_error() {
     let server = Server::default();
     server.fail_requests(Some(403));
     let api = kube::Api::namespaced(server.client(), "a");
-    let plan = plan::plan(&service(), &[], &[], |_| None);
+    let plan = planned(&service(), &[], &[], |_| None);
     assert!(super::carry_out(&api, plan, |_| ()).await.is_err());
 }

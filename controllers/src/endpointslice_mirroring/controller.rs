@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "endpointslicemirroring-controller";
+/// Source of events.
+const COMPONENT: &str = "endpoint-slice-mirroring-controller";
 /// Endpoints reconciled at a time (kube-controller-manager: `--mirroring-concurrent-service-endpoint-syncs`).
 const WORKERS: usize = 5;
 /// Time after which Endpoints are reconciled again if the informer does not show this controller's own writes yet. Mostly the
@@ -35,7 +37,7 @@ pub fn start(context: &Context) {
             keys.add(key);
         }
     });
-    let (client, recorder) = ((context.client_for)(NAME), context.recorder.named(NAME));
+    let (client, recorder) = ((context.client_for)(NAME), context.recorder.named(COMPONENT));
     let informers = Arc::clone(&context.informers);
     let writes = Arc::new(Writes::new(&informers.endpoint_slices));
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {

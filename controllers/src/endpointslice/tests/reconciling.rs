@@ -1,0 +1,108 @@
+//! Tests of the EndpointSlice controller against an in-memory server, with informers that the tests update.
+
+use super::{pod, service};
+use crate::Context;
+use crate::testing::{context_with_events, posted_events, typed};
+use api_client::testing::Server;
+use k8s_openapi::api::core::v1::{Node, Service};
+use serde_json::json;
+
+struct Cluster {
+    server: Server,
+    events: Server,
+    context: Context,
+}
+
+impl Cluster {
+    /// Starts the controller with a pod for each letter of `pods`, on the node of that name. The nodes `a` and `b` exist.
+    fn start(service: Service, pods: &str) -> Self {
+        let server = Server::default();
+        let (context, events) = context_with_events(&server.client());
+        context.informers.services.apply(service);
+        context.informers.nodes.apply(node("a", "4"));
+        context.informers.nodes.apply(node("b", "4"));
+        for (number, node) in pods.chars().enumerate() {
+            let mut pod = pod(number, true).as_ref().clone();
+            pod.metadata.labels = typed(json!({"app": "web"}));
+            pod.spec.as_mut().unwrap().node_name = Some(node.to_string());
+            context.informers.pods.apply(pod);
+        }
+        crate::endpointslice::start(&context);
+        Self { server, events, context }
+    }
+
+    /// Returns a letter for each endpoint with the zone in its hint, or `-`, and the events so far.
+    async fn outcome(&self) -> (String, Vec<String>) {
+        let events = posted_events(&self.events).await;
+        let mut hints = String::new();
+        for (_, slice) in self.server.objects() {
+            for endpoint in slice["endpoints"].as_array().unwrap() {
+                hints.push_str(endpoint["hints"]["forZones"][0]["name"].as_str().unwrap_or("-"));
+            }
+            self.context.informers.endpoint_slices.apply(typed(slice));
+        }
+        (hints, events)
+    }
+}
+
+/// A ready node in a zone with its own name. Its version changes with its CPU.
+fn node(name: &str, cpu: &str) -> Node {
+    typed(json!({"metadata": {"name": name, "resourceVersion": cpu, "labels": {"topology.kubernetes.io/zone": name}},
+        "status": {"allocatable": {"cpu": cpu}, "conditions": [{"type": "Ready", "status": "True"}]}}))
+}
+
+fn automatic() -> Service {
+    let mut service = service();
+    service.metadata.annotations = typed(json!({"service.kubernetes.io/topology-mode": "Auto"}));
+    service.spec.as_mut().unwrap().traffic_distribution = Some("PreferSameZone".to_owned());
+    service
+}
+
+// proves: NW-07
+#[tokio::test(start_paused = true)]
+async fn the_topology_mode_auto_divides_endpoints_by_the_cpu_of_zones() {
+    for (pods, wanted, message) in [
+        ("abab", "abab", "Topology Aware Hints has been enabled"),
+        ("aaab", "baab", "Topology Aware Hints has been enabled"),
+        ("a", "-", "Insufficient number of endpoints (1 endpoints, 2 zones)"),
+        ("aab", "---", "without exceeding overload threshold (3 endpoints, 2 zones)"),
+    ] {
+        let (hints, events) = Cluster::start(automatic(), pods).outcome().await;
+        assert_eq!(hints, wanted);
+        assert!(events[0].ends_with(&format!("{message}, addressType: IPv4")), "{events:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hints_follow_changes_of_nodes() {
+    let cluster = Cluster::start(automatic(), "abab");
+    cluster.outcome().await;
+    assert_eq!(cluster.outcome().await.0, "abab");
+    cluster.context.informers.nodes.apply(node("b", "12"));
+    assert_eq!(cluster.outcome().await.0, "bbab");
+    cluster.outcome().await;
+    cluster.context.informers.nodes.apply(node("c", "0"));
+    assert_eq!(cluster.outcome().await.0, "----");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_no_endpoint_while_its_node_is_missing() {
+    let cluster = Cluster::start(service(), "ac");
+    let event = "endpoint-slice-controller FailedToUpdateEndpointSlices Error updating Endpoint Slices for Service a/web: \
+                 skipping Pod p1 for Service a/web: Node c Not Found";
+    assert_eq!(cluster.outcome().await, ("-".to_owned(), vec![event.to_owned()]));
+    cluster.context.informers.nodes.apply(node("c", "4"));
+    assert_eq!(cluster.outcome().await.0, "--");
+
+    let mut publishing = service();
+    publishing.spec.as_mut().unwrap().publish_not_ready_addresses = Some(true);
+    assert_eq!(Cluster::start(publishing, "ac").outcome().await, ("--".to_owned(), Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_slice_has_an_event() {
+    let cluster = Cluster::start(service(), "a");
+    cluster.server.fail_requests(Some(403));
+    let (_, events) = cluster.outcome().await;
+    assert!(events[0].ends_with("failed to create EndpointSlice for Service a/web: InternalError"), "{events:?}");
+}
