@@ -3,7 +3,7 @@
 use api_client::Cached;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, PodCondition, PodSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, Resource};
@@ -18,6 +18,19 @@ pub(crate) fn error_message(error: &kube::Error) -> String {
         kube::Error::Api(status) => status.message.clone(),
         other => other.to_string(),
     }
+}
+
+/// A selector as Go prints it in the messages of kube-controller-manager.
+pub(crate) fn selector_text(selector: Option<&LabelSelector>) -> String {
+    let Some(selector) = selector else { return "nil".to_owned() };
+    let mut text = "&LabelSelector{MatchLabels:map[string]string{".to_owned();
+    text.extend(selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},")));
+    text.push_str("},MatchExpressions:[]LabelSelectorRequirement{");
+    text.extend(selector.match_expressions.iter().flatten().map(|one| {
+        let values = one.values.as_deref().unwrap_or_default().join(" ");
+        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", one.key, one.operator)
+    }));
+    text + "},}"
 }
 
 /// True if the server rejected a create because the namespace is being deleted, which is not a failure.

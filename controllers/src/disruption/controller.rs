@@ -1,7 +1,7 @@
 //! Watches PodDisruptionBudgets and pods, and writes the status of the budgets.
 
 use super::plan::{self, Scale};
-use crate::objects::{controller_of, ignore_gone_or_changed, name, uid};
+use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selector_text, uid};
 use crate::{Context, discover};
 use api_client::events::Level;
 use api_client::key::escape;
@@ -14,12 +14,15 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatu
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
+use kube::core::ApiResource;
 use kube::{Api, Client};
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 const NAME: &str = "disruption-controller";
+/// Source of events, as in kube-controller-manager.
+const COMPONENT: &str = "controllermanager";
 /// kube-controller-manager has one worker for each queue.
 const WORKERS: usize = 1;
 
@@ -52,7 +55,7 @@ impl Controller {
         let controller = Arc::new(Self {
             client: (context.client_for)(NAME),
             context: context.clone(),
-            recorder: context.recorder.named(NAME),
+            recorder: context.recorder.named(COMPONENT),
             queue: Queue::new("disruption"),
             stale: Queue::new("stale_pod_disruption"),
         });
@@ -89,10 +92,12 @@ impl Controller {
             self.recorder.event(budget.as_ref(), Level::Normal, "NoPods", "No matching pods found");
         }
         let now = Timestamp::now();
-        let custom = self.custom_scales(&budget, &pods).await;
-        let scale =
-            |owner: &OwnerReference| self.scale(&key.namespace, owner).or_else(|| custom.get(&owner.uid).cloned());
-        let outcome = match plan::outcome(&budget, &pods, &scale, now) {
+        let outcome = self.custom_scales(&budget, &pods).await.and_then(|custom| {
+            let scale =
+                |owner: &OwnerReference| self.scale(&key.namespace, owner).or_else(|| custom.get(&owner.uid).cloned());
+            plan::outcome(&budget, &pods, &scale, now)
+        });
+        let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(message) => {
                 let text = format!("Failed to calculate the number of expected pods: {message}");
@@ -102,9 +107,12 @@ impl Controller {
             }
         };
         if outcome.has_unmanaged {
-            let text = "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a result, the status of the PDB \
-                        cannot be calculated correctly, which may result in undefined behavior. To account for these pods please \
-                        set \".spec.minAvailable\" field of the PDB to an integer value.";
+            let selector = selector_text(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+            let text = format!(
+                "Pods selected by this PodDisruptionBudget (selector: {selector}) were found to be unmanaged. As a result, the \
+                 status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these \
+                 pods please set \".spec.minAvailable\" field of the PDB to an integer value."
+            );
             self.recorder.event(budget.as_ref(), Level::Warning, "UnmanagedPods", text);
         }
         for pod in &outcome.not_deleted {
@@ -116,8 +124,12 @@ impl Controller {
     }
 
     /// Reads the subresource `scale` of the owners that no informer shows, by uid, if the budget needs their replicas. It stops at
-    /// the first failure, after which the budget allows no disruption.
-    async fn custom_scales(&self, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> HashMap<String, Scale> {
+    /// the first missing owner or error, after which the budget allows no disruption. The error is a message.
+    async fn custom_scales(
+        &self,
+        budget: &PodDisruptionBudget,
+        pods: &[Arc<Pod>],
+    ) -> Result<HashMap<String, Scale>, String> {
         let (mut scales, namespace) = (HashMap::new(), budget.metadata.namespace.as_deref().unwrap_or_default());
         let is_absolute =
             budget.spec.as_ref().is_some_and(|spec| matches!(spec.min_available, Some(IntOrString::Int(_))));
@@ -125,18 +137,41 @@ impl Controller {
         let unknown = owners.filter(|owner| !is_absolute && self.scale(namespace, owner).is_none());
         let unknown: HashMap<_, _> = unknown.map(|owner| (&owner.uid, owner)).collect();
         if unknown.is_empty() {
-            return scales;
+            return Ok(scales);
         }
-        let kinds = discover::kinds(&self.client).await.unwrap_or_default();
+        let kinds = discover::kinds(&self.client).await.map_err(|error| error_message(&error))?;
         for owner in unknown.into_values() {
-            let Ok(kind) = discover::find(&kinds, &owner.api_version, &owner.kind) else { break };
+            let kind = discover::find(&kinds, &owner.api_version, &owner.kind)
+                .map_err(|_| format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version))?;
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, kind);
-            let Ok(scale) = api.get_scale(&escape(&owner.name)).await else { break };
+            let scale = match api.get_scale(&escape(&owner.name)).await {
+                Ok(scale) => scale,
+                Err(kube::Error::Api(status)) if status.code == 404 => {
+                    self.check_scalable(kind).await?;
+                    break;
+                }
+                Err(error) => return Err(error_message(&error)),
+            };
             let (uid, replicas) =
                 (uid(&scale.metadata).to_owned(), scale.spec.and_then(|spec| spec.replicas).unwrap_or(0));
             scales.insert(uid.clone(), Scale { uid, replicas });
         }
-        scales
+        Ok(scales)
+    }
+
+    /// Fails with a message unless the kind has the subresource `scale`.
+    async fn check_scalable(&self, kind: &ApiResource) -> Result<(), String> {
+        let (list, shown) = match kind.group.as_str() {
+            "" => (self.client.list_core_api_resources(&kind.version).await, kind.plural.clone()),
+            group => {
+                (self.client.list_api_group_resources(&kind.api_version).await, format!("{}.{group}", kind.plural))
+            }
+        };
+        let (list, wanted) = (list.map_err(|error| error_message(&error))?, format!("{}/scale", kind.plural));
+        if list.resources.iter().any(|resource| resource.name == wanted) {
+            return Ok(());
+        }
+        Err(format!("{shown} does not implement the scale subresource"))
     }
 
     /// The workload behind a controller reference. A ReplicaSet of a Deployment has the replicas of the Deployment.

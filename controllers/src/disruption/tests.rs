@@ -1,8 +1,12 @@
+use super::controller::Controller;
 use super::plan::{self, Scale};
+use crate::testing::{context_with_events, posted_events, typed};
+use api_client::Key;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::client::Body;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,4 +102,39 @@ fn the_condition_of_a_pod_that_is_not_deleted_ends_after_two_minutes() {
     assert_eq!(left(|pod| pod["status"]["conditions"][0]["reason"] = json!("TerminationByKubelet")), None);
     assert_eq!(left(|pod| pod["metadata"]["deletionTimestamp"] = json!(NOW)), None);
     assert_eq!(left(|pod| pod["status"]["phase"] = json!("Failed")), None);
+}
+
+/// Responses of a server whose Jobs have no subresource `scale`.
+fn respond(path: &str) -> (u16, Value) {
+    let jobs = json!({"resource": "jobs", "responseKind": {"kind": "Job"}, "scope": "Namespaced"});
+    let batch = json!({"metadata": {"name": "batch"}, "versions": [{"version": "v1", "resources": [jobs]}]});
+    match path {
+        "/apis" => (200, json!({"items": [batch]})),
+        _ if path.ends_with("/scale") => (404, json!({"status": "Failure", "code": 404, "reason": "NotFound"})),
+        _ => (200, json!({})),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_of_budgets_name_the_selector_and_owners_without_replicas() {
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
+    let selector = "(selector: &LabelSelector{MatchLabels:map[string]string{app: web,},\
+                    MatchExpressions:[]LabelSelectorRequirement{},})";
+    for (owners, wanted) in
+        [(json!([]), selector), (json!([job]), "jobs.batch does not implement the scale subresource")]
+    {
+        let service = tower::service_fn(|request: http::Request<Body>| {
+            let (code, body) = respond(request.uri().path());
+            let body = Body::from(body.to_string().into_bytes());
+            std::future::ready(http::Response::builder().status(code).body(body))
+        });
+        let (context, server) = context_with_events(&kube::Client::new(service, "a"));
+        let metadata = json!({"name": "web", "namespace": "a", "labels": {"app": "web"}, "ownerReferences": owners});
+        let spec = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"app": "web"}}});
+        context.informers.pods.apply(typed(json!({"metadata": metadata})));
+        context.informers.budgets.apply(typed(json!({"metadata": metadata, "spec": spec})));
+        Controller::new(&context).reconcile(Key::new("a", "web")).await.unwrap();
+        let events = posted_events(&server).await;
+        assert!(events[0].starts_with("controllermanager ") && events[0].contains(wanted), "{events:?}");
+    }
 }
