@@ -1,7 +1,7 @@
 //! Syncs each autoscaler periodically: reads the Scale of its target and the metrics, and writes Scale and status.
 
 use super::behavior::{ScalingHistory, tolerated};
-use super::metrics::{Measurement, Reader, find_kind};
+use super::metrics::{Measurement, Reader, failure_message, find_kind};
 use super::replicas::Workload;
 use super::report::{ABLE, ACTIVE, AT_ZERO, LIMITED, Report};
 use crate::discover::{self, Kind};
@@ -26,6 +26,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const NAME: &str = "horizontal-pod-autoscaler";
+/// Reasons of events.
+const NO_REPLICAS: &str = "FailedComputeMetricsReplicas";
+const NO_SELECTOR: &str = "SelectorRequired";
 const SCALE_ATTEMPTS_MAX: usize = 5;
 const WORKERS: usize = 5;
 /// Time between two syncs (kube-controller-manager: `--horizontal-pod-autoscaler-sync-period`). It is also the limit for reading
@@ -160,7 +163,18 @@ impl Controller {
     async fn measure(&self, key: &Key, kinds: &[Kind], scale: &Scale, report: &mut Report<'_>) -> Option<Measurement> {
         let (spec, status) = (&report.autoscaler.spec, scale.status.clone().unwrap_or_default());
         let selector = status.selector.as_deref().unwrap_or_default();
-        let pods = self.pods(key, selector).map_err(|(reason, error)| report.fail(ACTIVE, reason, "", &error)).ok()?;
+        let pods = match self.pods(key, selector) {
+            Ok(pods) => pods,
+            Err((reason, error)) => {
+                report.fail(ACTIVE, reason, "", &error);
+                if reason == NO_SELECTOR {
+                    report.set(ACTIVE, false, ("InvalidSelector", "the HPA target's scale is missing a selector"));
+                }
+                report.event(Level::Warning, NO_REPLICAS, &error);
+                report.status.current_metrics = None;
+                return None;
+            }
+        };
         let workload = Workload {
             replicas: replicas(scale),
             existing: status.replicas,
@@ -170,16 +184,22 @@ impl Controller {
         };
         let deadline = Instant::now() + SYNC_PERIOD;
         let reader = Reader { client: &self.client, kinds, namespace: &key.namespace, selector, workload, deadline };
-        let (mut statuses, mut measurements) = (Vec::new(), Vec::new());
-        for metric in spec.metrics.iter().flatten() {
-            let reason = format!("FailedGet{}Metric", metric.type_);
-            let failed = |error: String| {
-                report.fail(ACTIVE, &reason, "the HPA was unable to compute the replica count: ", &error)
-            };
-            let measurement = reader.measure(metric).await.map_err(failed).ok();
+        let metrics = spec.metrics.as_deref().unwrap_or_default();
+        let (mut statuses, mut measurements, mut first_failure) = (Vec::new(), Vec::new(), None);
+        for metric in metrics {
             // kubectl finds the status of a metric by its position.
-            statuses.push(measurement.as_ref().map_or_else(MetricStatus::default, |one| one.status.clone()));
-            measurements.extend(measurement);
+            match reader.measure(metric).await {
+                Ok(measurement) => {
+                    statuses.push(measurement.status.clone());
+                    measurements.push(measurement);
+                }
+                Err(error) => {
+                    let reason = format!("FailedGet{}Metric", metric.type_);
+                    report.event(Level::Warning, &reason, &error);
+                    statuses.push(MetricStatus::default());
+                    first_failure = first_failure.or(Some((metric, reason, error)));
+                }
+            }
             if Instant::now() >= deadline {
                 break;
             }
@@ -187,10 +207,19 @@ impl Controller {
             tokio::task::yield_now().await;
         }
         report.status.current_metrics = Some(statuses);
-        // A metric that is unknown might ask for more replicas than the others.
-        let is_complete = measurements.len() == spec.metrics.as_ref()?.len();
-        let highest = measurements.into_iter().max_by_key(|measurement| measurement.replicas);
-        highest.filter(|highest| is_complete || highest.replicas >= replicas(scale))
+        let unknown = metrics.len() - measurements.len();
+        // Of equal metrics the first one is named. A metric that is unknown might ask for more replicas than the others.
+        let highest = measurements.into_iter().rev().max_by_key(|measurement| measurement.replicas);
+        let highest = highest.filter(|highest| unknown == 0 || highest.replicas >= replicas(scale));
+        if highest.is_none()
+            && let Some((metric, reason, error)) = first_failure
+        {
+            report.set(ACTIVE, false, (&reason, &format!("the HPA was unable to compute the replica count: {error}")));
+            let (all, first) = (metrics.len(), failure_message(metric, &error));
+            let message = format!("invalid metrics ({unknown} invalid out of {all}), first error is: {first}");
+            report.event(Level::Warning, NO_REPLICAS, &message);
+        }
+        highest
     }
 
     /// Returns the number of replicas, and the reason for an event.
@@ -216,9 +245,14 @@ impl Controller {
 
     /// The pods of the target. The error is a reason with a message.
     fn pods(&self, key: &Key, selector: &str) -> Result<Vec<Arc<Pod>>, (&'static str, String)> {
-        let own = LabelSelector::parse(selector).map_err(|error| ("InvalidSelector", error))?;
+        let own = LabelSelector::parse(selector).map_err(|error| {
+            (
+                "InvalidSelector",
+                format!("couldn't convert selector into a corresponding internal selector object: {error}"),
+            )
+        })?;
         if own.is_everything() {
-            return Err(("InvalidSelector", "the HPA target's scale is missing a selector".to_owned()));
+            return Err((NO_SELECTOR, "selector is required".to_owned()));
         }
         let selects =
             |selector: &LabelSelector, pod: &Pod| selector.matches(|label| pod.labels().get(label).map(String::as_str));

@@ -2,7 +2,7 @@
 
 use super::replicas::{Proposal, Sample, Workload, millis};
 use crate::discover::{self, Kind};
-use crate::objects::error_message;
+use crate::objects::{error_message, selector_text};
 use api_client::key::escape;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
@@ -56,9 +56,10 @@ impl Reader<'_> {
                 self.object(source).await?,
             )
         } else if let Some(source) = &spec.external {
+            let selector = selector_text(source.metric.selector.as_ref());
             (
                 "external",
-                format!("external metric {}", source.metric.name),
+                format!("external metric {}({selector})", source.metric.name),
                 self.external(&source.metric, &source.target).await?,
             )
         } else {
@@ -102,7 +103,8 @@ impl Reader<'_> {
                 Sample { value: value(item).ok()?, since_seconds: 0 },
             ))
         };
-        let items = self.custom("pods/*", metric, self.selector).await?;
+        let items = self.custom("pods/*", metric, self.selector).await;
+        let items = items.map_err(|error| format!("unable to get metric {}: {error}", metric.name))?;
         self.workload.by_pods(&items.iter().filter_map(sample).collect(), target, "", None)
     }
 
@@ -114,15 +116,36 @@ impl Reader<'_> {
             ("", plural) => format!("{plural}/{name}"),
             (group, plural) => format!("{plural}.{group}/{name}"),
         };
-        self.workload.by_total(value(&self.custom(&object, &source.metric, "").await?[0])?, &source.target)
+        let (metric, described) = (&source.metric.name, &source.described_object);
+        let items = self.custom(&object, &source.metric, "").await.map_err(|error| {
+            format!(
+                "unable to get metric {metric}: {} on {} {}/{error}",
+                described.kind, self.namespace, described.name
+            )
+        });
+        // The target of an object may have both values. Then its type decides.
+        let mut target = source.target.clone();
+        if target.type_ == "Value" {
+            target.average_value = None;
+        }
+        let proposal = items.and_then(|items| self.workload.by_total(value(&items[0])?, &target));
+        match target.average_value {
+            Some(_) => proposal.map_err(|error| format!("failed to get {metric} object metric: {error}")),
+            None => proposal,
+        }
     }
 
     async fn external(&self, metric: &MetricIdentifier, target: &MetricTarget) -> Result<Proposal, String> {
-        let path = format!("{}?labelSelector={}", escape(&metric.name), series(metric)?);
+        let (name, selector) = (&metric.name, selector_text(metric.selector.as_ref()));
+        let path = format!("{}?labelSelector={}", escape(name), series(metric)?);
         let items = self.list("external", "external.metrics.k8s.io/v1beta1", &path).await;
-        let items = items
-            .map_err(|error| format!("unable to get external metric {}/{}: {error}", self.namespace, metric.name))?;
-        self.workload.by_total(items.iter().map(value).sum::<Result<_, _>>()?, target)
+        items
+            .map_err(|error| format!("unable to get external metric {}/{name}/{selector}: {error}", self.namespace))
+            .and_then(|items| self.workload.by_total(items.iter().map(value).sum::<Result<_, _>>()?, target))
+            .map_err(|error| match target.average_value {
+                Some(_) => format!("failed to get {name} external metric: {error}"),
+                None => format!("failed to get external metric {name}: {error}"),
+            })
     }
 
     async fn custom(&self, objects: &str, metric: &MetricIdentifier, selector: &str) -> Result<Vec<Value>, String> {
@@ -133,7 +156,7 @@ impl Reader<'_> {
             // Many adapters serve only the older version.
             items = self.list("custom", "custom.metrics.k8s.io/v1beta1", &path).await.or(items);
         }
-        items.map_err(|error| format!("unable to get metric {}: {error}", metric.name))
+        items
     }
 
     /// Returns at least one item.
@@ -149,6 +172,17 @@ impl Reader<'_> {
             _ => Err(format!("no metrics returned from {api} metrics API")),
         }
     }
+}
+
+/// The error of [`Reader::measure`] with the metric that it belongs to.
+pub(super) fn failure_message(spec: &MetricSpec, error: &str) -> String {
+    let metric = match spec {
+        MetricSpec { resource: Some(source), .. } => format!("{} resource", source.name),
+        MetricSpec { container_resource: Some(source), .. } => format!("{} container", source.container),
+        MetricSpec { external: Some(source), .. } => format!("{} external", source.metric.name),
+        _ => spec.type_.to_lowercase(),
+    };
+    format!("failed to get {metric} metric value: {error}")
 }
 
 pub(super) fn find_kind<'a>(

@@ -2,7 +2,7 @@ use super::behavior::ScalingHistory;
 use super::controller::Controller;
 use super::replicas::{Sample, Workload};
 use crate::discover::Kind;
-use crate::testing::{context, typed};
+use crate::testing::{context, context_with_events, posted_events, typed};
 use api_client::Key;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -95,6 +95,7 @@ fn respond(uri: &str) -> Value {
         "/apis/apps/v1 deployments/web/scale" => {
             json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "app=web"}})
         }
+        "/apis/apps/v1 deployments/bare/scale" => json!({"spec": {"replicas": 2}, "status": {"replicas": 2}}),
         "/apis/metrics.k8s.io/v1beta1 pods?labelSelector=app%3Dweb" => json!({"items": [usage("p"), usage("q")]}),
         "/apis/custom.metrics.k8s.io/v1beta1 pods/*/load?labelSelector=app%3Dweb&metricLabelSelector="
         | "/apis/custom.metrics.k8s.io/v1beta2 deployments.apps/web/load?labelSelector=&metricLabelSelector="
@@ -109,6 +110,7 @@ async fn the_highest_metric_sets_the_scale_and_an_unknown_one_prevents_scaling_d
     let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
     let resource = |name, percent| json!({"type": "Resource", "resource": {"name": name, "target": {"averageUtilization": percent}}});
     let (load, each) = (json!({"name": "load"}), json!({"averageValue": "15"}));
+    let both = json!({"type": "Value", "value": "20", "averageValue": "1"});
     let external = json!({"name": "a?b", "selector": {"matchLabels": {"k": "v"}}});
     for (metrics, replicas, reason) in [
         (json!([resource("cpu", 50), resource("memory", 50)]), Some(3), "ValidMetricFound"),
@@ -119,6 +121,7 @@ async fn the_highest_metric_sets_the_scale_and_an_unknown_one_prevents_scaling_d
             Some(3),
             "ValidMetricFound",
         ),
+        (json!([{"object": {"describedObject": web, "metric": load, "target": both}}]), Some(3), "ValidMetricFound"),
         (json!([{"external": {"metric": external, "target": each}}]), Some(4), "ValidMetricFound"),
     ] {
         let written = Arc::new(Mutex::new(Vec::<Value>::new()));
@@ -185,4 +188,38 @@ fn the_use_of_memory_has_binary_units() {
     let samples = HashMap::from([("p".to_owned(), Sample { value: 104_857_600_000.0, since_seconds: 990 })]);
     let (_, current) = workload.by_pods(&samples, &typed(json!({"averageValue": "200Mi"})), "memory", None).unwrap();
     assert_eq!(current.average_value.unwrap().0, "100Mi");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_failed_metric_or_a_missing_selector_is_reported() {
+    let metrics = json!([{"type": "External", "external": {"metric": {"name": "q"}, "target": {"value": "1"}}},
+        {"type": "Resource", "resource": {"name": "memory", "target": {"averageUtilization": 50}}}]);
+    let invalid = "FailedComputeMetricsReplicas invalid metrics (2 invalid out of 2), first error is: failed to get q external \
+                   metric value: failed to get external metric q: unable to get external metric a/q/nil: no metrics returned \
+                   from external metrics API";
+    for (target, reason, event) in [
+        ("web", "FailedGetExternalMetric", invalid),
+        ("bare", "InvalidSelector", "SelectorRequired selector is required"),
+    ] {
+        let written = Arc::new(Mutex::new(Value::Null));
+        let last = Arc::clone(&written);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (response, last) = (respond(&request.uri().to_string()), Arc::clone(&last));
+            async move {
+                let body = request.into_body().collect_bytes().await?;
+                *last.lock() = serde_json::from_slice::<Value>(&body).unwrap_or_default();
+                Ok::<_, kube::Error>(http::Response::new(Body::from(response.to_string().into_bytes())))
+            }
+        });
+        let (context, server) = context_with_events(&kube::Client::new(service, "a"));
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": target});
+        let spec = json!({"scaleTargetRef": target, "maxReplicas": 9, "metrics": metrics});
+        context.informers.autoscalers.apply(typed(json!({"metadata": {"name": "h", "namespace": "a"}, "spec": spec})));
+        let resource = ApiResource::erase::<Deployment>(&());
+        let kinds = [Kind { resource, namespaced: true, is_preferred: true, verbs: Vec::new() }];
+        Controller::new(&context).reconcile(&Key::new("a", "h"), &kinds, at(1000)).await.unwrap();
+        let events = posted_events(&server).await;
+        assert!(events.contains(&format!("horizontal-pod-autoscaler {event}")), "{events:?}");
+        assert_eq!(written.lock()["status"]["conditions"][1]["reason"], reason);
+    }
 }
