@@ -122,11 +122,10 @@ impl Controller {
             return Ok(Next::After(STALE_RETRY));
         }
         let Some(set) = self.context.informers.stateful_sets.index().get(&key) else { return Ok(Next::Wait) };
-        // The garbage collector may already have deleted the revisions of a set that is being deleted.
-        if is_terminating(&set.metadata) {
-            return Ok(Next::Wait);
-        }
         let sets: Api<StatefulSet> = Api::namespaced(self.client.clone(), &key.namespace);
+        if is_terminating(&set.metadata) {
+            return self.count_pods(&set, &key, &sets).await.map(|()| Next::Wait);
+        }
         let revisions: Api<ControllerRevision> = Api::namespaced(self.client.clone(), &key.namespace);
         let Some(history) = self.history(&set, &key, &sets, &revisions).await? else { return Ok(Next::Retry) };
         let pods = self.pods(&set, &key, &sets).await?;
@@ -151,6 +150,20 @@ impl Controller {
         outcome?;
         let available = next_available_seconds(&pods, set.spec.min_ready_seconds.unwrap_or(0), observed.now);
         Ok(available.map_or(Next::Wait, |seconds| Next::After(Duration::from_secs(seconds))))
+    }
+
+    /// Updates the status of a set that is being deleted. The garbage collector may already have deleted its revisions, so their
+    /// names come from the status.
+    async fn count_pods(&self, set: &StatefulSet, key: &Key, sets: &Api<StatefulSet>) -> Result<(), Failure> {
+        let Some(StatefulSetStatus { current_revision: Some(current), update_revision: Some(update), .. }) =
+            &set.status
+        else {
+            return Ok(());
+        };
+        let pods = self.pods(set, key, sets).await?;
+        let observed =
+            Observed { set, pods: &pods, current, current_template: &set.spec.template, update, now: Timestamp::now() };
+        self.update_status(set, key, sets, plan::status(&observed, 0)).await
     }
 
     /// Finds or creates the revision of the set's template. `None` if another template has the same hash; the set's number of
@@ -235,7 +248,11 @@ impl Controller {
             // A pod without an owner that does not match the set has the name.
             Err(kube::Error::Api(status)) if status.code == 409 => return Err(Failure(status.message)),
             Err(error) if is_namespace_terminating(&error) => return Ok(()),
-            Err(error) => return self.report("Create", set, pod, Err(error.into()), true),
+            Err(error) => {
+                // Claims get their owners when their pod is seen, but this one may never exist.
+                self.report("Update", set, pod, self.claims.set_owners(set, pod).await, false)?;
+                return self.report("Create", set, pod, Err(error.into()), true);
+            }
         };
         self.pod_writes.record(key, &created);
         self.report("Create", set, pod, Ok(()), true)

@@ -67,9 +67,22 @@ impl<'a> Observed<'a> {
         rolling.and_then(|rolling| rolling.partition).unwrap_or(0)
     }
 
+    /// Number of positions whose new pods get the current revision. Without `rollingUpdate`, kube-controller-manager takes the
+    /// progress of the update from the status.
+    fn outdated_positions(&self) -> i32 {
+        match &self.set.spec.update_strategy {
+            Some(strategy)
+                if strategy.type_.as_deref() == Some("RollingUpdate") && strategy.rolling_update.is_none() =>
+            {
+                self.set.status.as_ref().and_then(|status| status.current_replicas).unwrap_or(0)
+            }
+            _ => self.partition(),
+        }
+    }
+
     pub(super) fn new_pod(&self, ordinal: i32) -> Pod {
         let position = ordinal - ordinals(self.set).start;
-        if position < self.partition() {
+        if position < self.outdated_positions() {
             return new_pod(self.set, self.current_template.clone(), ordinal, self.current);
         }
         new_pod(self.set, self.set.spec.template.clone(), ordinal, self.update)

@@ -237,3 +237,11 @@ fn the_status_counts_pods_and_ends_an_update() {
     );
     assert_eq!(status(&["0 new ready", "1 new ready", "2 new ready"], 0), ([3, 3, 3, 3, 3], "db-2".to_owned()));
 }
+
+#[test]
+fn without_a_partition_a_lost_pod_keeps_its_revision_until_the_update_reaches_it() {
+    let mut set = set(json!({"updateStrategy": {"type": "RollingUpdate"}}));
+    set.status = serde_json::from_value(json!({"replicas": 3, "currentReplicas": 2})).unwrap();
+    let observed = observed(&set, &[]);
+    assert_eq!(show(&observed, &[Step::Create(1), Step::Create(2)], false), ["+1@1", "+2@2"]);
+}

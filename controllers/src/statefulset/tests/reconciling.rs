@@ -203,3 +203,33 @@ async fn few_pods_with_a_large_template_are_created_at_a_time() {
         assert_eq!((created, most.load(Ordering::SeqCst)), (7, expected), "{bytes} bytes");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_set_counts_its_pods_and_creates_nothing() {
+    let cluster = Cluster::new(&set(json!({"replicas": 2})));
+    cluster.reconcile().await;
+    cluster.run("db-0");
+    cluster.change(SET, |set| {
+        set["metadata"]["finalizers"] = json!(["foregroundDeletion"]);
+        set["metadata"]["deletionTimestamp"] = json!(super::NOW);
+        set["spec"]["template"]["metadata"]["labels"]["version"] = json!("2");
+    });
+    assert_eq!(cluster.reconcile().await, [""; 0]);
+    assert_eq!(cluster.status("readyReplicas"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn claims_of_a_rejected_pod_are_deleted_with_the_set() {
+    let policy = json!({"whenScaled": "Retain", "whenDeleted": "Delete"});
+    let server = Server::with([(SET, json!(set(json!({"persistentVolumeClaimRetentionPolicy": policy}))))]);
+    let failing = server.clone();
+    let client = testing::client_with(&server, move |_, path| failing.fail_requests((path == PODS).then_some(403)));
+    let context = testing::context(&client);
+    let cluster = Cluster { server, controller: Controller::new(&context), context };
+    for _ in 0..2 {
+        cluster.show();
+        assert!(cluster.controller.reconcile(Key::new("a", "db")).await.is_err());
+    }
+    let claim = cluster.server.get(&format!("{CLAIMS}/data-db-0")).unwrap();
+    assert_eq!(claim["metadata"]["ownerReferences"][0]["kind"], "StatefulSet");
+}
