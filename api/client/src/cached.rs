@@ -205,12 +205,12 @@ fn trim_status(status: &mut PodStatus, is_of_job: bool, is_resizing: bool) {
     } else if is_of_job {
         (container_statuses.map(exits), init_container_statuses.map(exits))
     } else {
-        let restarted = container_statuses.map(|mut statuses| {
+        let restarted = |mut statuses: Vec<ContainerStatus>| {
             statuses.retain(|container| container.restart_count > 0);
             statuses.shrink_to_fit();
             statuses
-        });
-        (restarted, None)
+        };
+        (container_statuses.map(restarted), init_container_statuses.map(restarted))
     };
     *status = PodStatus {
         phase,

@@ -134,7 +134,8 @@ impl<K: Kind> Controller<K> {
                 }
                 Action::Delete(surplus) => {
                     outcome = self.pods.delete(owner, &key, &surplus).await;
-                    failure = outcome.as_ref().err().map(|error| ("FailedDelete", error_message(error)));
+                    let message = outcome.as_ref().err().map(error_message);
+                    failure = message.map(|message| ("FailedDelete", format!("unable to delete pods: {message}")));
                 }
             }
         }

@@ -1,11 +1,11 @@
 //! Orders the pods of a ReplicaSet that has too many, to select those to delete (kube-controller-manager:
 //! `ActivePodsWithRanks`).
 
-use crate::objects::{created, node_name, phase, ready_condition};
+use crate::objects::{created, node_name, phase, ready_condition, sidecars};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Annotation with the cost of a pod's deletion. Pods with lower costs are deleted first.
@@ -59,7 +59,11 @@ fn age_rank(since: Option<Timestamp>, now: Timestamp) -> u32 {
     since.map_or(0, |time| (now.as_second() - time.as_second()).max(0).checked_ilog2().map_or(0, |log| log + 1))
 }
 
-pub(crate) fn restarts(pod: &Pod) -> i32 {
-    let containers = pod.status.as_ref().and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
-    containers.iter().map(|container| container.restart_count).max().unwrap_or(0)
+/// The highest number of restarts of a regular container, and that of a sidecar.
+pub(crate) fn restarts(pod: &Pod) -> (i32, i32) {
+    let Some(status) = &pod.status else { return (0, 0) };
+    let names: HashSet<&str> = pod.spec.iter().flat_map(sidecars).map(|sidecar| sidecar.name.as_str()).collect();
+    let regular = status.container_statuses.iter().flatten();
+    let init = status.init_container_statuses.iter().flatten().filter(|one| names.contains(one.name.as_str()));
+    (regular.map(|one| one.restart_count).max().unwrap_or(0), init.map(|one| one.restart_count).max().unwrap_or(0))
 }

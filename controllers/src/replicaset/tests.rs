@@ -131,3 +131,17 @@ fn a_failure_sets_a_condition_until_it_is_resolved() {
     set.status = Some(status);
     assert_eq!(plan::status(&set, &[], None, now()).conditions, None);
 }
+
+#[test]
+fn restarts_of_sidecars_decide_between_otherwise_equal_pods() {
+    let restarted = |text: &str, container: &str| {
+        let mut object = json!(pod(text).as_ref());
+        object["spec"]["initContainers"] = json!([{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}]);
+        object["status"]["initContainerStatuses"] = json!([{"name": container, "restartCount": 5}]);
+        let mut pod: Pod = serde_json::from_value(object).unwrap();
+        api_client::Cached::trim(&mut pod);
+        Arc::new(pod)
+    };
+    let pods = [restarted("p1", "init"), restarted("p2", "sidecar"), pod("p3 restarts=1")];
+    assert_eq!(describe(&plan::plan(&set(1), &pods, Vec::new, now())), "delete p3 p2");
+}

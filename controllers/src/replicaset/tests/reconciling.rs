@@ -167,3 +167,16 @@ async fn a_pod_of_another_namespace_is_no_replica() {
     assert_eq!(server.writes(), [format!("PUT {SET}/status")]);
     assert_eq!(server.get(SET).unwrap()["status"]["replicas"], 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_deletion_is_a_condition() {
+    let server = Server::with([(SET, set("u", 0))]);
+    let failing = server.clone();
+    let client =
+        testing::client_with(&server, move |method, _| failing.fail_requests((method == "DELETE").then_some(403)));
+    let context = testing::context(&client);
+    context.informers.replica_sets.apply(testing::typed(server.get(SET).unwrap()));
+    show(&context.informers.pods, pod("p", Some("u"), 1));
+    assert!(Controller::<ReplicaSet>::new(&context).reconcile(key()).await.is_err());
+    assert_eq!(server.get(SET).unwrap()["status"]["conditions"][0]["message"], "unable to delete pods: InternalError");
+}
