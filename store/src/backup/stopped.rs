@@ -21,7 +21,7 @@ pub async fn save_stopped<W: Write + Send + 'static>(
     open: impl FnOnce(u64) -> io::Result<W> + Send + 'static,
 ) -> Result<(W, Saved), StartError> {
     let (_lock, identity) = data_dir::claim_stopped(data_dir)?;
-    let recovered = recover_offline(&Config::single(data_dir), false).await?;
+    let recovered = recover_offline(&Config::single(data_dir), identity.member_id, false).await?;
     let saving = tokio::task::spawn_blocking(move || {
         let saved = {
             let generation = recovered.state.generation();

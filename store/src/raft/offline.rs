@@ -9,7 +9,7 @@ use store_types::version;
 use super::log_store::LogStore;
 use super::records::LogIdRecord;
 use super::replica::open;
-use super::types::{LogId, Payload, StoredMembership};
+use super::types::{Membership, Payload, StoredMembership};
 use crate::config::Config;
 use crate::error::StartError;
 use crate::metrics::Metrics;
@@ -38,22 +38,29 @@ pub(crate) struct Stopped {
 
 /// Opens log and state, and applies what is committed and not yet in the state. With `everything`, the rest of the log is applied,
 /// too: if the other members are lost, it is unknown how much of it was committed.
-pub(crate) async fn recover_offline(config: &Config, everything: bool) -> Result<Stopped, StartError> {
+pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything: bool) -> Result<Stopped, StartError> {
     let (mut log, state) = open(config, &Metrics::new()).await?;
     let failed = |error: io::Error| StartError::Log(error.to_string());
-    // A single member commits an entry by writing it to its log.
-    let is_alone = state.position().membership.membership().voter_ids().count() <= 1;
+    // The only voter commits an entry by writing it to its log.
+    let is_only_voter = |members: &Membership| members.voter_ids().eq([member_id]);
+    let mut is_alone = is_only_voter(state.position().membership.membership());
     let committed = log.read_committed().await.map_err(failed)?;
-    let target: Option<LogId> = if is_alone || everything { log.last() } else { committed };
-    let end = target.map_or(0, |id| id.index + 1);
+    let end = log.last().map_or(0, |id| id.index + 1);
     let mut next = state.applied().map_or(0, |id| id.index + 1);
-    while next < end {
+    'replay: while next < end {
         let entries = log.limited_get_log_entries(next, end).await.map_err(failed)?;
         let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
             return Err(StartError::Log(format!("entry {next} is missing")));
         };
         for entry in entries {
             let position = entry.log_id;
+            if let Payload::Membership(members) = &entry.payload {
+                is_alone = is_only_voter(members);
+            }
+            let is_committed = is_alone || committed.is_some_and(|id| position.index <= id.index);
+            if !is_committed && !everything {
+                break 'replay;
+            }
             let applied = match entry.payload {
                 Payload::Blank => state.apply_without_commands(position, None),
                 Payload::Membership(membership) => {

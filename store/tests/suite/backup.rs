@@ -249,3 +249,34 @@ async fn three_members_restored_from_one_backup_are_one_cluster() {
         member.shut_down().await;
     }
 }
+
+/// Stops a leader whose log ends with a write that no other member has. Returns its index and the revision before that write.
+async fn stop_leader_with_an_uncommitted_write() -> (Cluster, usize, i64) {
+    // A leader that is cut off accepts writes for about an election timeout.
+    let mut cluster = Cluster::start(|config| config.election_timeout = std::time::Duration::from_secs(3)).await;
+    let leader = cluster.leader().await;
+    let status = || cluster.member(leader).status();
+    let has_version = || async { (status().cluster_version == store_types::version::NEWEST).then_some(()) };
+    eventually("the cluster version is raised", has_version).await;
+    let client = cluster.client(leader);
+    let acknowledged = put_at(&client, "committed", "1").await;
+    cluster.net.cut(cluster.id(leader));
+    let last_index = status().last_index;
+    let is_logged = || async { (status().last_index > last_index).then_some(()) };
+    tokio::select! {
+        biased;
+        () = eventually("the write is in the log", is_logged) => {}
+        response = client.put(put("uncommitted", "1")) => panic!("the write has ended: {response:?}"),
+    }
+    cluster.stop_member(leader).await;
+    (cluster, leader, acknowledged)
+}
+
+#[tokio::test]
+async fn a_backup_of_a_stopped_member_applies_no_uncommitted_write() {
+    let (cluster, stopped, acknowledged) = stop_leader_with_an_uncommitted_write().await;
+    // As after a crash before the first flush: only the log has the members.
+    fs::remove_dir_all(cluster.directory(stopped).join("state")).unwrap();
+    let (_, saved) = save_stopped(cluster.directory(stopped), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+    assert_eq!((saved.manifest.revision, saved.manifest.is_complete), (acknowledged, false));
+}
