@@ -142,6 +142,15 @@ impl Backend {
         old
     }
 
+    /// Continues with a copy of the database, which is removed when it is closed. The next start opens the original. Blocks.
+    pub(crate) fn continue_with_copy(&self) -> io::Result<()> {
+        let directory = self.transient("copy");
+        self.generation().checkpoint(&directory)?;
+        let copy = self.open_beside(&directory)?;
+        *self.current.write() = copy;
+        Ok(())
+    }
+
     /// Waits for the last reader and closes the database. Later reads fail. Blocks.
     pub(crate) fn close(&self) {
         let mut current = self.current.write();

@@ -40,6 +40,10 @@ pub(crate) struct Stopped {
 /// too: if the other members are lost, it is unknown how much of it was committed.
 pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything: bool) -> Result<Stopped, StartError> {
     let (mut log, state) = open(config, &Metrics::new()).await?;
+    if everything {
+        // The member's own state must have only committed entries: it may still return to its cluster.
+        state.backend().continue_with_copy().map_err(|error| StartError::State(error.to_string()))?;
+    }
     let failed = |error: io::Error| StartError::Log(error.to_string());
     // The only voter commits an entry by writing it to its log.
     let is_only_voter = |members: &Membership| members.voter_ids().eq([member_id]);

@@ -280,3 +280,14 @@ async fn a_backup_of_a_stopped_member_applies_no_uncommitted_write() {
     let (_, saved) = save_stopped(cluster.directory(stopped), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
     assert_eq!((saved.manifest.revision, saved.manifest.is_complete), (acknowledged, false));
 }
+
+/// A reset that fails or is interrupted leaves this directory in place, and the member may return to its cluster with it.
+#[tokio::test]
+async fn a_reset_applies_no_uncommitted_write_to_the_old_data() {
+    let (cluster, stopped, acknowledged) = stop_leader_with_an_uncommitted_write().await;
+    let survivor = store::backup::keep_one_member(cluster.directory(stopped)).await.unwrap();
+    let old = save_stopped(&survivor.old_data, Vec::new(), |_| Ok(std::io::sink())).await;
+    fs::remove_dir_all(&survivor.old_data).unwrap();
+    assert_eq!(survivor.restored.keys, 2, "the new cluster has the whole log");
+    assert_eq!(old.unwrap().1.manifest.revision, acknowledged);
+}
