@@ -40,6 +40,10 @@ pub(crate) struct Stopped {
 /// too: if the other members are lost, it is unknown how much of it was committed.
 pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything: bool) -> Result<Stopped, StartError> {
     let (mut log, state) = open(config, &Metrics::new()).await?;
+    // Reads of the log skip purged entries.
+    if log.purged().map(|id| id.index) > state.applied().map(|id| id.index) {
+        return Err(StartError::StateLost(config.data_dir.join("state")));
+    }
     if everything {
         // The member's own state must have only committed entries: it may still return to its cluster.
         state.backend().continue_with_copy().map_err(|error| StartError::State(error.to_string()))?;
@@ -80,7 +84,9 @@ pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything:
         }
         next = last + 1;
     }
-    Ok(Stopped { state, is_complete: is_alone, log })
+    // A log that ends before the state was deleted or replaced.
+    let is_complete = is_alone && log.last() == state.applied();
+    Ok(Stopped { state, is_complete, log })
 }
 
 impl Stopped {

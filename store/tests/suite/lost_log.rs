@@ -5,6 +5,7 @@ use crate::support::*;
 use std::fs;
 use std::path::Path;
 use store::StartError;
+use store::backup::save_stopped;
 
 /// Deletes everything in a directory.
 fn wipe(directory: &Path) {
@@ -198,6 +199,8 @@ async fn a_member_whose_log_was_deleted_does_not_start() {
     fs::remove_dir_all(directory.path().join("wal")).unwrap();
     let rejected = store::start(single(directory.path()), &daemon::Supervisor::new()).await.err();
     assert!(matches!(rejected, Some(StartError::LogLost(_))), "{rejected:?}");
+    let (_, saved) = save_stopped(directory.path(), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+    assert!(!saved.manifest.is_complete, "the log may have had further writes");
 }
 
 #[tokio::test]
@@ -222,6 +225,8 @@ async fn a_deleted_state_is_rebuilt_from_a_complete_log_and_an_error_without_one
     eventually("the log is purged", || async { (!first_segment.exists()).then_some(()) }).await;
     member.shut_down().await;
     fs::remove_dir_all(directory.path().join("state")).unwrap();
+    let rejected = save_stopped(directory.path(), Vec::new(), |_| Ok(std::io::sink())).await.err();
+    assert!(matches!(rejected, Some(StartError::StateLost(_))), "a backup: {rejected:?}");
     let rejected = start().await.err();
     assert!(matches!(rejected, Some(StartError::StateLost(_))), "{rejected:?}");
 }
