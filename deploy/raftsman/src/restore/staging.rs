@@ -30,7 +30,7 @@ pub(crate) struct Staging {
 impl Staging {
     /// Begins the content of `target`. Removes leftovers of a crashed restore.
     pub(crate) fn begin(target: &Path) -> Result<Self> {
-        if finish(target)? {
+        if move_up(target)? {
             bail!(
                 "{} holds the data of an earlier restore, which was interrupted and is complete now: start it, or delete the \
                  directory to restore again",
@@ -66,7 +66,7 @@ impl Staging {
         if let Some(parent) = self.target.parent().filter(|_| self.is_new) {
             File::open(parent)?.sync_all()?;
         }
-        finish(&self.target).map(drop)
+        move_up(&self.target).map(drop)
     }
 }
 
@@ -82,8 +82,24 @@ impl Drop for Staging {
     }
 }
 
-/// Moves the data of a committed restore to its place. Returns false if there was none.
+/// Completes a restore that crashed after its commit, before the directory is used. Returns false if there was none.
+///
+/// # Errors
+/// The directory has only the data of a restore without a commit. A server would begin an empty cluster there.
 pub(crate) fn finish(data_dir: &Path) -> Result<bool> {
+    let partial = data_dir.join(PARTIAL);
+    if partial.exists() && check_empty(data_dir).is_ok() {
+        bail!(
+            "a restore or import to {} has not finished: repeat it if it was interrupted, or delete {} to begin without data",
+            data_dir.display(),
+            partial.display()
+        );
+    }
+    move_up(data_dir)
+}
+
+/// Moves the data of a committed restore to its place. Returns false if there was none.
+fn move_up(data_dir: &Path) -> Result<bool> {
     let complete = data_dir.join(COMPLETE);
     let entries = match fs::read_dir(&complete) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -206,5 +222,14 @@ mod tests {
         assert!(Staging::begin(folder.path()).is_err_and(|error| error.to_string().contains("complete now")));
         assert_eq!(names(folder.path()), ["moved", "store"]);
         assert!(!finish(folder.path()).unwrap());
+    }
+
+    #[test]
+    fn no_new_cluster_begins_in_the_directory_of_an_unfinished_restore() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join(PARTIAL)).unwrap();
+        assert!(finish(folder.path()).is_err_and(|error| error.to_string().contains("not finished")));
+        fs::create_dir(folder.path().join("store")).unwrap();
+        assert!(!finish(folder.path()).unwrap(), "a server that has its own data still starts");
     }
 }
