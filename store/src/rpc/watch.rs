@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::pin::Pin;
@@ -113,6 +113,12 @@ impl Session {
             }
             if let Some(id) = self.group.pop_ready() {
                 self.advance(id).await;
+                // Steps and requests take turns: a watch whose client is slower than the writes never reaches the end.
+                if !self.requests_ended
+                    && let Some(request) = self.requests.next().now_or_never()
+                {
+                    self.receive(request);
+                }
                 continue;
             }
             if self.progress_wanted
@@ -124,9 +130,7 @@ impl Session {
             }
             match self.wait().await {
                 Wakeup::Ready => {}
-                Wakeup::Request(Some(Ok(request))) => self.request(request),
-                Wakeup::Request(Some(Err(failed))) => self.failed = Some(too_large(failed)),
-                Wakeup::Request(None) => self.requests_ended = true,
+                Wakeup::Request(request) => self.receive(request),
                 Wakeup::Notify => self.notify(),
                 Wakeup::LeaderLost => self.failed = Some(status(Error::NO_LEADER)),
             }
@@ -143,6 +147,14 @@ impl Session {
             () = self.group.changed() => Wakeup::Ready,
             () = sleep_until(notify_at), if self.notify_at.is_some() => Wakeup::Notify,
             Some(()) = leader_lost => Wakeup::LeaderLost,
+        }
+    }
+
+    fn receive(&mut self, request: Option<Result<pb::WatchRequest, Status>>) {
+        match request {
+            Some(Ok(request)) => self.request(request),
+            Some(Err(failed)) => self.failed = Some(too_large(failed)),
+            None => self.requests_ended = true,
         }
     }
 

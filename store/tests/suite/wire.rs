@@ -254,3 +254,28 @@ async fn a_streamed_range_is_the_range_in_chunks() {
     }
     member.shut_down().await;
 }
+
+#[tokio::test]
+async fn a_watch_is_cancelled_while_it_still_has_events_to_send() {
+    // Far more than the buffers of the connection hold.
+    const EVENTS: usize = 32;
+    let directory = tempfile::tempdir().unwrap();
+    let (member, channel) = serve(directory.path()).await;
+    let value = "x".repeat(1 << 20);
+    for _ in 0..EVENTS {
+        put_at(&member.client(), "k", &value).await;
+    }
+    let mut stream = Watches::open(&channel, &[]).await.unwrap();
+    let watch_id = stream.create(watch_all(1)).await.watch_id;
+    stream.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
+    let mut events = 0;
+    loop {
+        let response = stream.next().await;
+        if response.canceled {
+            break;
+        }
+        events += response.events.len();
+    }
+    assert!(events < EVENTS, "the request waited for all events");
+    member.shut_down().await;
+}
