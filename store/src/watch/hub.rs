@@ -35,12 +35,15 @@ struct Inner {
     history_bytes: usize,
     next_subscription: u64,
     /// Watchers of one key or of one directory, by the start of their range. An API server watches a directory for each resource.
-    keys: HashMap<Bytes, Vec<Arc<Subscription>>>,
+    keys: HashMap<Bytes, Subscriptions>,
     /// Watchers of other ranges.
-    ranges: BTreeMap<u64, Arc<Subscription>>,
+    ranges: Subscriptions,
     /// Groups that are woken when a revision is announced; at most one element per group.
     waiting: Vec<(i64, Arc<WatcherGroup>)>,
 }
+
+/// Watchers by their number.
+type Subscriptions = BTreeMap<u64, Arc<Subscription>>;
 
 /// A watcher as the hub knows it.
 pub(super) struct Subscription {
@@ -132,7 +135,7 @@ impl Hub {
         let next = inner.announced + 1;
         inner.clear_history();
         inner.announced = revision;
-        let mut subscriptions: Vec<_> = inner.keys.values().flatten().chain(inner.ranges.values()).collect();
+        let mut subscriptions: Vec<_> = inner.subscriptions().collect();
         subscriptions.sort_unstable_by_key(|subscription| subscription.number);
         for subscription in subscriptions {
             if !planted(Bug::SkipAfterSnapshot) && subscription.mark(next) {
@@ -145,8 +148,7 @@ impl Hub {
     /// Number of watchers, and of those that have something to read.
     pub(crate) fn watchers(&self) -> (usize, usize) {
         let inner = self.inner.lock();
-        let subscriptions = inner.keys.values().flatten().chain(inner.ranges.values());
-        subscriptions.fold((0, 0), |(all, slow), subscription| {
+        inner.subscriptions().fold((0, 0), |(all, slow), subscription| {
             (all + 1, slow + usize::from(subscription.pending.load(Ordering::Relaxed) != 0))
         })
     }
@@ -159,7 +161,7 @@ impl Hub {
         let subscription =
             Arc::new(Subscription { number, range, tag, group: Arc::clone(group), pending: AtomicI64::new(0) });
         if let Some(key) = lookup_key(&subscription.range) {
-            inner.keys.entry(key.clone()).or_default().push(Arc::clone(&subscription));
+            inner.keys.entry(key.clone()).or_default().insert(number, Arc::clone(&subscription));
         } else {
             inner.ranges.insert(number, Arc::clone(&subscription));
         }
@@ -171,7 +173,7 @@ impl Hub {
         match lookup_key(&subscription.range) {
             Some(key) => {
                 if let Some(subscriptions) = inner.keys.get_mut(key) {
-                    subscriptions.retain(|other| other.number != subscription.number);
+                    subscriptions.remove(&subscription.number);
                     if subscriptions.is_empty() {
                         inner.keys.remove(key);
                     }
@@ -240,11 +242,16 @@ impl Hub {
 }
 
 impl Inner {
+    fn subscriptions(&self) -> impl Iterator<Item = &Arc<Subscription>> {
+        self.keys.values().chain([&self.ranges]).flat_map(BTreeMap::values)
+    }
+
     fn mark(&self, change: &Change, woken: &mut Vec<Arc<WatcherGroup>>) {
         let key = &change.kv().key;
         let directories = (1..key.len().min(DIRECTORY_BYTES_MAX + 1)).filter(|end| key[end - 1] == b'/');
-        let found = directories.chain([key.len()]).filter_map(|end| self.keys.get(&key[..end])).flatten();
-        for subscription in found.chain(self.ranges.values()).filter(|subscription| subscription.range.contains(key)) {
+        let found = directories.chain([key.len()]).filter_map(|end| self.keys.get(&key[..end]));
+        let candidates = found.chain([&self.ranges]).flat_map(BTreeMap::values);
+        for subscription in candidates.filter(|subscription| subscription.range.contains(key)) {
             if subscription.mark(change.revision.main) {
                 woken.push(Arc::clone(&subscription.group));
             }
@@ -356,5 +363,16 @@ mod tests {
         assert_eq!(found(usize::MAX), (5, 7));
         assert_eq!(found(3_000), (2, 4), "a change takes more than its value");
         assert_eq!(found(10), (1, 3), "at least one revision");
+    }
+
+    #[test]
+    fn many_watchers_of_one_key_are_removed_without_a_search_for_each() {
+        let (hub, group) = (Hub::new(1), Arc::new(WatcherGroup::default()));
+        let register = |tag| hub.register(KeyRange::One("k".into()), tag, &group).0;
+        let subscriptions: Vec<_> = (0..200_000).map(register).collect();
+        for one in &subscriptions[1..] {
+            hub.unregister(one);
+        }
+        assert_eq!(hub.watchers(), (1, 0));
     }
 }
