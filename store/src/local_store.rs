@@ -201,6 +201,15 @@ fn only_reads(request: &pb::TxnRequest) -> bool {
     })
 }
 
+/// True if a transaction consists of serializable ranges. Unlike in etcd, one that only compares is linearizable.
+fn is_serializable(request: &pb::TxnRequest) -> bool {
+    use pb::request_op::Request;
+    let mut operations = request.success.iter().chain(&request.failure).peekable();
+    operations.peek().is_some()
+        && operations
+            .all(|operation| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable))
+}
+
 #[async_trait]
 impl Store for LocalStore {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
@@ -242,7 +251,9 @@ impl Store for LocalStore {
         if only_reads(&request) {
             store_mvcc::check::txn(&request).map_err(client_error)?;
             self.check_intact()?;
-            self.linearize().await?;
+            if !is_serializable(&request) {
+                self.linearize().await?;
+            }
             let mut response = self.replica.state().read_txn(request).await?;
             self.complete(&mut response.header);
             return Ok(response);

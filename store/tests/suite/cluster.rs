@@ -234,6 +234,9 @@ async fn without_a_quorum_reads_and_renewals_fail_but_leases_can_be_listed() {
     .await;
     let leases = store.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().leases;
     assert_eq!(leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [granted]);
+    let local = pb::request_op::Request::RequestRange(pb::RangeRequest { serializable: true, ..get("key") });
+    let local = pb::TxnRequest { success: vec![pb::RequestOp { request: Some(local) }], ..Default::default() };
+    assert!(store.txn(local).await.expect("serializable ranges need no quorum").succeeded);
     let (range, remaining, renewal) = tokio::join!(
         store.range(get("key")),
         store.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: granted, keys: false }),
