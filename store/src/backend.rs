@@ -90,6 +90,8 @@ impl Backend {
             }
         }
         let generation = Generation::open(root, number)?;
+        // RocksDB may have created its directory, and syncs only the content.
+        sync_directory(root)?;
         Ok(Self {
             root: root.to_owned(),
             current: RwLock::new(Arc::new(generation)),

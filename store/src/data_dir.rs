@@ -104,7 +104,10 @@ pub(crate) fn claim(
 ) -> Result<(DirectoryLock, IdentityFile), StartError> {
     let directory = config.data_dir.as_path();
     let failed = |error| StartError::DataDir { path: directory.to_owned(), error };
-    fs::create_dir_all(directory).map_err(failed)?;
+    if !directory.is_dir() {
+        fs::create_dir_all(directory).map_err(failed)?;
+        sync_directory(&directory.join("..")).map_err(failed)?;
+    }
     restrict(directory).map_err(failed)?;
     let lock = lock(directory)?;
     let found = read(directory).map_err(failed)?;
