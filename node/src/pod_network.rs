@@ -4,6 +4,7 @@
 //! agent stops, because the pods keep running.
 
 pub mod host;
+pub(crate) mod loopback;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -109,6 +110,7 @@ pub(crate) async fn remove() {
     }
     let _ = programs::run("ip", &["link", "delete", plan::VXLAN]).await;
     let _ = programs::run("nft", &["delete", "table", plan::TABLE]).await;
+    loopback::remove().await;
 }
 
 impl Network {

@@ -64,6 +64,9 @@ async fn start_node(client: Client, options: Options, engine: Engine, supervisor
         (Engine::Own { .. }, Some(socket)) => Engine::Socket(socket),
         (engine, _) => engine,
     };
+    if !matches!(engine, Engine::Own { network: Some(_), .. }) {
+        pod_network::loopback::start(supervisor);
+    }
     let tried = Arc::new(Notify::new());
     let parts = (client, options, engine, supervisor.clone(), Arc::clone(&tried));
     spawn(supervisor, START, move || {

@@ -27,6 +27,8 @@ mod kubelet_config;
 mod logs;
 #[path = "containers/machines.rs"]
 mod machines;
+#[path = "containers/other_runtime.rs"]
+mod other_runtime;
 #[path = "containers/probes.rs"]
 mod probes;
 #[path = "containers/resources.rs"]
