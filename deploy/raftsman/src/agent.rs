@@ -103,7 +103,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
         let machine = link.client(Identity::Machine);
         config.service_cidr = retry("read the network of Services", async || service_network(&machine).await).await;
         crate::network::add_second_family(&mut config).await?;
-        spawn(supervisor, "tunnels", tunnel::run(link, given_server, known_servers, listen));
+        spawn(supervisor, "tunnels", tunnel::run(link, given_server.clone(), known_servers.clone(), listen));
         let volumes = [(config.node.name.clone(), Some(config.data_dir.join("node/storage")))];
         node::provisioner::start(machine.clone(), volumes.into(), supervisor);
         Peers::All(machine)
@@ -111,7 +111,10 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
         Peers::None(client.clone())
     };
     let cluster_dns = match &peers {
-        Peers::All(machine) => crate::network::start(machine.clone(), &config, supervisor).await,
+        Peers::All(machine) => {
+            let addresses = servers::resolve_all(given_server, &known_servers).await;
+            crate::network::start(machine.clone(), &config, &addresses, supervisor).await
+        }
         // Another cluster has its own service proxy and DNS.
         Peers::None(_) => config.cluster_dns.clone(),
     };

@@ -15,9 +15,14 @@ const SSH_PORT: u16 = 22;
 const DHCP_CLIENT_PORT: u16 = 68;
 
 /// Starts the services that are not disabled, and returns the name servers for pods. Errors are only logged, since many pods
-/// work without these services.
-pub(crate) async fn start(client: Client, config: &Config, supervisor: &Supervisor) -> Vec<IpAddr> {
-    let built_in = try_to_start(client, config, &supervisor.child()).await.unwrap_or_else(|error| {
+/// work without these services. `servers` are the addresses of the API that an agent knows.
+pub(crate) async fn start(
+    client: Client,
+    config: &Config,
+    servers: &[SocketAddr],
+    supervisor: &Supervisor,
+) -> Vec<IpAddr> {
+    let built_in = try_to_start(client, config, servers, &supervisor.child()).await.unwrap_or_else(|error| {
         tracing::error!(error = format!("{error:#}"), "failed to start the network services of this node");
         None
     });
@@ -65,7 +70,12 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     own.into_iter().chain(fixed).chain(of_etcd).collect()
 }
 
-async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) -> Result<Option<IpAddr>> {
+async fn try_to_start(
+    client: Client,
+    config: &Config,
+    servers: &[SocketAddr],
+    supervisor: &Supervisor,
+) -> Result<Option<IpAddr>> {
     let lock = host::lock().context("another node runs in this network namespace")?;
     node_sockets::spawn(supervisor, "network lock", async move {
         let _lock = lock;
@@ -93,7 +103,7 @@ async fn try_to_start(client: Client, config: &Config, supervisor: &Supervisor) 
             service_cidrs: factory.informer(supervisor),
             nodes: Informer::start(Api::all(client.clone()), named(&config.node.name), supervisor),
         };
-        node_proxy::start(informers, proxy_options(config).await, supervisor);
+        node_proxy::start(informers, proxy_options(config, servers).await, supervisor);
     }
     if !is_enabled(Component::Dns) {
         return Ok(None);
@@ -121,7 +131,7 @@ async fn outside_address(is_ipv6: bool) -> Option<IpAddr> {
     (!is_own && !is_link_local && !address.is_loopback()).then_some(address)
 }
 
-async fn proxy_options(config: &Config) -> node_proxy::Options {
+async fn proxy_options(config: &Config, servers: &[SocketAddr]) -> node_proxy::Options {
     let ip = config.advertise_address;
     let is_hidden = ip.is_loopback() || ip.is_unspecified();
     let own = if ip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { ip };
@@ -135,6 +145,7 @@ async fn proxy_options(config: &Config) -> node_proxy::Options {
         pod_cidrs: config.node.pod_cidr.iter().flat_map(|ranges| ranges.iter()).collect(),
         has_foreign_cni: config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some(),
         reserved_ports: reserved_ports(config),
+        api_servers: servers.to_vec(),
         local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),
     }
 }

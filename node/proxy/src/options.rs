@@ -16,6 +16,8 @@ pub struct Options {
     pub has_foreign_cni: bool,
     /// Ports that the cluster and its machines need, and that `externalIPs` cannot take over.
     pub reserved_ports: Vec<u16>,
+    /// The addresses at which an agent reaches the API. `externalIPs` cannot take them over either.
+    pub api_servers: Vec<SocketAddr>,
     /// An API server on this machine that is no endpoint of the Service `kubernetes`, because it listens on a loopback address
     /// or advertises none.
     pub local_api: Option<SocketAddr>,

@@ -125,10 +125,12 @@ impl Planner<'_> {
 
     /// True if an external address could capture the cluster's own connections, after which the Service could not be deleted
     /// (CVE-2020-8554). Any address may be that of a server. Well-known ports, such as that of SSH, have other uses, and are
-    /// protected only on this node.
+    /// protected only on this node and on the known servers.
     fn is_reserved(&self, ip: IpAddr, port: u16) -> bool {
-        self.options.reserved_ports.contains(&port)
-            && (port > WELL_KNOWN_PORT_MAX || self.options.node_addresses.contains(&ip))
+        let Options { reserved_ports, node_addresses, api_servers, .. } = self.options;
+        let is_everywhere = port > WELL_KNOWN_PORT_MAX;
+        (reserved_ports.contains(&port) && (is_everywhere || node_addresses.contains(&ip)))
+            || api_servers.iter().any(|server| server.port() == port && (is_everywhere || server.ip() == ip))
     }
 
     /// The backend of the Service `kubernetes` for [`Options::local_api`]. A loopback address gets a relay, which only this

@@ -100,7 +100,7 @@ pub(super) async fn own_address(server: &Uri) -> Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-async fn resolve(server: &Uri) -> Result<Vec<SocketAddr>> {
+pub(super) async fn resolve(server: &Uri) -> Result<Vec<SocketAddr>> {
     let host = server.host().unwrap_or_default().trim_matches(['[', ']']);
     Ok(Resolver::new(1).resolve(host, server.port_u16().unwrap_or(HTTPS_PORT)).await?)
 }

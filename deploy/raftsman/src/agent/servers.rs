@@ -2,7 +2,7 @@
 
 use super::link::Link;
 use super::request::Identity;
-use super::{in_time, spawn};
+use super::{in_time, join, spawn};
 use crate::files;
 use anyhow::{Result, ensure};
 use daemon::Supervisor;
@@ -31,6 +31,16 @@ pub(super) fn follow(link: &Link, folder: &Path, supervisor: &Supervisor) -> wat
     spawn(supervisor, "discovery of servers", discover(link.clone(), file, sender));
     spawn(supervisor, "probe of the server", fail_over(link.clone(), known.clone()));
     known
+}
+
+/// The addresses of the server that the agent was started with, and of the known ones. A name that does not resolve is left out.
+pub(super) async fn resolve_all(given: Uri, known: &watch::Receiver<Vec<Uri>>) -> Vec<SocketAddr> {
+    let servers = remembered(vec![given], &known.borrow());
+    let mut all = Vec::new();
+    for server in &servers {
+        all.extend(in_time(join::resolve(server)).await.unwrap_or_default());
+    }
+    all
 }
 
 async fn discover(link: Link, file: PathBuf, known: watch::Sender<Vec<Uri>>) {

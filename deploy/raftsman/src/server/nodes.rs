@@ -66,7 +66,7 @@ pub(super) async fn start(
     crate::network::add_second_family(&mut config).await?;
     let config = &config;
     super::network::start_ingress(config, api, supervisor);
-    let cluster_dns = crate::network::start(machine(api, &config.node.name), config, supervisor).await;
+    let cluster_dns = crate::network::start(machine(api, &config.node.name), config, &[], supervisor).await;
     let options =
         options(config, own_server(config, pki), cluster_dns).context("cannot configure the node of this machine")?;
     let client = client(&options.node_name);

@@ -79,3 +79,14 @@ fn external_addresses_cannot_take_the_ports_of_the_cluster() {
     let frontends: Vec<_> = routes.keys().map(|frontend| frontend.address.to_string()).collect();
     assert_eq!(frontends, ["10.96.0.5:22", "10.96.0.5:6443", "192.0.2.2:22"]);
 }
+
+#[test]
+fn external_addresses_cannot_take_the_api_servers_of_an_agent() {
+    let spec = json!({"clusterIPs": ["10.96.0.5"], "externalIPs": ["192.0.2.1", "192.0.2.2"],
+        "ports": [{"port": 443}, {"port": 7443}]});
+    let api_servers = vec!["192.0.2.1:443".parse().unwrap(), "192.0.2.3:7443".parse().unwrap()];
+    let options = Options { api_servers, ..Options::default() };
+    let routes = plan(&from_value(json!({"spec": spec})).unwrap(), &[], &options, None).routes;
+    let frontends: Vec<_> = routes.keys().map(|frontend| frontend.address.to_string()).collect();
+    assert_eq!(frontends, ["10.96.0.5:443", "10.96.0.5:7443", "192.0.2.2:443"]);
+}

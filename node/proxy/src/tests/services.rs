@@ -182,6 +182,7 @@ impl<'a> Node<'a> {
             pod_cidrs: Vec::new(),
             has_foreign_cni: false,
             reserved_ports: Vec::new(),
+            api_servers: Vec::new(),
             local_api: "127.0.0.1:6443".parse().ok(),
         };
         let proxy = lab.block_on(Proxy::new(informers.clone(), options.clone(), &lab.supervisor));
