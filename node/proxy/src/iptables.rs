@@ -8,7 +8,7 @@ use crate::route::{Backend, Family, Frontend, MASQUERADE_MARK, Protocol, Route};
 use crate::table::RouteChange;
 use ipnet::IpNet;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, RandomState};
 
 /// Prefix of all chains of the proxy.
 const PREFIX: &str = "RAFTS-SVC-";
@@ -20,6 +20,9 @@ pub(crate) struct Iptables {
     family: Family,
     pod_cidr: Option<IpNet>,
     is_installed: bool,
+    /// Random, because a user could otherwise search two frontends whose chains have the same name, which makes all updates fail.
+    /// The first update replaces all chains, so the names need not be stable.
+    hasher: RandomState,
     /// All frontends, with the target for their packets that are not translated, if there can be such packets.
     frontends: BTreeMap<Frontend, Option<&'static str>>,
 }
@@ -34,7 +37,7 @@ struct Script {
 
 impl Iptables {
     pub(crate) fn new(family: Family, pod_cidr: Option<IpNet>) -> Self {
-        Self { family, pod_cidr, is_installed: false, frontends: BTreeMap::new() }
+        Self { family, pod_cidr, is_installed: false, hasher: RandomState::new(), frontends: BTreeMap::new() }
     }
 
     /// Applies the changes. After an error this value is out of date and must be replaced.
@@ -44,7 +47,7 @@ impl Iptables {
         self.is_installed = true;
         for RouteChange { frontend, new, .. } in changes {
             for part in ["", "A", "E"] {
-                nat.chains.insert(chain(frontend, part), false);
+                nat.chains.insert(self.chain(*frontend, part), false);
             }
             if let Some(route) = new {
                 self.add_route(&mut nat, *frontend, route);
@@ -58,7 +61,7 @@ impl Iptables {
             let rule = |Frontend { address, protocol }: &Frontend, target: &str| {
                 format!("-d {} -p {protocol} --dport {} -j {target}", address.ip(), address.port())
             };
-            nat.set(SERVICES, self.frontends.keys().map(|frontend| rule(frontend, &chain(frontend, ""))));
+            nat.set(SERVICES, self.frontends.keys().map(|frontend| rule(frontend, &self.chain(*frontend, ""))));
             filter
                 .set(SERVICES, self.frontends.iter().filter_map(|(frontend, target)| Some(rule(frontend, (*target)?))));
         }
@@ -71,15 +74,15 @@ impl Iptables {
 
     /// The chain of a frontend checks the source if that is restricted. Chain `A` is for allowed clients, `E` for external ones.
     fn add_route(&self, nat: &mut Script, frontend: Frontend, route: &Route) {
-        let mut allowed = chain(frontend, "");
+        let mut allowed = self.chain(frontend, "");
         if let Some(sources) = &route.sources {
-            let first = std::mem::replace(&mut allowed, chain(frontend, "A"));
+            let first = std::mem::replace(&mut allowed, self.chain(frontend, "A"));
             nat.set(&first, sources.iter().map(|source| format!("-s {source} -g {allowed}")));
         }
         let not_pod = self.pod_cidr.map(|pods| format!("! -s {pods}"));
         let mut rules = Vec::new();
         if let Some(backends) = &route.external {
-            let (external, not_pod) = (chain(frontend, "E"), not_pod.as_deref().unwrap_or_default());
+            let (external, not_pod) = (self.chain(frontend, "E"), not_pod.as_deref().unwrap_or_default());
             rules.push(format!("{not_pod} -m addrtype ! --src-type LOCAL -g {external}"));
             nat.set(&external, translations(frontend, route, backends));
         }
@@ -93,6 +96,10 @@ impl Iptables {
             rules.extend(local.map(|backend| mark(&format!("-s {}", backend.address.ip()))));
         }
         nat.set(&allowed, rules.into_iter().chain(translations(frontend, route, &route.backends)));
+    }
+
+    fn chain(&self, frontend: Frontend, part: &str) -> String {
+        name(&self.hasher, frontend) + part
     }
 }
 
@@ -152,7 +159,9 @@ fn translations(frontend: Frontend, route: &Route, backends: &[Backend]) -> Vec<
             left => format!("-m statistic --mode random --probability {:.10}", 1.0 / left as f64),
         };
         if let Some(seconds) = route.affinity_seconds {
-            let clients = format!("-m recent --name {}", chain((frontend, address), ""));
+            // The list keeps its name, and with it its clients, when the process restarts.
+            let list = name(&BuildHasherDefault::<DefaultHasher>::default(), (frontend, address));
+            let clients = format!("-m recent --name {list}");
             known.push(format!("{clients} --update --seconds {seconds} --reap {translate}"));
             condition += &format!(" {clients} --set");
         }
@@ -169,9 +178,9 @@ fn stopping_target(frontend: Frontend, route: &Route) -> Option<&'static str> {
     (lacks_backends || route.sources.is_some()).then_some("DROP")
 }
 
-/// A name within the limit of 28 characters. It need not be stable between releases, since a start replaces all chains.
-fn chain(subject: impl Hash, part: &str) -> String {
-    format!("{PREFIX}{:016x}{part}", BuildHasherDefault::<DefaultHasher>::default().hash_one(subject))
+/// A name of 26 characters. That of a chain may have 28.
+fn name(hasher: &impl BuildHasher, subject: impl Hash) -> String {
+    format!("{PREFIX}{:016x}", hasher.hash_one(subject))
 }
 
 impl Script {
@@ -189,5 +198,22 @@ impl Script {
         text.extend(self.commands.iter().map(|command| format!("{command}\n")));
         text.extend(self.chains.iter().filter(|(_, stays)| !**stays).map(|(chain, _)| format!("-X {chain}\n")));
         text + "COMMIT\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With names that a user can compute, two addresses of a Service can get the same one. All updates would then fail.
+    #[test]
+    fn the_names_of_chains_cannot_be_predicted() {
+        let frontend = Frontend { address: "192.0.2.1:80".parse().unwrap(), protocol: Protocol::Tcp };
+        let chains = || {
+            let mut nat = Script::default();
+            Iptables::new(Family::V4, None).add_route(&mut nat, frontend, &Route::default());
+            nat.chains
+        };
+        assert_ne!(chains(), chains());
     }
 }
