@@ -139,6 +139,11 @@ fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
     // An upgrade keeps containers and changed settings.
     let unit = run("dpkg-deb --fsys-tarfile *.deb | tar -xO ./lib/systemd/system/raftsman.service")?;
     ensure!(unit.contains("\nKillMode=process\n") && unit.contains("\nDelegate=yes\n"), "{unit}");
+    // The OOM killer prefers even Guaranteed pods, whose score is -997.
+    for name in ["raftsman", "raftsman-agent"] {
+        let unit = run(&format!("dpkg-deb --fsys-tarfile *.deb | tar -xO ./lib/systemd/system/{name}.service"))?;
+        ensure!(unit.contains("\nOOMScoreAdjust=-999\n"), "{unit}");
+    }
     ensure!(
         run("dpkg-deb --info *.deb conffiles")? == "/etc/raftsman/config.toml\n/etc/raftsman/agent.toml\n",
         "conffiles"
