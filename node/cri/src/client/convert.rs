@@ -3,6 +3,8 @@
 use super::proto;
 use crate::types::*;
 use jiff::Timestamp;
+use std::path::Path;
+use std::sync::LazyLock;
 
 /// Paths hidden from containers unless they request an unmasked `/proc` (kubelet: `defaultMaskedPaths`). Always sent,
 /// because the runtime hides nothing if the list is empty.
@@ -20,6 +22,8 @@ const MASKED_PATHS: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
+/// Hidden too, because these counters reveal the load of other pods.
+static THROTTLE_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| throttle_paths(Path::new("/sys/devices/system/cpu")));
 /// Paths that containers cannot write (kubelet: `defaultReadonlyPaths`).
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
@@ -137,9 +141,9 @@ pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources
 
 fn security(security: &Security, host: HostNamespaces) -> proto::LinuxContainerSecurityContext {
     let value = |value: i64| proto::Int64Value { value };
-    let paths = |paths: &[&str]| match security.unmasked_proc {
+    let paths = |fixed: &[&str], found: &[String]| match security.unmasked_proc {
         true => Vec::new(),
-        false => paths.iter().map(|path| (*path).to_owned()).collect(),
+        false => fixed.iter().map(|path| (*path).to_owned()).chain(found.iter().cloned()).collect(),
     };
     let mut namespaces = namespaces(host);
     if let Some(target) = security.pid_target.clone().filter(|_| !host.pid && !host.shared_pid) {
@@ -158,12 +162,18 @@ fn security(security: &Security, host: HostNamespaces) -> proto::LinuxContainerS
         supplemental_groups: security.supplemental_groups.clone(),
         no_new_privs: security.no_new_privs,
         run_as_group: security.run_as_group.map(value),
-        masked_paths: paths(&MASKED_PATHS),
-        readonly_paths: paths(&READONLY_PATHS),
+        masked_paths: paths(&MASKED_PATHS, THROTTLE_PATHS.as_slice()),
+        readonly_paths: paths(&READONLY_PATHS, &[]),
         seccomp: Some(profile(&security.seccomp)),
         apparmor: security.app_armor.as_ref().map(profile),
         selinux_options: security.selinux.as_ref().map(selinux),
     }
+}
+
+/// The folders `thermal_throttle` of the CPUs that have one.
+fn throttle_paths(cpus: &Path) -> Vec<String> {
+    let paths = std::fs::read_dir(cpus).into_iter().flatten().flatten().map(|cpu| cpu.path().join("thermal_throttle"));
+    paths.filter(|path| path.exists()).map(|path| path.display().to_string()).collect()
 }
 
 fn selinux(label: &SeLinux) -> proto::SeLinuxOption {
@@ -407,6 +417,15 @@ mod tests {
         assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()));
         let unmasked = Security { unmasked_proc: true, ..Security::default() };
         assert!(security(&unmasked, HostNamespaces::default()).masked_paths.is_empty());
+    }
+
+    #[test]
+    fn the_thermal_counters_of_cpus_are_found() {
+        let cpus = tempfile::tempdir().unwrap();
+        let counters = cpus.path().join("cpu0/thermal_throttle");
+        std::fs::create_dir_all(&counters).unwrap();
+        std::fs::create_dir(cpus.path().join("cpu1")).unwrap();
+        assert_eq!(throttle_paths(cpus.path()), [counters.display().to_string()]);
     }
 
     #[test]
