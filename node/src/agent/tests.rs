@@ -3,6 +3,7 @@
 mod eviction;
 mod images;
 mod readiness;
+mod restarts;
 mod status;
 mod user_namespaces;
 

@@ -18,9 +18,12 @@ const IMAGES_MAX: usize = 50;
 /// Maximum number of names of one image in a node's status, as in the kubelet.
 const IMAGE_NAMES_MAX: usize = 5;
 const USER_NAMESPACE: &str = "runningInUserNamespace";
-/// The features of NodeDeclaredFeatures that this agent has, sorted. Both are in `pods::worker::resizing`.
-const DECLARED_FEATURES: [&str; 2] =
-    ["InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers"];
+/// The features of NodeDeclaredFeatures that this agent has, sorted. See `pods::worker::resizing` and `pods::plan::restart_rules`.
+const DECLARED_FEATURES: [&str; 3] = [
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+];
 /// Fields of `nodeInfo` that older API servers drop.
 const NEW_FIELDS: [&str; 2] = [USER_NAMESPACE, "swap"];
 /// A field that a new status has only if it has changed.

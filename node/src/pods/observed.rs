@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 /// 128 and the number of SIGKILL.
 const KILLED_EXIT_CODE: i32 = 137;
+/// Annotation with the [`Observed::round`] in which a container was created. Ephemeral containers belong to no round.
+pub(super) const ROUND_ANNOTATION: &str = "raftsman.io/round";
 
 /// Sandboxes and containers of one pod, newest first.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +17,8 @@ pub struct Observed {
     pub sandboxes: Vec<SandboxStatus>,
     /// By attempt, newest first.
     pub containers: Vec<ContainerStatus>,
+    /// Number of restarts of all containers, including one that is due. `None` if the pod has no rule for that, or is ending.
+    pub round: Option<u32>,
 }
 
 impl Observed {
@@ -27,7 +31,7 @@ impl Observed {
         let mut containers = runtime.list_containers(Some(uid)).await?;
         sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created_at, sandbox.attempt)));
         containers.sort_by_key(|container| std::cmp::Reverse((container.attempt, container.created_at)));
-        Ok(Self { sandboxes, containers })
+        Ok(Self { sandboxes, containers, round: None })
     }
 
     /// Treats the containers whose start was interrupted by the end of an earlier agent as only created. They ran at most for a
@@ -45,10 +49,20 @@ impl Observed {
         self.sandboxes.first().filter(|sandbox| sandbox.ready)
     }
 
-    /// The newest container of this name in the current sandbox.
+    /// The newest container of this name in the current sandbox and round.
     pub fn current(&self, name: &str) -> Option<&ContainerStatus> {
         let sandbox = self.sandbox()?;
-        self.containers.iter().find(|container| container.name == name && container.sandbox_id == sandbox.id)
+        let newest = self.containers.iter().find(|one| one.name == name && one.sandbox_id == sandbox.id);
+        newest.filter(|one| !self.is_of_earlier_round(one))
+    }
+
+    pub(super) fn is_of_earlier_round(&self, container: &ContainerStatus) -> bool {
+        self.round.is_some_and(|current| round(container).is_some_and(|own| own < current))
+    }
+
+    /// True from the end of a round until the first container of the next one exists.
+    pub(super) fn is_between_rounds(&self) -> bool {
+        self.round > Some(0) && self.containers.iter().all(|one| round(one) != self.round)
     }
 
     /// All containers of this name in any sandbox, newest first.
@@ -71,6 +85,10 @@ impl Observed {
     pub fn is_stopped(&self) -> bool {
         self.running().next().is_none() && self.sandboxes.iter().all(|sandbox| !sandbox.ready)
     }
+}
+
+pub(super) fn round(container: &ContainerStatus) -> Option<u32> {
+    container.annotations.get(ROUND_ANNOTATION)?.parse().ok()
 }
 
 /// containerd gives up the creation of a process when its client disconnects. After its own restart, it kills processes that

@@ -1,5 +1,7 @@
 //! Decides the next actions for a pod from its spec and its observed state. Pure.
 
+pub(super) mod restart_rules;
+
 use super::backoff::Backoff;
 use super::config::IMAGE_ANNOTATION;
 use super::ephemeral;
@@ -139,6 +141,13 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         plan.actions.push(Action::CreateSandbox(attempt));
         return plan;
     }
+    for container in observed.running().filter(|container| observed.is_of_earlier_round(container)) {
+        let message = "killing".to_owned();
+        plan.actions.push(Action::Stop { id: container.id.clone(), message, grace_seconds: Some(0) });
+    }
+    if !plan.actions.is_empty() {
+        return plan;
+    }
     let mut planner = Planner { spec, observed, backoff, health, now, plan };
     if !has_finished {
         if planner.init() {
@@ -226,10 +235,9 @@ impl Planner<'_> {
                 self.plan.actions.push(Action::Stop { id: current.id.clone(), message, grace_seconds: None });
             }
             ContainerState::Exited => {
-                let restarts = policy == "Always"
-                    || (policy == "OnFailure" && has_failed(container, current.exit_code, self.health))
-                    || is_superseded(container, current, self.health);
-                if restarts {
+                if is_restarted(container, policy, current.exit_code, self.health)
+                    || is_superseded(container, current, self.health)
+                {
                     let ends = usize::from(self.health.replaced.contains(name));
                     self.start(name, attempt, self.observed.all(name).nth(ends));
                 }
@@ -306,27 +314,30 @@ pub fn is_done(spec: &PodSpec, observed: &Observed, health: &Health) -> bool {
     let mut init = spec.init_containers.iter().flatten().filter(|container| !is_sidecar(container));
     init.any(|container| {
         let exit_code = exit_code(container, observed, health);
-        init_policy(spec, container) == "Never" && exit_code.is_some_and(|exit_code| exit_code != 0)
+        exit_code.is_some_and(|code| code != 0 && !is_restarted(container, init_policy(spec, container), code, health))
     }) || spec.containers.iter().all(|container| is_container_done(spec, container, observed, health))
 }
 
 /// True if an app container has ended and will not be restarted.
 fn is_container_done(spec: &PodSpec, container: &Container, observed: &Observed, health: &Health) -> bool {
-    exit_code(container, observed, health).is_some_and(|exit_code| match policy(spec, container) {
-        "Never" => true,
-        "OnFailure" => !has_failed(container, exit_code, health),
-        _ => false,
-    })
+    let exit_code = exit_code(container, observed, health);
+    exit_code.is_some_and(|code| !is_restarted(container, policy(spec, container), code, health))
 }
 
-/// A container that the agent has stopped, for example after a failed probe, has not completed its work even if it exits with 0.
-fn has_failed(container: &Container, exit_code: i32, health: &Health) -> bool {
-    exit_code != 0 || health.replaced.contains(&container.name)
+/// True if a rule or the policy restarts a container that has ended. A container that the agent has stopped, for example after a failed
+/// probe, has not completed its work even if it exits with 0.
+fn is_restarted(container: &Container, policy: &str, exit_code: i32, health: &Health) -> bool {
+    match policy {
+        _ if restart_rules::action(container, exit_code).is_some() => true,
+        "Never" => false,
+        "OnFailure" => exit_code != 0 || health.replaced.contains(&container.name),
+        _ => true,
+    }
 }
 
 /// The exit code of the newest run of a container, if it has ended and is not being replaced.
 fn exit_code(container: &Container, observed: &Observed, health: &Health) -> Option<i32> {
-    let newest = observed.newest(&container.name)?;
+    let newest = observed.newest(&container.name).filter(|newest| !observed.is_of_earlier_round(newest))?;
     let has_ended = newest.state == ContainerState::Exited && !is_superseded(container, newest, health);
     has_ended.then_some(newest.exit_code)
 }

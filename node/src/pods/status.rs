@@ -234,6 +234,10 @@ impl StatusBuilder<'_> {
                     let since = current.started_at.unwrap_or(current.created_at);
                     (json!({ "running": { "startedAt": rfc3339(since) } }), ended(last))
                 }
+                ContainerState::Exited if self.observed.is_of_earlier_round(current) => {
+                    let message = "The container is removed because RestartAllContainers in place".to_owned();
+                    (waiting("RestartingAllContainers", Some(message)), ended(Some(current)))
+                }
                 ContainerState::Exited | ContainerState::Unknown => (self.terminated(current), ended(last)),
             },
         }
@@ -255,6 +259,9 @@ impl StatusBuilder<'_> {
     }
 
     fn is_ready(&self, container: &Container, current: &ContainerStatus, init: bool) -> bool {
+        if self.observed.is_of_earlier_round(current) {
+            return false;
+        }
         if init && !is_sidecar(container) {
             return current.state == ContainerState::Exited && current.exit_code == 0;
         }

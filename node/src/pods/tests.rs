@@ -1,5 +1,7 @@
 //! Tests of the plan and the status of pods.
 
+mod restart_rules;
+
 use super::backoff::Backoff;
 use super::config;
 use super::observed::Observed;

@@ -184,10 +184,6 @@ mod tests {
                 {"volumeName": "v", "path": "p", "key": "k"}}}]})),
                 "container \"c\": env.valueFrom.fileKeyRef",
             ),
-            (
-                container(json!({"restartPolicyRules": [{"action": "RestartAllContainers"}]})),
-                "container \"c\": restartPolicyRules",
-            ),
         ] {
             let want = Rejection::unsupported(what);
             assert_eq!(check(spec.clone()), Some(want), "{spec}");

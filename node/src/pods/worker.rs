@@ -243,6 +243,7 @@ impl Worker {
         let is_stopped_by_worker =
             |name: &str| observed.newest(name).is_some_and(|one| self.stopping.contains(&one.id));
         self.health.replaced.retain(|name| is_stopped_by_worker(name));
+        plan::restart_rules::set_round(pod, &mut observed, &self.health, now);
         let plan = plan::plan(pod, &observed, &self.backoff, &self.health, now);
         let is_running = |name: &str| observed.newest(name).is_some_and(|one| one.state == ContainerState::Running);
         let started = plan.started_names();

@@ -2,13 +2,14 @@
 
 use super::{StatusBuilder, rfc3339};
 use crate::pods::observed::is_sidecar;
+use crate::pods::plan::restart_rules::can_restart_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PodCondition as Condition, PodStatus};
 use serde_json::{Value, json};
 
 const NO_SANDBOX: &str = "PodSandboxNotReady";
 /// The conditions that the agent writes.
-pub(super) const OWN: [&str; 7] = [
+pub(super) const OWN: [&str; 8] = [
     "PodResizePending",
     "PodResizeInProgress",
     "PodReadyToStartContainers",
@@ -16,6 +17,7 @@ pub(super) const OWN: [&str; 7] = [
     "Ready",
     "ContainersReady",
     "PodScheduled",
+    "AllContainersRestarting",
 ];
 
 impl StatusBuilder<'_> {
@@ -86,6 +88,16 @@ impl StatusBuilder<'_> {
             // The scheduler sets this condition, too, but not for a pod that was created with a node name.
             ("PodScheduled", ("True", None, None)),
         ];
+        let restarting = match phase {
+            "Succeeded" => ("False", Some("PodCompleted"), None),
+            "Failed" => ("False", Some("PodFailed"), None),
+            _ if self.observed.is_between_rounds() => {
+                let message = "container exited with restart policy rule".to_owned();
+                ("True", Some("RestartAllContainersStarted"), Some(message))
+            }
+            _ => ("False", None, None),
+        };
+        let restarting = can_restart_all(self.pod).then_some(("AllContainersRestarting", restarting));
         let termination = self.health.termination.as_ref().map(|it| ("TerminationByKubelet", it.message.clone()));
         let temporary = [
             ("DisruptionTarget", termination),
@@ -97,7 +109,7 @@ impl StatusBuilder<'_> {
             Some((type_, ("True", Some(reason).filter(|it| !it.is_empty()), Some(message).filter(|it| !it.is_empty()))))
         });
         let mut conditions: Vec<Value> = Vec::new();
-        for (type_, (status, reason, message)) in temporary.chain(own) {
+        for (type_, (status, reason, message)) in temporary.chain(own).chain(restarting) {
             let before = conditions_of.iter().find(|condition| condition.type_ == type_ && condition.status == status);
             let since = before.and_then(|condition| condition.last_transition_time.as_ref()).map_or(now, |time| time.0);
             let mut condition = json!({ "type": type_, "status": status, "lastTransitionTime": rfc3339(since) });

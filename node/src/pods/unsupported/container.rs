@@ -1,6 +1,6 @@
 //! Checks the fields of one container.
 
-use super::{Rejection, is_empty, reject_if};
+use super::{Rejection, is_empty};
 use k8s_openapi::api::core::v1::{
     Container, EnvVarSource, GRPCAction, HTTPGetAction, Lifecycle, LifecycleHandler, Probe, ResourceRequirements,
     SecurityContext, VolumeMount,
@@ -17,6 +17,7 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
         name,
         ports: _,
         restart_policy: _,
+        restart_policy_rules: _,
         stdin: _,
         stdin_once: _,
         termination_message_path: _,
@@ -31,7 +32,6 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
         liveness_probe,
         readiness_probe,
         resources,
-        restart_policy_rules,
         security_context,
         startup_probe,
         volume_mounts,
@@ -39,7 +39,6 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
     let named = |what: &str| format!("container {name:?}: {what}");
     security_context.iter().for_each(of_security);
     resources.iter().for_each(of_resources);
-    reject_if(!is_empty(restart_policy_rules), named("restartPolicyRules"))?;
     let found = env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()).find_map(of_variable);
     let found = found.or_else(|| lifecycle.as_ref().and_then(of_lifecycle).map(str::to_owned));
     let mut probes = [liveness_probe, readiness_probe, startup_probe].into_iter().flatten();

@@ -5,7 +5,7 @@ use super::{Failure, RETRY_WAITING, Worker};
 use crate::container_setup::environment::Environment;
 use crate::container_setup::fields::find;
 use crate::container_setup::{ConfigError, ContainerSetup};
-use crate::pods::observed::Observed;
+use crate::pods::observed::{Observed, ROUND_ANNOTATION};
 use crate::pods::status::Applied;
 use crate::pods::{config, ephemeral, unsupported};
 use jiff::Timestamp;
@@ -79,6 +79,9 @@ impl Worker {
                 return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &message));
             };
             container_config.security.pid_target = Some(target.id.clone());
+        }
+        if let Some(round) = observed.round.filter(|_| debugger.is_none()) {
+            container_config.annotations.insert(ROUND_ANNOTATION.to_owned(), round.to_string());
         }
         if let Some(ended) = after {
             self.backoff.restarted(name, ended, Timestamp::now());

@@ -1,0 +1,23 @@
+//! Restarts of all containers of a pod.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn the_exit_of_one_container_restarts_all_containers_in_the_same_sandbox() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["initContainers"] = json!([{"name": "s", "image": "web", "restartPolicy": "Always"}]);
+    pod["spec"]["containers"][0]["restartPolicy"] = json!("Never");
+    pod["spec"]["containers"][0]["restartPolicyRules"] = json!([rule]);
+    let (api, supervisor) = (FakeApi::new([("pods", pod)]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Running")).await;
+    let containers = runtime.inner.list_containers(None).await.unwrap();
+    runtime.inner.crash(&containers.iter().find(|one| one.name == "c").unwrap().id, 42);
+    until(|| runtime.created().len() >= 4).await;
+    let created = Vec::from_iter(runtime.created().iter().map(|one| format!("{}#{}", one.name, one.attempt)));
+    assert_eq!(created, ["s#0", "c#0", "s#1", "c#1"]);
+    assert_eq!(runtime.inner.list_pod_sandboxes(None).await.unwrap().len(), 1);
+}
