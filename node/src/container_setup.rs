@@ -3,6 +3,7 @@
 //! Simulated containers need none of it. Pure functions in the submodules make the decisions; [`ContainerSetup`] fetches
 //! their inputs and writes the files.
 
+pub mod env_files;
 pub mod environment;
 pub mod fields;
 pub mod network;
@@ -130,10 +131,10 @@ impl ContainerSetup {
         Ok(sandbox)
     }
 
-    /// Computes the environment variables of a container from the objects that it refers to.
+    /// Computes the environment variables of a container from the objects and files that it refers to.
     ///
     /// # Errors
-    /// A referenced object is missing, or the API server does not respond.
+    /// A referenced object or file is missing, or the API server does not respond.
     pub async fn environment(
         &self,
         pod: &Pod,
@@ -142,6 +143,7 @@ impl ContainerSetup {
     ) -> Result<Environment, ConfigError> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
+        let from_files = env_files::read(&self.settings.root, pod, container).await.map_err(ConfigError::Config)?;
         let fetched = async {
             let sources = self.fetcher.fetch(namespace, &environment::references(container)).await?;
             Ok::<_, ConfigError>((sources, self.fetcher.services(namespace, links).await?))
@@ -155,6 +157,7 @@ impl ContainerSetup {
             pod,
             container,
             sources: &sources,
+            files: &from_files,
             services: &services,
             addresses: &self.addresses(pod, &sandbox.ips),
             capacity: &self.options.allocatable(),
@@ -369,6 +372,33 @@ mod tests {
         let sandbox = runtime.pod_sandbox_status(&id).await.unwrap();
         let container = &pod.spec.as_ref().unwrap().containers[0];
         setup(root).container(&pod, container, &sandbox, image, 0, envs).await.map_err(|error| error.to_string())
+    }
+
+    // proves: KL-08
+    #[tokio::test]
+    async fn variables_are_read_from_a_file_in_an_empty_dir() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FakeRuntime::new(Default::default()));
+        let volume = storage::empty_dir_folder(root.path(), "u", "v");
+        fs::create_dir_all(&volume).unwrap();
+        fs::write(volume.join("env"), "KEY='1'\n").unwrap();
+        let id = runtime.run_pod_sandbox(&SandboxConfig::default()).await.unwrap();
+        let sandbox = runtime.pod_sandbox_status(&id).await.unwrap();
+        let missing = format!("environment variable key \"NO\" not found in file {:?}", volume.join("env"));
+        for (optional, expected) in [(true, "A=1 C=1$(B)"), (false, missing.as_str())] {
+            let from =
+                |key: &str| json!({"fileKeyRef": {"volumeName": "v", "path": "env", "key": key, "optional": optional}});
+            let env = json!([{"name": "A", "valueFrom": from("KEY")}, {"name": "B", "valueFrom": from("NO")},
+                {"name": "C", "value": "$(A)$(B)"}]);
+            let pod = json!({"metadata": {"uid": "u", "namespace": "a"}, "spec": {"enableServiceLinks": false,
+                "containers": [{"name": "c", "env": env}], "volumes": [{"name": "v", "emptyDir": {}}]}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let container = &pod.spec.as_ref().unwrap().containers[0];
+            let found = match setup(root.path()).environment(&pod, container, &sandbox).await {
+                Ok(envs) => Vec::from_iter(envs.iter().map(|(name, value)| format!("{name}={value}"))).join(" "),
+                Err(error) => error.to_string(),
+            };
+            assert_eq!(found, expected);
+        }
     }
 
     #[tokio::test]

@@ -1,9 +1,9 @@
 //! Opens files that a container can write or replace.
 //!
 //! Such a path can lead to a FIFO that blocks its reader, to a device, through a symbolic link to a file of the host, or
-//! to a sparse file of any length. So only regular files are opened, no link is followed, and callers limit the bytes
-//! that they read. A container can also take a lease on a file (`F_SETLEASE`), which blocks each `open` without `O_NONBLOCK`
-//! for 45 s.
+//! to a sparse file of any length. So only regular files are opened, no link leads out of the folder, and callers limit the
+//! bytes that they read. A container can also take a lease on a file (`F_SETLEASE`), which blocks each `open` without
+//! `O_NONBLOCK` for 45 s.
 
 pub(crate) mod tree;
 
@@ -18,8 +18,17 @@ use std::path::Path;
 /// # Errors
 /// The file does not exist, it is not a regular file, or a component of `path` is a symbolic link.
 pub(crate) fn open(folder: &Path, path: &Path) -> io::Result<File> {
+    open_with(folder, path, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)
+}
+
+/// As [`open`], but follows symbolic links as if `folder` were the root of the file system.
+pub(crate) fn open_in_root(folder: &Path, path: &Path) -> io::Result<File> {
+    open_with(folder, path, ResolveFlags::IN_ROOT)
+}
+
+fn open_with(folder: &Path, path: &Path, resolve: ResolveFlags) -> io::Result<File> {
     let folder = openat(CWD, folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
+    let resolve = resolve | ResolveFlags::NO_MAGICLINKS;
     // `O_PATH` does not open the file itself: a FIFO does not block, and a device is not touched.
     let found = openat2(&folder, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)?;
     if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {

@@ -1,6 +1,7 @@
 //! Computes the environment variables of a container. Pure: the objects that they refer to are fetched before
 //! ([`super::sources`]).
 
+use super::env_files::FileValues;
 use super::fields::{self, Addresses};
 use super::services;
 use super::sources::{Kind, Sources};
@@ -23,6 +24,7 @@ pub struct Inputs<'a> {
     pub container: &'a Container,
     /// ConfigMaps and secrets that the container refers to.
     pub sources: &'a Sources,
+    pub files: &'a FileValues,
     /// Services whose addresses the container gets.
     pub services: &'a [Service],
     pub addresses: &'a Addresses,
@@ -191,6 +193,9 @@ fn value(
     if let Some(resource) = &from.resource_field_ref {
         return fields::resource(inputs.pod, &inputs.container.name, resource, inputs.capacity).map(Some);
     }
+    if let Some(selector) = &from.file_key_ref {
+        return Ok(inputs.files.get(selector).cloned());
+    }
     let (kind, name, key, optional) = match (&from.config_map_key_ref, &from.secret_key_ref) {
         (Some(one), _) => (Kind::ConfigMap, &one.name, &one.key, one.optional),
         (None, Some(one)) => (Kind::Secret, &one.name, &one.key, one.optional),
@@ -243,6 +248,7 @@ mod tests {
             pod: &pod,
             container: &serde_json::from_value(container).unwrap(),
             sources: &sources(),
+            files: &FileValues::default(),
             services: &services,
             addresses: &Addresses { host_ips: vec!["1.1.1.1".into()], pod_ips: vec!["2.2.2.2".into()] },
             capacity: &capacity,

@@ -179,11 +179,6 @@ mod tests {
                 container(json!({"volumeMounts": [{"name": "v", "mountPath": "/x", "bindMountOptions": ["noexec"]}]})),
                 "container \"c\": volumeMounts.bindMountOptions",
             ),
-            (
-                container(json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef":
-                {"volumeName": "v", "path": "p", "key": "k"}}}]})),
-                "container \"c\": env.valueFrom.fileKeyRef",
-            ),
         ] {
             let want = Rejection::unsupported(what);
             assert_eq!(check(spec.clone()), Some(want), "{spec}");

@@ -39,24 +39,24 @@ pub(in crate::pods) fn check(container: &Container) -> Result<(), Rejection> {
     let named = |what: &str| format!("container {name:?}: {what}");
     security_context.iter().for_each(of_security);
     resources.iter().for_each(of_resources);
-    let found = env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()).find_map(of_variable);
-    let found = found.or_else(|| lifecycle.as_ref().and_then(of_lifecycle).map(str::to_owned));
+    env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()).for_each(of_variable);
+    let found = lifecycle.as_ref().and_then(of_lifecycle).map(str::to_owned);
     let mut probes = [liveness_probe, readiness_probe, startup_probe].into_iter().flatten();
     let found = found.or_else(|| probes.find_map(of_probe).map(str::to_owned));
     let found = found.or_else(|| volume_mounts.iter().flatten().find_map(of_mount).map(str::to_owned));
     found.map_or(Ok(()), |what| Err(Rejection::unsupported(named(&what))))
 }
 
-fn of_variable(source: &EnvVarSource) -> Option<String> {
+/// All fields are supported. They are listed so that a new one causes a compile error.
+fn of_variable(source: &EnvVarSource) {
     let EnvVarSource {
         // `environment`.
         config_map_key_ref: _,
         field_ref: _,
+        file_key_ref: _,
         resource_field_ref: _,
         secret_key_ref: _,
-        file_key_ref,
     } = source;
-    file_key_ref.as_ref().map(|_| "env.valueFrom.fileKeyRef".to_owned())
 }
 
 /// All fields are supported. They are listed so that a new one causes a compile error.
