@@ -178,7 +178,7 @@ impl Runtime for Client {
     async fn status(&self) -> Result<RuntimeStatus> {
         let request = proto::StatusRequest { verbose: false };
         let response = call(request, CALL_TIMEOUT, async |call| self.runtime().status(call).await).await?;
-        Ok(convert::runtime_status(&response.status.unwrap_or_default().conditions, response.runtime_handlers))
+        Ok(convert::runtime_status(response))
     }
 
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {

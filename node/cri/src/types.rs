@@ -34,6 +34,8 @@ pub struct RuntimeStatus {
     pub message: String,
     /// Sorted by name. Empty if the runtime is too old to report them.
     pub handlers: Vec<Handler>,
+    /// True if the runtime obeys [`SandboxConfig::strict_groups`]; `None` if it is too old to report features.
+    pub has_strict_groups: Option<bool>,
 }
 
 /// A way to run pods that a RuntimeClass can select.
@@ -117,6 +119,8 @@ pub struct SandboxConfig {
     pub sysctls: Map,
     /// Supplemental groups of all processes.
     pub supplemental_groups: Vec<i64>,
+    /// True if the processes of all containers do not get the groups from `/etc/group` of their image. Old runtimes ignore it.
+    pub strict_groups: bool,
     pub selinux: Option<SeLinux>,
 }
 

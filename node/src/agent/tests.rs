@@ -4,6 +4,7 @@ mod eviction;
 mod images;
 mod readiness;
 mod restarts;
+mod runtime_features;
 mod status;
 mod user_namespaces;
 

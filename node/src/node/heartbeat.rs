@@ -211,6 +211,7 @@ impl Heartbeat {
             volumes_in_use: own.volumes_in_use.clone(),
             images: state.images.clone(),
             handlers: state.handlers.clone(),
+            has_strict_groups: state.has_strict_groups,
         }
     }
 }

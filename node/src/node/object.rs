@@ -26,8 +26,9 @@ const DECLARED_FEATURES: [&str; 3] = [
 ];
 /// Fields of `nodeInfo` that older API servers drop.
 const NEW_FIELDS: [&str; 2] = [USER_NAMESPACE, "swap"];
-/// A field that a new status has only if it has changed.
+/// Fields that a new status has only if they have changed.
 const HANDLERS: &str = "runtimeHandlers";
+const FEATURES: &str = "features";
 
 /// Facts about the machine and its runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,6 +96,8 @@ pub struct Health {
     pub pressure: Pressure,
     pub images: Vec<Image>,
     pub handlers: Vec<Handler>,
+    /// `None` if the runtime reports no features.
+    pub has_strict_groups: Option<bool>,
     pub volumes_in_use: Option<BTreeSet<String>>,
 }
 
@@ -156,6 +159,11 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
     if let Some(changed) = handlers::changed(&health.handlers, current) {
         status[HANDLERS] = changed;
     }
+    let stored = current.and_then(|node| node.status.as_ref()?.features.as_ref()?.supplemental_groups_policy);
+    if stored != health.has_strict_groups {
+        status[FEATURES] =
+            health.has_strict_groups.map_or(Value::Null, |has| json!({ "supplementalGroupsPolicy": has }));
+    }
     status
 }
 
@@ -179,7 +187,7 @@ pub fn add_devices(status: &mut Value, state: &State) {
 
 /// True if the new status differs from the current one in more than the times of the heartbeat.
 pub fn differs(current: Option<&Node>, new: &Value) -> bool {
-    if new.get(HANDLERS).is_some() {
+    if new.get(HANDLERS).is_some() || new.get(FEATURES).is_some() {
         return true;
     }
     let Some(status) = current.and_then(|node| serde_json::to_value(node.status.as_ref()).ok()) else { return true };
@@ -342,6 +350,17 @@ mod tests {
         let failed = status(&options(), &Machine::default(), &bad, Some(&node), now);
         assert!(differs(Some(&node), &failed));
         assert_eq!(failed["conditions"][3]["lastTransitionTime"], "2026-01-01T01:00:00Z");
+    }
+
+    #[test]
+    fn the_features_of_the_runtime_are_sent_when_they_change() {
+        let with = |has_strict_groups, node: Option<&Node>| {
+            let health = Health { has_strict_groups, ..Health::default() };
+            status(&options(), &Machine::default(), &health, node, Timestamp::UNIX_EPOCH)
+        };
+        let node: Node = serde_json::from_value(json!({"status": with(Some(true), None)})).unwrap();
+        let changes = [Some(true), Some(false), None].map(|has| differs(Some(&node), &with(has, Some(&node))));
+        assert_eq!(changes, [false, true, true]);
     }
 
     // proves: SC-14

@@ -30,6 +30,7 @@ pub struct RuntimeState {
     error: Option<String>,
     pub images: Vec<Image>,
     pub handlers: Vec<Handler>,
+    pub has_strict_groups: Option<bool>,
 }
 
 impl RuntimeState {
@@ -45,6 +46,7 @@ impl RuntimeState {
             self.ready_at = Some(now);
         }
         self.handlers = status.handlers;
+        self.has_strict_groups = status.has_strict_groups;
     }
 
     /// True after the first response of the runtime.
@@ -112,7 +114,12 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let ready = |runtime_ready, network_ready| {
-            Ok(RuntimeStatus { runtime_ready, network_ready, message: "X=false".to_owned(), handlers: Vec::new() })
+            Ok(RuntimeStatus {
+                runtime_ready,
+                network_ready,
+                message: "X=false".to_owned(),
+                ..RuntimeStatus::default()
+            })
         };
         let mut state = RuntimeState::default();
         let unknown = "container runtime status check may not have completed yet";

@@ -44,6 +44,7 @@ pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig 
             own_users: None,
         },
         port_mappings: port_mappings(spec),
+        strict_groups: has_strict_groups(pod),
         log_directory,
         attempt,
         name,
@@ -51,6 +52,11 @@ pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig 
         uid,
         ..SandboxConfig::default()
     }
+}
+
+pub(super) fn has_strict_groups(pod: &Pod) -> bool {
+    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    context.is_some_and(|context| context.supplemental_groups_policy.as_deref() == Some("Strict"))
 }
 
 /// Selects the short annotations of a pod for the runtime and its plugins. Every list of sandboxes contains them, and

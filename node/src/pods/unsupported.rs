@@ -92,12 +92,13 @@ fn of_pod(spec: &PodSpec) -> Result<(), Rejection> {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
         return Err(Rejection::new("PodOSNotSupported", message));
     }
-    security_context.as_ref().map_or(Ok(()), security)?;
+    security_context.iter().for_each(security);
     volumes.iter().flatten().try_for_each(volume::check)?;
     containers.iter().chain(init_containers.iter().flatten()).try_for_each(container::check)
 }
 
-fn security(context: &PodSecurityContext) -> Result<(), Rejection> {
+/// All fields are supported. They are listed so that a new one causes a compile error.
+fn security(context: &PodSecurityContext) {
     let PodSecurityContext {
         // `container_setup::security`.
         app_armor_profile: _,
@@ -114,19 +115,11 @@ fn security(context: &PodSecurityContext) -> Result<(), Rejection> {
         se_linux_change_policy: _,
         // For Windows; ignored on Linux.
         windows_options: _,
-        supplemental_groups_policy,
+        // `worker::runtime_features`.
+        supplemental_groups_policy: _,
         // `admission::sysctls`.
         sysctls: _,
     } = context;
-    if supplemental_groups_policy.as_deref() == Some("Strict") {
-        let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-        return Err(Rejection::new("SupplementalGroupsPolicyNotSupported", message));
-    }
-    Ok(())
-}
-
-fn reject_if(is_asked_for: bool, what: impl std::fmt::Display) -> Result<(), Rejection> {
-    if is_asked_for { Err(Rejection::unsupported(what)) } else { Ok(()) }
 }
 
 fn is_empty<T>(list: &Option<Vec<T>>) -> bool {
@@ -187,20 +180,8 @@ mod tests {
 
     #[test]
     fn pods_that_a_kubelet_rejects_get_the_same_message() {
-        for (spec, reason, message) in [
-            (
-                json!({"os": {"name": "windows"}}),
-                "PodOSNotSupported",
-                "Failed to admit pod as the OS field doesn't match node OS",
-            ),
-            (
-                json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
-                "SupplementalGroupsPolicyNotSupported",
-                "SupplementalGroupsPolicy=Strict is not supported in this node",
-            ),
-        ] {
-            assert_eq!(check(spec.clone()), Some(Rejection::new(reason, message)), "{spec}");
-        }
+        let message = "Failed to admit pod as the OS field doesn't match node OS";
+        assert_eq!(check(json!({"os": {"name": "windows"}})), Some(Rejection::new("PodOSNotSupported", message)));
     }
 
     #[test]

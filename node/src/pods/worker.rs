@@ -7,6 +7,7 @@ mod image_volumes;
 mod images;
 mod readiness;
 mod resizing;
+mod runtime_features;
 mod starting;
 mod stopping;
 mod user_namespace;

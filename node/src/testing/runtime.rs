@@ -31,6 +31,7 @@ pub(crate) struct FaultyRuntime {
     /// Replaces the version of the inner runtime.
     pub(crate) version: Option<Version>,
     pub(crate) handlers: Arc<Mutex<Vec<Handler>>>,
+    pub(crate) has_strict_groups: Option<bool>,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
     /// The user name of each pull with credentials.
@@ -47,6 +48,7 @@ impl FaultyRuntime {
             called: Arc::default(),
             version: None,
             handlers: Arc::default(),
+            has_strict_groups: None,
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
             created: Arc::default(),
@@ -108,7 +110,7 @@ impl Runtime for FaultyRuntime {
         self.before("status").await?;
         let status = self.inner.status().await?;
         let handlers = self.handlers.lock().clone();
-        Ok(RuntimeStatus { handlers, ..status })
+        Ok(RuntimeStatus { handlers, has_strict_groups: self.has_strict_groups, ..status })
     }
 
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {

@@ -31,10 +31,8 @@ pub(super) fn selector(pod_uid: Option<&str>) -> Map {
     pod_uid.map(|uid| (LABEL_POD_UID.to_owned(), uid.to_owned())).into_iter().collect()
 }
 
-pub(super) fn runtime_status(
-    conditions: &[proto::RuntimeCondition],
-    handlers: Vec<proto::RuntimeHandler>,
-) -> RuntimeStatus {
+pub(super) fn runtime_status(response: proto::StatusResponse) -> RuntimeStatus {
+    let conditions = response.status.unwrap_or_default().conditions;
     let is_true = |name: &str| conditions.iter().any(|condition| condition.r#type == name && condition.status);
     let failing = conditions.iter().filter(|condition| !condition.status);
     // Like kubelet, join them: `container runtime network not ready: NetworkReady=false reason:... message:...`.
@@ -42,10 +40,16 @@ pub(super) fn runtime_status(
         .map(|one| format!("{}=false reason:{} message:{}", one.r#type, one.reason, one.message))
         .collect::<Vec<_>>()
         .join(", ");
-    let mut handlers: Vec<Handler> = handlers.into_iter().map(handler).collect();
+    let mut handlers: Vec<Handler> = response.runtime_handlers.into_iter().map(handler).collect();
     // Runtimes can return them in any order.
     handlers.sort_by(|one, other| one.name.cmp(&other.name));
-    RuntimeStatus { runtime_ready: is_true("RuntimeReady"), network_ready: is_true("NetworkReady"), message, handlers }
+    RuntimeStatus {
+        runtime_ready: is_true("RuntimeReady"),
+        network_ready: is_true("NetworkReady"),
+        message,
+        handlers,
+        has_strict_groups: response.features.map(|has| has.supplemental_groups_policy),
+    }
 }
 
 fn handler(handler: proto::RuntimeHandler) -> Handler {
@@ -79,6 +83,7 @@ pub(super) fn sandbox_config(config: &SandboxConfig) -> proto::PodSandboxConfig 
             security_context: Some(proto::LinuxSandboxSecurityContext {
                 namespace_options: Some(namespaces(config.host)),
                 supplemental_groups: config.supplemental_groups.clone(),
+                supplemental_groups_policy: groups_policy(config),
                 privileged: config.privileged,
                 selinux_options: config.selinux.as_ref().map(selinux),
                 seccomp: Some(profile(if config.privileged { &Profile::Unconfined } else { &Profile::RuntimeDefault })),
@@ -116,7 +121,7 @@ pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) ->
         tty: config.tty,
         linux: Some(proto::LinuxContainerConfig {
             resources: Some(resources(&config.resources)),
-            security_context: Some(security(&config.security, pod.host)),
+            security_context: Some(security(&config.security, pod)),
         }),
     }
 }
@@ -139,7 +144,8 @@ pub(super) fn resources(resources: &Resources) -> proto::LinuxContainerResources
     }
 }
 
-fn security(security: &Security, host: HostNamespaces) -> proto::LinuxContainerSecurityContext {
+fn security(security: &Security, pod: &SandboxConfig) -> proto::LinuxContainerSecurityContext {
+    let host = pod.host;
     let value = |value: i64| proto::Int64Value { value };
     let paths = |fixed: &[&str], found: &[String]| match security.unmasked_proc {
         true => Vec::new(),
@@ -160,6 +166,7 @@ fn security(security: &Security, host: HostNamespaces) -> proto::LinuxContainerS
         run_as_username: security.run_as_username.clone(),
         readonly_rootfs: security.readonly_rootfs,
         supplemental_groups: security.supplemental_groups.clone(),
+        supplemental_groups_policy: groups_policy(pod),
         no_new_privs: security.no_new_privs,
         run_as_group: security.run_as_group.map(value),
         masked_paths: paths(&MASKED_PATHS, THROTTLE_PATHS.as_slice()),
@@ -174,6 +181,11 @@ fn security(security: &Security, host: HostNamespaces) -> proto::LinuxContainerS
 fn throttle_paths(cpus: &Path) -> Vec<String> {
     let paths = std::fs::read_dir(cpus).into_iter().flatten().flatten().map(|cpu| cpu.path().join("thermal_throttle"));
     paths.filter(|path| path.exists()).map(|path| path.display().to_string()).collect()
+}
+
+fn groups_policy(pod: &SandboxConfig) -> i32 {
+    use proto::SupplementalGroupsPolicy::{Merge, Strict};
+    i32::from(if pod.strict_groups { Strict } else { Merge })
 }
 
 fn selinux(label: &SeLinux) -> proto::SeLinuxOption {
@@ -399,11 +411,22 @@ mod tests {
     }
 
     #[test]
+    fn the_policy_for_groups_is_sent_for_sandbox_and_container() {
+        for (strict_groups, policy) in [(false, 0), (true, 1)] {
+            let pod = SandboxConfig { strict_groups, ..SandboxConfig::default() };
+            let sandbox = sandbox_config(&pod).linux.unwrap().security_context.unwrap();
+            let container = security(&Security::default(), &pod);
+            assert_eq!([sandbox.supplemental_groups_policy, container.supplemental_groups_policy], [policy; 2]);
+        }
+    }
+
+    #[test]
     fn handlers_are_sorted_and_support_only_the_features_that_they_report() {
         let features = Some(proto::RuntimeHandlerFeatures { user_namespaces: true });
         let reported = [("b", features), ("a", None)]
             .map(|(name, features)| proto::RuntimeHandler { name: name.to_owned(), features });
-        let found = runtime_status(&[], reported.to_vec()).handlers;
+        let response = proto::StatusResponse { runtime_handlers: reported.to_vec(), ..Default::default() };
+        let found = runtime_status(response).handlers;
         let found: Vec<_> = found.iter().map(|one| (one.name.as_str(), one.has_user_namespaces)).collect();
         assert_eq!(found, [("a", false), ("b", true)]);
     }
@@ -416,7 +439,7 @@ mod tests {
         let context = config.linux.unwrap().security_context.unwrap();
         assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()));
         let unmasked = Security { unmasked_proc: true, ..Security::default() };
-        assert!(security(&unmasked, HostNamespaces::default()).masked_paths.is_empty());
+        assert!(security(&unmasked, &pod).masked_paths.is_empty());
     }
 
     #[test]
@@ -459,8 +482,9 @@ mod tests {
             reason: "Why".into(),
             message: message.into(),
         };
-        let conditions = [condition("RuntimeReady", true, ""), condition("NetworkReady", false, "no cni")];
-        let status = runtime_status(&conditions, Vec::new());
+        let conditions = vec![condition("RuntimeReady", true, ""), condition("NetworkReady", false, "no cni")];
+        let status = Some(proto::RuntimeStatus { conditions });
+        let status = runtime_status(proto::StatusResponse { status, ..Default::default() });
         assert_eq!((status.runtime_ready, status.network_ready), (true, false));
         assert_eq!(status.message, "NetworkReady=false reason:Why message:no cni");
     }

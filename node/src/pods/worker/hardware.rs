@@ -14,7 +14,8 @@ use node_cri::{ContainerConfig, Resources, Version};
 const CONTAINERD_WITH_CDI: [u32; 3] = [1, 7, 2];
 
 impl Worker {
-    /// Assigns hardware if the plan creates a sandbox. Returns false if the pod is rejected, which needs another plan.
+    /// Checks the runtime's features and assigns hardware if the plan creates a sandbox. Returns false if the pod is rejected, which
+    /// needs another plan.
     pub(super) async fn admit(
         &mut self,
         pod: &Pod,
@@ -25,10 +26,12 @@ impl Worker {
         if !plan.actions.iter().any(|action| matches!(action, Action::CreateSandbox(_))) {
             return Ok(true);
         }
-        let admitted = match &self.shared.setup {
-            Some(setup) => self.unless_ending(setup.hardware.admit(pod, &self.shared.roster)).await?,
-            None if has_claims(pod) => Err(Obstacle::Permanent(Rejection::unsupported("spec.resourceClaims"))),
-            None => Ok(()),
+        let rejection = self.rejection_of_groups(pod).await?;
+        let admitted = match (rejection, &self.shared.setup) {
+            (Some(rejection), _) => Err(Obstacle::Permanent(rejection)),
+            (None, Some(setup)) => self.unless_ending(setup.hardware.admit(pod, &self.shared.roster)).await?,
+            (None, None) if has_claims(pod) => Err(Obstacle::Permanent(Rejection::unsupported("spec.resourceClaims"))),
+            (None, None) => Ok(()),
         };
         match admitted {
             Ok(()) => Ok(true),

@@ -37,6 +37,10 @@ impl Worker {
         if let Some(Err(rejection)) = converted.as_ref().map(unsupported::container::check) {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
         }
+        let rejection = self.rejection_of_groups(pod).await?;
+        if let Some(rejection) = rejection {
+            return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
+        }
         let image = container.image.as_deref().unwrap_or_default();
         if !self.ensure_image(pod, name, image, container.image_pull_policy.as_deref()).await?
             || !self.ensure_image_volumes(pod, container).await?
