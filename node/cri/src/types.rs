@@ -39,11 +39,12 @@ pub struct RuntimeStatus {
 }
 
 /// A way to run pods that a RuntimeClass can select.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Handler {
     /// Empty for the runtime's default.
     pub name: String,
     pub has_user_namespaces: bool,
+    pub has_recursive_read_only: bool,
 }
 
 /// The way in which a runtime creates cgroups.
@@ -162,6 +163,8 @@ pub struct SandboxStatus {
     pub created_at: Timestamp,
     /// Addresses of the pod, the primary one first. Empty if the pod uses the host's network.
     pub ips: Vec<String>,
+    /// Name of its [`Handler`].
+    pub runtime_handler: String,
 }
 
 /// Configuration of a container.
@@ -209,6 +212,8 @@ pub struct Mount {
     /// Path on the host.
     pub host_path: String,
     pub readonly: bool,
+    /// True if the mounts below it are read-only, too. Check [`Handler::has_recursive_read_only`] first.
+    pub recursive_read_only: bool,
     pub propagation: Propagation,
     /// If set, the runtime mounts this instead of `host_path`.
     pub image: Option<MountedImage>,

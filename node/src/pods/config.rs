@@ -1,7 +1,7 @@
 //! Converts a pod's spec to the configuration of its sandbox and containers. Pure.
 
 use super::observed::long_running;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, VolumeMount};
 use node_cri::{
     ContainerConfig, HostNamespaces, LABEL_CONTAINER_NAME, LABEL_POD_NAME, LABEL_POD_NAMESPACE, LABEL_POD_UID,
     PortMapping, SandboxConfig,
@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 /// now, the container is replaced; no other change of a pod requires that. The image in the container's status cannot be
 /// compared, since the runtime may use another name for it.
 pub const IMAGE_ANNOTATION: &str = "raftsman.io/image";
+/// Annotation of a container whose runtime supported recursive read-only mounts when it was created.
+pub(super) const RECURSIVE_ANNOTATION: &str = "raftsman.io/recursive-read-only";
 /// Longest annotation of a pod that is passed to the runtime, including its key.
 const ANNOTATION_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of a pod's annotations that are passed to the runtime.
@@ -57,6 +59,11 @@ pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig 
 pub(super) fn has_strict_groups(pod: &Pod) -> bool {
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     context.is_some_and(|context| context.supplemental_groups_policy.as_deref() == Some("Strict"))
+}
+
+/// True if a mount is recursively read-only with a runtime that supports it.
+pub(crate) fn wants_recursive_read_only(mount: &VolumeMount) -> bool {
+    matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
 }
 
 /// Selects the short annotations of a pod for the runtime and its plugins. Every list of sandboxes contains them, and

@@ -5,6 +5,7 @@ mod failed;
 mod patch;
 mod resources;
 
+use super::config::{RECURSIVE_ANNOTATION, wants_recursive_read_only};
 use super::ephemeral;
 use super::observed::{Observed, is_sidecar};
 use super::plan::{self, Health, Plan, is_done};
@@ -197,7 +198,8 @@ impl StatusBuilder<'_> {
             let groups = Some(&user.groups).filter(|groups| !groups.is_empty());
             status["user"] = json!({ "linux": { "uid": user.uid, "gid": user.gid, "supplementalGroups": groups } });
         }
-        let mounts = container.volume_mounts.iter().flatten().map(volume_mount);
+        let has_recursive = current.is_some_and(|current| current.annotations.contains_key(RECURSIVE_ANNOTATION));
+        let mounts = container.volume_mounts.iter().flatten().map(|mount| volume_mount(mount, has_recursive));
         status["volumeMounts"] = Some(mounts.collect::<Vec<_>>()).filter(|all| !all.is_empty()).into();
         without_nulls(&mut status);
         status
@@ -343,11 +345,12 @@ impl StatusBuilder<'_> {
 }
 
 /// The status of a volume mount. `recursiveReadOnly` is set for read-only mounts only.
-fn volume_mount(mount: &VolumeMount) -> Value {
+fn volume_mount(mount: &VolumeMount, has_recursive: bool) -> Value {
     let mut status = json!({ "name": mount.name, "mountPath": mount.mount_path });
     if mount.read_only == Some(true) {
         status["readOnly"] = json!(true);
-        status["recursiveReadOnly"] = json!("Disabled");
+        let mode = if has_recursive && wants_recursive_read_only(mount) { "Enabled" } else { "Disabled" };
+        status["recursiveReadOnly"] = json!(mode);
     }
     status
 }

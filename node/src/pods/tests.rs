@@ -38,6 +38,7 @@ fn observed(sandbox: bool, text: &str) -> Observed {
             ready: true,
             created_at: now(),
             ips: vec!["10.0.0.1".into()],
+            runtime_handler: String::new(),
         });
     }
     for word in text.split_whitespace() {

@@ -1,4 +1,4 @@
-//! Checks and reports which handlers of the container runtime support user namespaces. Pure.
+//! Checks which handlers of the container runtime support user namespaces, and reports their features. Pure.
 
 use k8s_openapi::api::core::v1::{Node, NodeRuntimeHandler};
 use node_cri::Handler;
@@ -19,15 +19,17 @@ pub(crate) fn require_support(handlers: &[Handler], name: Option<&str>) -> Resul
     Err(format!("can't set `spec.hostUsers: false`, {subject} does not support user namespaces{cause}"))
 }
 
-/// Returns `runtimeHandlers` for a patch of the node's status, unless the node already has them. The agent creates no recursive
-/// read-only mounts, even if the runtime can.
+/// Returns `runtimeHandlers` for a patch of the node's status, unless the node already has them.
 pub(crate) fn changed(handlers: &[Handler], current: Option<&Node>) -> Option<Value> {
     let stored = current.and_then(|node| node.status.as_ref()?.runtime_handlers.as_deref()).unwrap_or_default();
     if stored.len() == handlers.len() && stored.iter().zip(handlers).all(|(old, new)| is_same(old, new)) {
         return None;
     }
     let entry = |one: &Handler| {
-        let features = json!({ "recursiveReadOnlyMounts": false, "userNamespaces": one.has_user_namespaces });
+        let features = json!({
+            "recursiveReadOnlyMounts": one.has_recursive_read_only,
+            "userNamespaces": one.has_user_namespaces,
+        });
         json!({ "name": one.name, "features": features })
     };
     Some(if handlers.is_empty() { Value::Null } else { handlers.iter().map(entry).collect() })
@@ -37,7 +39,7 @@ fn is_same(old: &NodeRuntimeHandler, new: &Handler) -> bool {
     let features = old.features.clone().unwrap_or_default();
     old.name.as_deref().unwrap_or_default() == new.name
         && features.user_namespaces.unwrap_or(false) == new.has_user_namespaces
-        && features.recursive_read_only_mounts != Some(true)
+        && features.recursive_read_only_mounts.unwrap_or(false) == new.has_recursive_read_only
 }
 
 #[cfg(test)]
@@ -45,7 +47,11 @@ mod tests {
     use super::*;
 
     fn handlers() -> Vec<Handler> {
-        let handler = |name: &str, has_user_namespaces| Handler { name: name.to_owned(), has_user_namespaces };
+        let handler = |name: &str, has_user_namespaces| Handler {
+            name: name.to_owned(),
+            has_user_namespaces,
+            ..Handler::default()
+        };
         vec![handler("", true), handler("vm", false)]
     }
 

@@ -53,7 +53,12 @@ pub(super) fn runtime_status(response: proto::StatusResponse) -> RuntimeStatus {
 }
 
 fn handler(handler: proto::RuntimeHandler) -> Handler {
-    Handler { name: handler.name, has_user_namespaces: handler.features.is_some_and(|has| has.user_namespaces) }
+    let has = handler.features.unwrap_or_default();
+    Handler {
+        name: handler.name,
+        has_user_namespaces: has.user_namespaces,
+        has_recursive_read_only: has.recursive_read_only_mounts,
+    }
 }
 
 pub(super) fn sandbox_config(config: &SandboxConfig) -> proto::PodSandboxConfig {
@@ -264,6 +269,7 @@ fn mount(mount: &Mount, own_users: Option<IdRange>) -> proto::Mount {
         container_path: mount.container_path.clone(),
         host_path: mount.host_path.clone(),
         readonly: mount.readonly,
+        recursive_read_only: mount.recursive_read_only,
         propagation: propagation.into(),
         uid_mappings: id_mappings(own_users),
         gid_mappings: id_mappings(own_users),
@@ -274,8 +280,8 @@ fn mount(mount: &Mount, own_users: Option<IdRange>) -> proto::Mount {
 
 /// Converts a listed sandbox. Lists do not contain the addresses.
 pub(super) fn listed_sandbox(listed: proto::PodSandbox) -> SandboxStatus {
-    let proto::PodSandbox { id, metadata, state, created_at } = listed;
-    sandbox_status(proto::PodSandboxStatus { id, metadata, state, created_at, network: None })
+    let proto::PodSandbox { id, metadata, state, created_at, runtime_handler } = listed;
+    sandbox_status(proto::PodSandboxStatus { id, metadata, state, created_at, network: None, runtime_handler })
 }
 
 pub(super) fn sandbox_status(status: proto::PodSandboxStatus) -> SandboxStatus {
@@ -291,6 +297,7 @@ pub(super) fn sandbox_status(status: proto::PodSandboxStatus) -> SandboxStatus {
         ready: status.state == i32::from(proto::PodSandboxState::SandboxReady),
         created_at: time(status.created_at).unwrap_or_default(),
         ips: ips.filter(|ip| !ip.is_empty()).collect(),
+        runtime_handler: status.runtime_handler,
     }
 }
 
@@ -422,13 +429,14 @@ mod tests {
 
     #[test]
     fn handlers_are_sorted_and_support_only_the_features_that_they_report() {
-        let features = Some(proto::RuntimeHandlerFeatures { user_namespaces: true });
+        let features = Some(proto::RuntimeHandlerFeatures { user_namespaces: true, recursive_read_only_mounts: true });
         let reported = [("b", features), ("a", None)]
             .map(|(name, features)| proto::RuntimeHandler { name: name.to_owned(), features });
         let response = proto::StatusResponse { runtime_handlers: reported.to_vec(), ..Default::default() };
         let found = runtime_status(response).handlers;
-        let found: Vec<_> = found.iter().map(|one| (one.name.as_str(), one.has_user_namespaces)).collect();
-        assert_eq!(found, [("a", false), ("b", true)]);
+        let found: Vec<_> =
+            found.iter().map(|one| (one.name.as_str(), one.has_user_namespaces, one.has_recursive_read_only)).collect();
+        assert_eq!(found, [("a", false, false), ("b", true, true)]);
     }
 
     #[test]

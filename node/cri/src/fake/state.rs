@@ -50,6 +50,7 @@ pub(super) struct Sandbox {
     pub(super) ready: bool,
     created_at: Timestamp,
     pub(super) ips: Vec<String>,
+    runtime_handler: String,
 }
 
 impl Sandbox {
@@ -63,6 +64,7 @@ impl Sandbox {
             ready: true,
             created_at: now,
             ips,
+            runtime_handler: config.runtime_handler.clone(),
         }
     }
 
@@ -76,6 +78,7 @@ impl Sandbox {
             ready: self.ready,
             created_at: self.created_at,
             ips: self.ips.clone(),
+            runtime_handler: self.runtime_handler.clone(),
         }
     }
 }

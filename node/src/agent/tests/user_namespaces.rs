@@ -37,7 +37,7 @@ async fn no_container_starts_in_an_existing_sandbox_if_the_runtime_lacks_user_na
 #[tokio::test(start_paused = true)]
 async fn sandbox_and_container_get_the_same_range_and_the_node_reports_its_handlers() {
     let (runtime, api) = (FaultyRuntime::new(), api_with_isolated_pod());
-    runtime.handlers.lock().push(Handler { name: String::new(), has_user_namespaces: true });
+    runtime.handlers.lock().push(Handler { has_user_namespaces: true, ..Handler::default() });
     let (folder, _supervisor) = start_real_node(&api, &runtime).await;
     until(|| has_container(&runtime, 0)).await;
     let ranges = runtime.id_ranges.lock().clone();

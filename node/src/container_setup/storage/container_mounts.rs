@@ -2,6 +2,7 @@
 
 use super::{CLAIM, NFS, has_generated_files, in_volumes, kind, nested, volume_path, volumes_by_name};
 use crate::container_setup::environment::expand;
+use crate::pods::config::wants_recursive_read_only;
 use crate::pods::observed::uid;
 use crate::volumes::{SUB_PATHS, mounts, pod_folder, sub_path};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
@@ -68,6 +69,7 @@ pub(crate) async fn mounts(
             container_path: absolute(&mount.mount_path),
             host_path: host.to_string_lossy().into_owned(),
             readonly: mount.read_only == Some(true) || is_read_only,
+            recursive_read_only: wants_recursive_read_only(mount),
             image,
             propagation: match mount.mount_propagation.as_deref() {
                 Some("HostToContainer") => Propagation::HostToContainer,

@@ -129,14 +129,10 @@ fn of_mount(mount: &VolumeMount) -> Option<&'static str> {
         mount_propagation: _,
         name: _,
         read_only: _,
+        recursive_read_only: _,
         sub_path: _,
         sub_path_expr: _,
         bind_mount_options,
-        recursive_read_only,
     } = mount;
-    if !is_empty(bind_mount_options) {
-        return Some("volumeMounts.bindMountOptions");
-    }
-    // `IfPossible` also allows a mount that is not recursively read-only.
-    (recursive_read_only.as_deref() == Some("Enabled")).then_some("volumeMounts.recursiveReadOnly: Enabled")
+    (!is_empty(bind_mount_options)).then_some("volumeMounts.bindMountOptions")
 }

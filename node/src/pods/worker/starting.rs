@@ -72,8 +72,9 @@ impl Worker {
                 }
             }
         };
+        let resolved = self.resolve_recursive_mounts(container, sandbox, &mut container_config).await;
         let supported = self.require_cdi(pod, &container_config).await;
-        if let Err(message) = supported {
+        if let Err(message) = resolved.and(supported) {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &message));
         }
         if let Some(target) = debugger.and_then(|one| one.target_container_name.as_deref()).filter(|it| !it.is_empty())
