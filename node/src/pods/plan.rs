@@ -199,7 +199,10 @@ impl Planner<'_> {
             if current.is_some_and(|current| current.state == ContainerState::Exited && current.exit_code == 0) {
                 continue;
             }
-            self.container(container, init_policy(self.spec, container));
+            // A new image applies only to the next run, as in the kubelet.
+            if current.is_none_or(|one| one.state != ContainerState::Running || self.health.resized.contains(&one.id)) {
+                self.container(container, init_policy(self.spec, container));
+            }
             return false;
         }
         true

@@ -435,3 +435,14 @@ fn the_containers_of_a_failed_pod_do_not_wait() {
         assert_eq!(exit_codes(status_after_deadline(spec, old, containers)), wanted, "{containers}");
     }
 }
+
+#[test]
+fn a_running_init_container_keeps_its_image_unless_it_is_a_sidecar() {
+    for (policy, expected) in [(None, ""), (Some("Always"), "stop i:0:running, start c#0")] {
+        let pod = pod(json!({"initContainers": [{"name": "i", "image": "new", "restartPolicy": policy}]}));
+        let mut observed = observed(true, "i:0:running");
+        observed.containers[0].annotations.insert(config::IMAGE_ANNOTATION.to_owned(), "old".to_owned());
+        let plan = plan::plan(&pod, &observed, &Backoff::default(), &Health::default(), now());
+        assert_eq!(describe(&plan.actions), expected);
+    }
+}
