@@ -180,19 +180,22 @@ impl Planner<'_> {
         let containers = self.spec.init_containers.as_deref().unwrap_or_default();
         // Once an app container exists in this sandbox, initialisation is over and only sidecars are kept running.
         let started = self.spec.containers.iter().any(|container| self.observed.current(&container.name).is_some());
-        for container in containers {
+        // The same holds for the init containers before the last one that exists: a sidecar among them no longer holds back others.
+        let reached = containers.iter().rposition(|container| self.observed.current(&container.name).is_some());
+        for (index, container) in containers.iter().enumerate() {
+            let is_passed = started || reached.is_some_and(|reached| index < reached);
             if is_sidecar(container) {
                 self.container(container, "Always");
                 let running = self
                     .observed
                     .current(&container.name)
                     .is_some_and(|current| current.state == ContainerState::Running);
-                if !started && (!running || self.health.starting.contains(&container.name)) {
+                if !is_passed && (!running || self.health.starting.contains(&container.name)) {
                     return false;
                 }
                 continue;
             }
-            if started {
+            if is_passed {
                 continue;
             }
             let current = self.observed.current(&container.name);

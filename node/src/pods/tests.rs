@@ -446,3 +446,12 @@ fn a_running_init_container_keeps_its_image_unless_it_is_a_sidecar() {
         assert_eq!(describe(&plan.actions), expected);
     }
 }
+
+#[test]
+fn a_sidecar_that_ends_holds_back_only_init_containers_whose_turn_has_not_come() {
+    let init = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}, {"name": "i"}, {"name": "j"}]});
+    check(init.clone(), true, "s:0:exited=1", "start s#1");
+    check(init.clone(), true, "s:0:exited=1 i:0:exited=1", "start s#1, start i#1");
+    check(init.clone(), true, "s:0:exited=1 i:0:exited=0", "start s#1, start j#0");
+    check(init, true, "s:0:exited=1 i:0:exited=0 j:0:exited=0", "start s#1, start c#0");
+}
