@@ -1,5 +1,6 @@
 //! Tests of the whole agent with a fake runtime and a fake API server.
 
+mod dns;
 mod eviction;
 mod images;
 mod readiness;

@@ -11,6 +11,9 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 /// Limits of a pod's `resolv.conf`, as in the kubelet. Further entries are dropped.
 const SERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
+const SEARCH_LINE_BYTES_MAX: usize = 2048;
+/// Some versions of glibc abort at a longer domain.
+const DOMAIN_BYTES_MAX: usize = 253;
 
 /// DNS settings of the host. The second file has the servers that systemd-resolved uses. Its own address, which is then in
 /// the first file, is a loopback address that pods cannot reach.
@@ -23,7 +26,7 @@ pub fn with_reachable_server(texts: &[String]) -> &str {
     found.or(texts.first()).map_or("", String::as_str)
 }
 
-/// The DNS settings of a pod. `host` is the content of the host's `resolv.conf`.
+/// The DNS settings of a pod, before [`apply_limits`]. `host` is the content of the host's `resolv.conf`.
 pub fn dns(pod: &Pod, settings: &Real, host: &str) -> Dns {
     let Some(spec) = &pod.spec else { return Dns::default() };
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
@@ -59,9 +62,32 @@ pub fn dns(pod: &Pod, settings: &Real, host: &str) -> Dns {
     let mut unique = Vec::new();
     add(&mut unique, std::mem::take(&mut dns.searches).into_iter());
     dns.searches = unique;
-    dns.searches.truncate(SEARCHES_MAX);
-    dns.servers.truncate(SERVERS_MAX);
     dns
+}
+
+/// Drops the servers and search domains that exceed the limits. Returns the messages of the kubelet's `DNSConfigForming` events.
+pub fn apply_limits(dns: &mut Dns) -> Vec<String> {
+    let mut messages = Vec::new();
+    if dns.servers.len() > SERVERS_MAX {
+        dns.servers.truncate(SERVERS_MAX);
+        messages.push(format!(
+            "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
+            dns.servers.join(" ")
+        ));
+    }
+    let count = dns.searches.len();
+    dns.searches.truncate(SEARCHES_MAX);
+    dns.searches.retain(|domain| domain.len() <= DOMAIN_BYTES_MAX);
+    while dns.searches.join(" ").len() > SEARCH_LINE_BYTES_MAX {
+        dns.searches.pop();
+    }
+    if dns.searches.len() < count {
+        messages.push(format!(
+            "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",
+            dns.searches.join(" ")
+        ));
+    }
+    messages
 }
 
 /// The host name of a pod: its short name or, with `setHostnameAsFQDN`, its full domain name.
@@ -236,7 +262,8 @@ mod tests {
         let searches = Vec::from_iter((0..32).map(|number| format!("s{number}")));
         let config = json!({"nameservers": ["3.3.3.3", "4.4.4.4"], "searches": searches,
             "options": [{"name": "rotate", "value": ""}]});
-        let got = dns(&pod(json!({"dnsPolicy": "Default", "dnsConfig": config})), &settings(), host);
+        let mut got = dns(&pod(json!({"dnsPolicy": "Default", "dnsConfig": config})), &settings(), host);
+        assert_eq!([apply_limits(&mut got).len(), apply_limits(&mut got).len()], [2, 0]);
         assert_eq!(got.servers, ["1.1.1.1", "2.2.2.2", "3.3.3.3"]);
         assert_eq!((got.searches[0].as_str(), got.searches.len()), ("a.org", 32));
         assert_eq!(got.options, ["edns0", "ndots:2", "rotate"]);

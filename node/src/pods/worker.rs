@@ -22,7 +22,7 @@ use super::roster::Roster;
 use super::unsupported::Rejection;
 use super::{config, status};
 use crate::cgroups::Cgroups;
-use crate::container_setup::{API_MAX, ContainerSetup, storage, usage};
+use crate::container_setup::{API_MAX, ContainerSetup, network, storage, usage};
 use crate::events::Recorder;
 use crate::node::state::State;
 use crate::options::Options;
@@ -403,7 +403,11 @@ impl Worker {
         let Some(setup) = &self.shared.setup else { return Ok(sandbox) };
         let failed = |error| Failure::Sandbox(format!("failed to create the folder of the pod's logs: {error}"));
         sandbox.log_directory = setup.create_log_folder(pod).await.map_err(failed)?;
-        setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox)
+        let mut sandbox = setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox)?;
+        for message in network::apply_limits(&mut sandbox.dns) {
+            self.shared.recorder.pod(pod, None, true, "DNSConfigForming", message);
+        }
+        Ok(sandbox)
     }
 
     /// Records an event when the pod as a whole fails, but only once.
