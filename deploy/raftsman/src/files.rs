@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, bail};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 
 /// Readable and writable by the owner alone.
 pub(crate) const PRIVATE_FILE_MODE: u32 = 0o600;
@@ -12,9 +12,19 @@ const PUBLIC_FILE_MODE: u32 = 0o644;
 const PRIVATE_FOLDER_MODE: u32 = 0o700;
 /// In a directory with this bit, users can only remove their own files.
 const STICKY: u32 = 0o1000;
+const WRITABLE_BY_ALL: u32 = 0o002;
 
 /// Creates a folder, and those above it, that only the owner may enter.
+///
+/// # Errors
+/// It cannot be created, or fails [`check_owner`].
 pub(crate) fn create_private_folder(path: &Path) -> Result<()> {
+    create_folder_of_any_owner(path)?;
+    check_owner(path)
+}
+
+/// Like [`create_private_folder`], but also for file systems that give folders another owner, such as NFS with `root_squash`.
+pub(crate) fn create_folder_of_any_owner(path: &Path) -> Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(PRIVATE_FOLDER_MODE)
@@ -22,11 +32,28 @@ pub(crate) fn create_private_folder(path: &Path) -> Result<()> {
         .with_context(|| format!("cannot create {}", path.display()))
 }
 
+/// Checks that no other user has prepared an existing path in a shared directory such as `/tmp`. That user could read and replace
+/// the files below it. Root and the user who called sudo are trusted. The scripts have the same rule in `deploy/lib.sh`.
+pub(crate) fn check_owner(path: &Path) -> Result<()> {
+    let failed = || format!("cannot read {}", path.display());
+    let caller: Option<u32> = std::env::var("SUDO_UID").ok().and_then(|id| id.parse().ok());
+    let trusted = [0, rustix::process::geteuid().as_raw(), caller.unwrap_or(0)];
+    // Without a final slash, which would hide a link.
+    let absolute: PathBuf = std::path::absolute(path).with_context(failed)?.components().collect();
+    for (entry, parent) in absolute.ancestors().zip(absolute.ancestors().skip(1)) {
+        let owner = fs::symlink_metadata(entry).with_context(failed)?.uid();
+        if !trusted.contains(&owner) && fs::metadata(parent).with_context(failed)?.mode() & WRITABLE_BY_ALL != 0 {
+            bail!("{} is in a shared directory and belongs to the user {owner}: choose another place", entry.display());
+        }
+    }
+    Ok(())
+}
+
 /// Creates the data directory, or closes an existing one to other users: below it are the keys of the cluster, and the files that
 /// containers get, which include Secrets.
 ///
 /// # Errors
-/// The directory belongs to all users, as `/tmp` does.
+/// The directory belongs to all users, as `/tmp` does; or as for [`create_private_folder`].
 pub(crate) fn claim_data_dir(path: &Path) -> Result<()> {
     create_private_folder(path)?;
     let permissions = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.permissions();

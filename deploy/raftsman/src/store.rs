@@ -148,6 +148,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     runtimes.requests.block_on(async {
         let supervisor = Supervisor::new().on(runtimes.consensus.handle().clone());
         let data_dir = config.data_dir.clone();
+        crate::files::create_private_folder(&data_dir)?;
         crate::restore::finish(&data_dir)?;
         let member = store::start(config, &supervisor).await?;
         crate::backup::socket::serve(&data_dir, member.backups(), &supervisor);

@@ -108,7 +108,8 @@ impl Files {
 
     /// Writes a new backup and removes the oldest ones. Returns the time in its name.
     async fn add(&self, settings: &BackupConfig, data_dir: &Path, backups: &Backups) -> Result<Timestamp> {
-        files::create_private_folder(&self.dir)?;
+        // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
+        files::create_folder_of_any_owner(&self.dir)?;
         self.remove_parts()?;
         let time = Timestamp::now();
         let path = self.dir.join(self.name(time));

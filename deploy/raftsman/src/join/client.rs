@@ -42,6 +42,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
     let data_dir = settings.data_dir();
     let joined = data_dir.join(JOINED_FILE);
     if joined.is_file() {
+        files::check_owner(&joined)?;
         return Ok((settings.or(Settings::read(&joined)?), true));
     }
     let Some(address) = settings.join.clone() else { return Ok((settings, false)) };
@@ -51,6 +52,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
         "{} has the data of another cluster: delete it to join a new one, or start without --join",
         data_dir.display()
     );
+    files::claim_data_dir(&data_dir)?;
     let runtime = crate::runtimes::one()?;
     let settings = runtime.block_on(async {
         let joining = request(&settings, &address, &token);

@@ -105,6 +105,7 @@ fn move_up(data_dir: &Path) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>),
     };
+    crate::files::check_owner(&complete)?;
     let moved = entries.and_then(|entries| {
         for entry in entries {
             fs::rename(entry.path(), data_dir.join(entry.file_name()))?;

@@ -29,6 +29,36 @@ fn the_server_completes_a_restore_that_lost_power_before_the_settings_were_in_pl
     assert!(!super::read_settings(&path).expect("settings").1);
 }
 
+#[test]
+fn a_directory_that_another_user_has_prepared_in_a_shared_one_is_not_used() {
+    use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: files of other users need root");
+    }
+    let shared = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| shared.path().join(name);
+    // Not sticky, because the kernel might then reject the link by itself.
+    std::fs::set_permissions(shared.path(), std::fs::Permissions::from_mode(0o777)).expect("a mode");
+    for name in ["foreign", ".restored", "own/of-caller"] {
+        std::fs::create_dir_all(path(name)).expect("a folder");
+    }
+    symlink("own", path("link")).expect("a link");
+    for name in ["foreign", ".restored", "link", "own/of-caller"] {
+        lchown(path(name), Some(54_321), None).expect("an owner");
+    }
+    for name in [".restored/config.toml", "foreign/joined.toml"] {
+        std::fs::write(path(name), "secure-port = 1").expect("settings");
+    }
+    let joined = Settings { data_dir: Some(path("foreign")), ..Settings::default() };
+    let claimed = ["foreign", "foreign/below", "link/"].map(|name| crate::files::claim_data_dir(&path(name)));
+    let read = [super::read_settings(&path("config.toml")).map(drop), crate::join::client::join(joined).map(drop)];
+    for outcome in claimed.into_iter().chain(read) {
+        let error = format!("{:#}", outcome.expect_err("it belongs to another user"));
+        assert!(error.contains("belongs to the user 54321"), "{error}");
+    }
+    crate::files::claim_data_dir(&path("own/of-caller")).expect("only root could have created it");
+}
+
 /// The certificate that a new connection gets, verified with the cluster's CA.
 pub(super) async fn shown_certificate(api: &Handle, pki: &Pki) -> CertificateDer<'static> {
     let address = api.local_addr().expect("an address");
