@@ -184,6 +184,24 @@ wait_for() {
     done
 }
 
+# check_data_dir DIR: fails if this existing directory is shared by all users, as /tmp is, or if another user has prepared it in such
+# a directory. Root would follow that user's links, and run up.binary.
+check_data_dir() {
+    local path parent owner
+    path=$(realpath --no-symlinks "$1")
+    [ ! -k "$path" ] || fail "$path is shared by all users: choose a directory below it"
+    while [ "$path" != / ]; do
+        parent=$(dirname "$path")
+        owner=$(stat -c %u "$path")
+        case $owner in
+            0 | "$(id -u)" | "${SUDO_UID:-0}") ;;
+            *) [ -z "$(find -H "$parent" -maxdepth 0 -perm -o+w)" ] ||
+                fail "$path is in a shared directory and belongs to the user $owner: choose another place" ;;
+        esac
+        path=$parent
+    done
+}
+
 # running_server DATA_DIR: prints the process ID of the server that deploy/up started there. False if it does not run; another
 # process may have its ID by now.
 running_server() {

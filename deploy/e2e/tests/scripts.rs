@@ -83,6 +83,28 @@ fn down_does_not_delete_files_of_mounted_directories() -> Result<()> {
 }
 
 #[test]
+fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let programs = Programs::new()?;
+    let server = programs.add("raftsman", "exit 1")?;
+    let (shared, foreign) = (programs.path("tmp"), programs.path("tmp/demo"));
+    fs::create_dir_all(&foreign)?;
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777))?;
+    std::os::unix::fs::chown(&foreign, Some(54_321), None)?;
+    for (data_dir, error) in [(&foreign, "belongs to the user 54321"), (&shared, "is shared by all users")] {
+        for script in ["up", "down"] {
+            let mut command = programs.script(script);
+            let output = command.env("RAFTSMAN_BINARY", &server).env("RAFTSMAN_DATA_DIR", data_dir).output()?;
+            ensure!(!output.status.success() && text(&output).contains(error), "{script}: {}", text(&output));
+        }
+    }
+    ensure!(fs::metadata(&shared)?.permissions().mode() & 0o7777 == 0o1777, "the mode was changed");
+    Ok(())
+}
+
+#[test]
 fn the_summary_of_tests_is_printed_when_one_fails() -> Result<()> {
     let programs = Programs::new()?;
     let tests = "test result: ok. 2 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.00s
