@@ -28,9 +28,20 @@ struct One {
     peer_url: String,
     /// Further flags.
     flags: Vec<String>,
+    /// The token with which it joins.
+    token: Option<String>,
     hollow_nodes: usize,
     /// `None` while it is down.
     process: Option<Process>,
+}
+
+/// The token and the flags in the output of `raftsman member add`.
+///
+/// # Errors
+/// It has no command for a new server.
+pub fn join_command(printed: &str) -> Result<(&str, &str)> {
+    let command = printed.lines().find_map(|line| line.trim().strip_prefix("RAFTSMAN_TOKEN="));
+    command.and_then(|rest| rest.split_once(" raftsman server ")).with_context(|| format!("no command in {printed:?}"))
 }
 
 impl Servers {
@@ -49,7 +60,7 @@ impl Servers {
         for (index, hollow_nodes) in hollow_nodes.iter().copied().enumerate() {
             let (name, peer_url) = (format!("s{index}"), format!("https://127.0.0.1:{}", free_port()?));
             let (secure_port, flags) = (free_port()?, vec!["--join-port".to_owned(), free_port()?.to_string()]);
-            servers.push(One { name, secure_port, peer_url, flags, hollow_nodes, process: None });
+            servers.push(One { name, secure_port, peer_url, flags, token: None, hollow_nodes, process: None });
         }
         let keys = folder.path().join("keys");
         let mut pki = Command::new(binary::raftsman()?);
@@ -77,16 +88,24 @@ impl Servers {
             .tempdir()
             .context("failed to create a temporary directory")?;
         let mut servers = Self { servers: Vec::new(), folder, initial_cluster: String::new() };
-        servers.push(String::new())?;
+        servers.push("", None)?;
         Ok(servers)
     }
 
-    fn push(&mut self, join: String) -> Result<usize> {
+    fn push(&mut self, join: &str, token: Option<String>) -> Result<usize> {
         let index = self.servers.len();
         let ports = format!("--peer-port {} --join-port {} {join}", free_port()?, free_port()?);
         let flags = ports.split_whitespace().map(str::to_owned).collect();
         let (name, secure_port) = (format!("s{index}"), free_port()?);
-        self.servers.push(One { name, secure_port, peer_url: String::new(), flags, hollow_nodes: 0, process: None });
+        self.servers.push(One {
+            name,
+            secure_port,
+            peer_url: String::new(),
+            flags,
+            token,
+            hollow_nodes: 0,
+            process: None,
+        });
         Ok(index)
     }
 
@@ -104,8 +123,8 @@ impl Servers {
     /// The command fails, or the process cannot be started.
     pub fn join_with(&mut self, contact: usize, arguments: &[&str]) -> Result<usize> {
         let printed = self.run(contact, arguments)?;
-        let command = printed.lines().find_map(|line| line.trim().strip_prefix("raftsman server "));
-        let index = self.push(command.with_context(|| format!("no command in {printed:?}"))?.to_owned())?;
+        let (token, flags) = join_command(&printed)?;
+        let index = self.push(flags, Some(token.to_owned()))?;
         self.start(index)?;
         Ok(index)
     }
@@ -134,7 +153,7 @@ impl Servers {
         if !server.peer_url.is_empty() {
             command.args(["--listen-peer-urls", &server.peer_url, "--initial-cluster", &self.initial_cluster]);
         }
-        command.args(&server.flags);
+        command.args(&server.flags).envs(server.token.iter().map(|token| ("RAFTSMAN_TOKEN", token)));
         command.args(["--hollow-nodes", &server.hollow_nodes.to_string()]);
         let log = self.folder.path().join(format!("{}.log", server.name));
         server.process = Some(Process::start(command, &log)?);

@@ -84,6 +84,25 @@ async fn a_rotated_token_replaces_the_old_one() -> Result<()> {
     Ok(())
 }
 
+/// All users of a machine can read the arguments of a process.
+#[tokio::test]
+async fn commands_for_new_machines_have_the_token_in_the_environment() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (data_dir, log) = (folder.path().join("data"), folder.path().join("log"));
+    let flags = format!("server --no-node --secure-port {} --join-port {}", free_port()?, free_port()?);
+    let server = Process::start(raftsman(&flags, &data_dir)?, &log)?;
+    for arguments in ["member add", "token create --print-join-command"] {
+        until(async || {
+            ensure!(raftsman(arguments, &data_dir)?.output()?.status.success(), "{}", server.log_tail());
+            Ok(())
+        })
+        .await?;
+        let printed = String::from_utf8(raftsman(arguments, &data_dir)?.output()?.stdout)?;
+        assert!(printed.contains("RAFTSMAN_TOKEN=") && !printed.contains("--token"), "{printed}");
+    }
+    Ok(())
+}
+
 /// The command cannot find containerd.
 fn raftsman(arguments: &str, data_dir: &Path) -> Result<Command> {
     let mut command = Command::new(binary::raftsman()?);

@@ -151,7 +151,7 @@ fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
     for (mode, path) in [
         ("-rwxr-xr-x", "/usr/bin/raftsman"),
         ("-rw-r--r--", "/lib/systemd/system/raftsman.service"),
-        ("-rw-r--r--", "/etc/raftsman/config.toml"),
+        ("-rw-------", "/etc/raftsman/config.toml"),
         ("-rw-------", "/etc/raftsman/agent.toml"),
         ("-rw-r--r--", "/usr/share/bash-completion/completions/raftsman"),
     ] {

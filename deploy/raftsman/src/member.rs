@@ -210,8 +210,8 @@ impl Reply {
         match (output, &self.join) {
             (Output::Json, _) => println!("{}", serde_json::to_string_pretty(self)?),
             (Output::Text, Some(join)) => {
-                println!("run this on the new machine within {} min:\n", join.valid_seconds / 60);
-                println!("  raftsman server --join {} --token {}", join.url, join.token);
+                println!("run this as root on the new machine within {} min:\n", join.valid_seconds / 60);
+                println!("  RAFTSMAN_TOKEN={} raftsman server --join {}", join.token, join.url);
                 if join.url.contains("//127.") || join.url.contains("//[::1]") {
                     println!("\nother machines cannot reach this address: start this server with --bind-address");
                 }

@@ -87,10 +87,13 @@ async fn execute(arguments: &Arguments) -> Result<()> {
             // Servers without a node have not created it.
             node::provisioner::create_class(&client).await.context("failed to create the default StorageClass")?;
             secrets.create(&PostParams::default(), &stored).await.context("failed to store the token")?;
+            let token = Token { bearer: format!("{id}.{secret}"), ca_hash };
             if *print_join_command {
-                print!("raftsman agent --server {} --token ", cluster.cluster_url.to_string().trim_end_matches('/'));
+                let server = cluster.cluster_url.to_string();
+                println!("RAFTSMAN_TOKEN={token} raftsman agent --server {}", server.trim_end_matches('/'));
+            } else {
+                println!("{token}");
             }
-            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hash });
         }
         Command::List => {
             let listed = secrets.list(&ListParams::default().fields(&format!("type={TYPE}"))).await?;

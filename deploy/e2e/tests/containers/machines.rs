@@ -99,9 +99,8 @@ impl Machines {
         self.far.run(&format!("{agent} --node-name far"))?;
         for (name, server) in [("second", &mut self.second), ("third", &mut self.third)] {
             let invitation = self.first.shell(&raftsman(&self.first, "member add")?)?;
-            let flags =
-                invitation.lines().find_map(|line| line.split_once("raftsman server ")).context("no command")?.1;
-            server.run(&format!("server --name {name} --node-name {name} {flags}"))?;
+            let (token, flags) = e2e::servers::join_command(&invitation)?;
+            server.run(&format!("server --name {name} --node-name {name} {flags} --token {token}"))?;
             server.until_holds(&raftsman(server, "status")?, "is ready")?;
             self.first
                 .until_some(&raftsman(&self.first, "member list")?, |out| (!out.contains("learner")).then_some(()))?;

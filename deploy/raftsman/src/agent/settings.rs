@@ -79,10 +79,7 @@ pub(super) enum Cluster {
 fn describe(flag: Arg) -> Arg {
     match flag.get_long().unwrap_or_default() {
         "data-dir" => flag.help(format!("Directory for keys, containers and volumes [default: {DATA_DIR}]")),
-        "token" => flag
-            .help("The token that `raftsman token create` or `kubeadm token create` printed")
-            .env("RAFTSMAN_TOKEN")
-            .hide_env_values(true),
+        "token" => flag.help("The token that `raftsman token create` or `kubeadm token create` printed"),
         "advertise-address" => flag.help("Address of this node [default: the one that leads to the server]"),
         "bind-address" => flag.help("Address on which the node agent is served [default: that of this node]"),
         name if FLAGS.contains(&name) => flag,

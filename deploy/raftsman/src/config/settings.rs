@@ -45,8 +45,8 @@ pub(crate) struct Settings {
     /// Join the cluster at this URL, which `raftsman member add` printed; ignored after the first start
     #[arg(long, value_name = "URL")]
     pub(crate) join: Option<String>,
-    /// The token that `raftsman member add` printed
-    #[arg(long)]
+    /// The token that `raftsman member add` printed; all users of this machine can read a flag, so prefer the variable
+    #[arg(long, env = "RAFTSMAN_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
     /// Write only formats up to this cluster version, so that the previous release can still read them
     #[arg(long, value_name = "VERSION")]
