@@ -2,7 +2,7 @@
 
 use crate::http::body::{BoxError, BoxedBody};
 use crate::http::connection::STREAM_WINDOW_BYTES;
-use crate::http::usage::{HeldBytes, Usage};
+use crate::http::usage::{HeldBytes, UnreadBody, Usage};
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, StreamBody};
 use std::fmt;
@@ -15,7 +15,7 @@ pub const DRAINED_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub struct RequestBody(State);
 
 enum State {
-    Incoming(hyper::body::Incoming, Arc<Usage>),
+    Incoming(hyper::body::Incoming, UnreadBody),
     Boxed(BoxedBody),
     Read { outcome: Result<Bytes, ReadError>, _held: Option<HeldBytes> },
 }
@@ -35,9 +35,12 @@ pub enum ReadError {
 }
 
 impl RequestBody {
-    /// A body from a connection. It counts as memory of the connection while it is read.
+    /// A body from a connection. It counts as memory of the connection before and while it is read.
     pub(crate) fn incoming(body: hyper::body::Incoming, usage: Arc<Usage>) -> Self {
-        Self(State::Incoming(body, usage))
+        if http_body::Body::is_end_stream(&body) {
+            return Self::default();
+        }
+        Self(State::Incoming(body, UnreadBody::new(usage)))
     }
 
     /// A body from a client in this process.
@@ -53,18 +56,20 @@ impl RequestBody {
     pub(crate) fn streamed(self) -> api_streams::client::RequestBody {
         let body: BoxedBody = match self.0 {
             State::Boxed(body) => body,
+            State::Read { outcome: Ok(bytes), .. } if bytes.is_empty() => return Default::default(),
             State::Read { outcome: Ok(bytes), .. } => Box::pin(super::Body::full(bytes)),
             State::Read { outcome: Err(error), .. } => {
                 Box::pin(StreamBody::new(futures::stream::iter([Err(error.into())])))
             }
             State::Incoming(body, _) if http_body::Body::is_end_stream(&body) => return Default::default(),
-            State::Incoming(body, usage) => {
-                // HTTP/2 keeps this much while the backend does not read.
-                let window = usage.hold_until_dropped(STREAM_WINDOW_BYTES as usize);
-                Box::pin(body.map_err(move |error| {
+            State::Incoming(body, mut unread) => {
+                // HTTP/2 keeps at least this much while the backend does not read.
+                let window = unread.usage().hold_until_dropped(STREAM_WINDOW_BYTES as usize);
+                let counted = body.inspect_frame(move |frame| {
                     let _held = &window;
-                    error.into()
-                }))
+                    unread.taken(frame.data_ref().map_or(0, Bytes::len));
+                });
+                Box::pin(counted.map_err(BoxError::from))
             }
         };
         body.map_err(std::io::Error::other).boxed_unsync()
@@ -72,7 +77,7 @@ impl RequestBody {
 
     /// Reads the whole body now, for [`Self::read`] to return later. Until then it counts as memory of its connection.
     pub async fn buffered(self, bytes_max: usize) -> Self {
-        let usage = if let State::Incoming(_, usage) = &self.0 { Some(Arc::clone(usage)) } else { None };
+        let usage = if let State::Incoming(_, unread) = &self.0 { Some(Arc::clone(unread.usage())) } else { None };
         let outcome = self.read(bytes_max).await;
         let held = usage.map(|usage| usage.hold_until_dropped(outcome.as_ref().map_or(0, Bytes::len)));
         Self(State::Read { outcome, _held: held })
@@ -86,7 +91,12 @@ impl RequestBody {
         match self.0 {
             State::Read { outcome, .. } => outcome,
             State::Boxed(body) => read(body, None, bytes_max).await,
-            State::Incoming(body, usage) => read(body, Some(&usage), bytes_max).await,
+            State::Incoming(body, unread) => {
+                let usage = Arc::clone(unread.usage());
+                // From now on, frames are taken as they arrive.
+                drop(unread);
+                read(body, Some(&usage), bytes_max).await
+            }
         }
     }
 }
@@ -175,11 +185,15 @@ impl Drop for Held<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::UserInfo;
     use futures::{FutureExt, StreamExt};
     use http_body::Frame;
     use http_body_util::{Full, StreamBody};
+    use hyper::body::Incoming;
+    use hyper_util::rt::TokioIo;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use tokio::io::AsyncWriteExt;
 
     fn pieces(pieces: &'static [&'static str]) -> RequestBody {
         let frames = pieces.iter().map(|piece| Ok::<_, BoxError>(Frame::data(Bytes::from_static(piece.as_bytes()))));
@@ -233,5 +247,50 @@ mod tests {
             assert!(body.read(10).await.is_err());
             assert_eq!(taken.load(Ordering::SeqCst), taken_max);
         }
+    }
+
+    /// The body of a request whose client has sent only the head.
+    async fn incoming() -> Incoming {
+        let (mut client, server) = tokio::io::duplex(1024);
+        client.write_all(b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\n").await.expect("there is space");
+        let (sender, mut bodies) = tokio::sync::mpsc::channel(1);
+        let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+            sender.try_send(request.into_body()).expect("there is one request");
+            std::future::pending::<Result<hyper::Response<Full<Bytes>>, BoxError>>()
+        });
+        let connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server), service);
+        tokio::select! {
+            body = bodies.recv() => body.expect("the connection has the sender"),
+            outcome = connection => panic!("the connection has ended: {outcome:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn all_input_counts_as_memory_while_a_body_is_not_read() {
+        const INPUT_BYTES: usize = 100 << 20;
+        let usage = Arc::new(Usage::default());
+        usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
+        let waiting = RequestBody::incoming(incoming().await, Arc::clone(&usage));
+        assert!(usage.received(INPUT_BYTES));
+        drop(usage.begin());
+        assert!(usage.memory_bytes() >= INPUT_BYTES, "the request waits");
+        let forwarded = waiting.streamed();
+        assert!(usage.received(INPUT_BYTES));
+        assert!(usage.memory_bytes() >= 2 * INPUT_BYTES, "the backend does not read");
+        drop(forwarded);
+        assert!(usage.memory_bytes() < INPUT_BYTES);
+    }
+
+    #[tokio::test]
+    async fn only_the_last_windows_of_a_long_upload_count_as_memory() {
+        const WINDOW_BYTES: usize = STREAM_WINDOW_BYTES as usize;
+        let usage = Arc::new(Usage::default());
+        usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
+        let mut body = UnreadBody::new(Arc::clone(&usage));
+        for _ in 0..100 {
+            assert!(usage.received(WINDOW_BYTES));
+            body.taken(WINDOW_BYTES);
+        }
+        assert_eq!(usage.memory_bytes(), WINDOW_BYTES);
     }
 }

@@ -50,6 +50,10 @@ pub(crate) struct Usage {
     input_bytes: AtomicUsize,
     /// Bytes that arrived before the first authenticated request.
     unauthenticated_bytes: AtomicUsize,
+    /// All bytes that arrived.
+    received_bytes: AtomicUsize,
+    /// The `since` of each [`UnreadBody`].
+    unread_bodies: Mutex<Vec<usize>>,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
     close: Notify,
@@ -86,6 +90,8 @@ impl Default for Usage {
             kept: Mutex::default(),
             input_bytes: AtomicUsize::default(),
             unauthenticated_bytes: AtomicUsize::default(),
+            received_bytes: AtomicUsize::default(),
+            unread_bodies: Mutex::default(),
             blocked_since: Mutex::default(),
             close: Notify::new(),
         }
@@ -188,12 +194,17 @@ impl Usage {
         kept.iter().filter_map(Weak::upgrade).map(|kept| kept.kept_bytes()).sum()
     }
 
+    fn bytes_since_unread_body(&self) -> usize {
+        let oldest = self.unread_bodies.lock().iter().copied().min();
+        oldest.map_or(0, |since| self.received_bytes.load(Relaxed).saturating_sub(since))
+    }
+
     /// Estimated memory that the connection occupies.
     pub(crate) fn memory_bytes(&self) -> usize {
         let output = if self.blocked().is_some() { OUTPUT_BUFFERS_BYTES } else { 0 };
         let input = match self.user() {
             None => self.unauthenticated_bytes(),
-            Some(_) => self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX),
+            Some(_) => self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX).max(self.bytes_since_unread_body()),
         };
         self.held_bytes() + self.kept_bytes() + input + output
     }
@@ -205,6 +216,7 @@ impl Usage {
 
     /// Counts bytes that arrived. Returns false if the client sent too much without authentication.
     pub(crate) fn received(&self, bytes: usize) -> bool {
+        self.received_bytes.fetch_add(bytes, Relaxed);
         self.input_bytes.fetch_add(bytes, Relaxed);
         self.user().is_some()
             || self.unauthenticated_bytes.fetch_add(bytes, Relaxed) + bytes <= UNAUTHENTICATED_INPUT_BYTES_MAX
@@ -263,6 +275,53 @@ pub(crate) struct HeldBytes {
 impl Drop for HeldBytes {
     fn drop(&mut self) {
         self.usage.release(self.bytes);
+    }
+}
+
+/// A request body whose frames wait in HTTP/2. Even a frame of one byte keeps its whole input buffer in memory, so all input of the
+/// connection since the oldest of these frames counts.
+#[derive(Debug)]
+pub(crate) struct UnreadBody {
+    usage: Arc<Usage>,
+    /// The position in the input before which no frame waits.
+    since: usize,
+    /// A later position. No frame before it waits when a whole window of the body has been taken since.
+    next: usize,
+    taken_bytes: usize,
+}
+
+impl UnreadBody {
+    pub(crate) fn new(usage: Arc<Usage>) -> Self {
+        let since = usage.received_bytes.load(Relaxed);
+        usage.unread_bodies.lock().push(since);
+        Self { usage, since, next: since, taken_bytes: 0 }
+    }
+
+    pub(crate) fn usage(&self) -> &Arc<Usage> {
+        &self.usage
+    }
+
+    /// Notes that this many bytes of the body no longer wait.
+    pub(crate) fn taken(&mut self, bytes: usize) {
+        self.taken_bytes += bytes;
+        if self.taken_bytes >= super::connection::STREAM_WINDOW_BYTES as usize {
+            self.usage.unread_bodies.lock().push(self.next);
+            self.remove();
+            (self.since, self.next, self.taken_bytes) = (self.next, self.usage.received_bytes.load(Relaxed), 0);
+        }
+    }
+
+    fn remove(&self) {
+        let mut bodies = self.usage.unread_bodies.lock();
+        if let Some(at) = bodies.iter().position(|since| *since == self.since) {
+            bodies.swap_remove(at);
+        }
+    }
+}
+
+impl Drop for UnreadBody {
+    fn drop(&mut self) {
+        self.remove();
     }
 }
 
