@@ -26,10 +26,11 @@ impl<I> Metered<I> {
         if !self.usage.received(input.len()) {
             return Err(io::Error::other("the client sent too much without authentication"));
         }
-        let trailer_bytes = self.trailers.as_mut().map_or(0, |trailers| trailers.read(input));
-        if trailer_bytes > TRAILER_BYTES_MAX {
+        let Some(trailers) = &mut self.trailers else { return Ok(()) };
+        if trailers.read(input) > TRAILER_BYTES_MAX {
             return Err(io::Error::other("the client sent too many trailers"));
         }
+        self.usage.set_queue_bytes(trailers.queue_bytes());
         Ok(())
     }
 
@@ -113,5 +114,27 @@ mod tests {
         client.write_all(&buffer).await.expect("there is space");
         server.read_exact(&mut buffer).await.expect("it was sent");
         assert_eq!(usage.memory_bytes(), ACKNOWLEDGEMENT_BYTES + EVENT_BYTES, "the beginning of a request");
+    }
+
+    /// The memory of a connection after the first frames of a body, which have these lengths.
+    async fn memory_after(lengths: &[u8]) -> usize {
+        let mut input = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        for length in lengths {
+            input.extend([0, 0, *length, 0, 0, 0, 0, 0, 1]);
+            input.extend(std::iter::repeat_n(b'x', usize::from(*length)));
+        }
+        let usage = Arc::new(Usage::default());
+        usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
+        let mut server = Metered::new(input.as_slice(), Arc::clone(&usage), true);
+        server.read_to_end(&mut Vec::new()).await.expect("the input is within the limits");
+        drop(usage.begin());
+        usage.memory_bytes()
+    }
+
+    #[tokio::test]
+    async fn the_queue_for_short_frames_counts_as_memory_of_the_connection() {
+        const FRAMES: usize = 6_000;
+        assert_eq!(memory_after(&[200]).await, 0, "a short body");
+        assert!(memory_after(&[1; FRAMES]).await >= FRAMES * 256);
     }
 }

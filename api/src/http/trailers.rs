@@ -1,15 +1,21 @@
-//! Counts request trailers on an HTTP/2 connection.
+//! Counts request trailers and short DATA frames on an HTTP/2 connection.
 //!
-//! Clients of Kubernetes do not send any. hyper cannot reject them, and h2 keeps them in memory until the response ends, which
-//! takes an hour for a watch.
+//! Clients of Kubernetes do not send trailers. hyper cannot reject them, and h2 keeps them in memory until the response ends, which
+//! takes an hour for a watch. Each unread DATA frame takes a slot in a queue of h2, which never shrinks.
 
 /// Trailers that a client may send on one connection. More end the connection.
 pub(crate) const TRAILER_BYTES_MAX: usize = 4 * 1024;
 
 const PREFACE_BYTES: usize = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
 const HEAD_BYTES: usize = 9;
+const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
+const END_STREAM: u8 = 1;
+/// Shorter DATA frames are counted, except the first and the last one of a body. Ordinary clients send very few.
+const LONG_FRAME_BYTES_MIN: usize = 1024;
+/// Memory of a slot, in a queue that has just doubled its capacity.
+const SLOT_BYTES: usize = 512;
 
 /// Position in the frames that a client sends.
 #[derive(Debug)]
@@ -23,6 +29,8 @@ pub(crate) struct Trailers {
     /// True if the latest header block is not the first one of its stream.
     is_trailer: bool,
     bytes: usize,
+    newest_stream_with_data: u32,
+    short_frames: usize,
 }
 
 impl Default for Trailers {
@@ -34,6 +42,8 @@ impl Default for Trailers {
             newest_stream: 0,
             is_trailer: false,
             bytes: 0,
+            newest_stream_with_data: 0,
+            short_frames: 0,
         }
     }
 }
@@ -59,12 +69,22 @@ impl Trailers {
         self.bytes
     }
 
+    /// Memory that h2 may have taken for the short frames so far.
+    pub(crate) fn queue_bytes(&self) -> usize {
+        self.short_frames * SLOT_BYTES
+    }
+
     fn begin_frame(&mut self) {
         let [length @ .., _, _, _, _, _, _] = self.head;
-        let [_, _, _, kind, _, stream @ ..] = self.head;
+        let [_, _, _, kind, flags, stream @ ..] = self.head;
+        let stream = u32::from_be_bytes(stream) & !(1 << 31);
         self.skipped_bytes = length.into_iter().fold(0, |length, byte| length << 8 | usize::from(byte));
+        if kind == DATA {
+            let is_inner = stream <= self.newest_stream_with_data && flags & END_STREAM == 0;
+            self.short_frames += usize::from(is_inner && (1..LONG_FRAME_BYTES_MIN).contains(&self.skipped_bytes));
+            self.newest_stream_with_data = stream.max(self.newest_stream_with_data);
+        }
         if kind == HEADERS {
-            let stream = u32::from_be_bytes(stream) & !(1 << 31);
             self.is_trailer = stream <= self.newest_stream;
             self.newest_stream = stream.max(self.newest_stream);
         }
@@ -85,7 +105,6 @@ mod tests {
 
     #[test]
     fn only_later_header_blocks_of_a_stream_are_trailers() {
-        const DATA: u8 = 0;
         let input = [
             vec![b'x'; PREFACE_BYTES],
             frame(HEADERS, 1, 300),

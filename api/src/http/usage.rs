@@ -54,6 +54,8 @@ pub(crate) struct Usage {
     received_bytes: AtomicUsize,
     /// The `since` of each [`UnreadBody`].
     unread_bodies: Mutex<Vec<usize>>,
+    /// Memory of the queue in which HTTP/2 keeps unread frames.
+    queue_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
     close: Notify,
@@ -92,6 +94,7 @@ impl Default for Usage {
             unauthenticated_bytes: AtomicUsize::default(),
             received_bytes: AtomicUsize::default(),
             unread_bodies: Mutex::default(),
+            queue_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
             close: Notify::new(),
         }
@@ -206,7 +209,7 @@ impl Usage {
             None => self.unauthenticated_bytes(),
             Some(_) => self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX).max(self.bytes_since_unread_body()),
         };
-        self.held_bytes() + self.kept_bytes() + input + output
+        self.held_bytes() + self.kept_bytes() + self.queue_bytes.load(Relaxed) + input + output
     }
 
     /// Bytes that arrived before the first authenticated request.
@@ -220,6 +223,10 @@ impl Usage {
         self.input_bytes.fetch_add(bytes, Relaxed);
         self.user().is_some()
             || self.unauthenticated_bytes.fetch_add(bytes, Relaxed) + bytes <= UNAUTHENTICATED_INPUT_BYTES_MAX
+    }
+
+    pub(crate) fn set_queue_bytes(&self, bytes: usize) {
+        self.queue_bytes.store(bytes, Relaxed);
     }
 
     /// Counts the headers of a request until the returned value is dropped.
