@@ -241,7 +241,7 @@ impl App {
         };
         let claim = self.capacity.claim(&cx, labels);
         let outcome = match limit {
-            Some(limit) if !cx.info.verb().is_read() => self.written(&cx, &claim, limit, request).await,
+            Some(limit) if is_write(&cx.info) => self.written(&cx, &claim, limit, request).await,
             limit => self.read(&cx, &claim, limit, request).await,
         };
         let mut response = outcome.unwrap_or_else(Rejected::response);
@@ -437,6 +437,12 @@ impl App {
     }
 }
 
+/// True if the request continues in a task when its client disconnects. Only seats limit these tasks, and requests for health and
+/// version take none, whatever their method.
+fn is_write(info: &RequestInfo) -> bool {
+    !info.verb().is_read() && !authorize::is_health_or_version(info.path())
+}
+
 /// The response to HEAD: no body, and the length that the body would have if it is known.
 fn without_body(response: Response<Body>) -> Response<Body> {
     let length = http_body::Body::size_hint(response.body()).exact();
@@ -468,4 +474,18 @@ fn not_found() -> Response<Body> {
 /// smuggling).
 fn is_ambiguous(headers: &HeaderMap) -> bool {
     headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_without_seats_do_not_outlive_their_client() {
+        let is_write_to = |path: &str| is_write(&RequestInfo::from_parts(&Method::POST, path, "").expect("a path"));
+        assert!(is_write_to("/api/v1/namespaces"));
+        for path in ["/healthz", "/livez/ping", "/version"] {
+            assert!(!is_write_to(path), "{path}");
+        }
+    }
 }
