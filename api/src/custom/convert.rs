@@ -171,7 +171,8 @@ impl Registry {
         custom: &Custom,
         stored: &'a mut Arc<Stored>,
     ) -> Result<(), Status> {
-        let (mut object, decoded_bytes, reserved) = self.decode_measured(kind, stored)?;
+        // All users share the result, so conversions count as one owner.
+        let (mut object, decoded_bytes, reserved) = self.decode_measured("", kind, stored)?;
         let own = meta::api_version(&object);
         let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
         version.prepare_schema(self.lane()).await;

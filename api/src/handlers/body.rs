@@ -78,7 +78,7 @@ impl Call<'_> {
 
     /// Reserves the memory of the decoded body until the request is done.
     pub(super) fn reserve_memory(&self, bytes: usize) -> Result<(), Status> {
-        let reserved = self.registry().memory().reserve(bytes)?;
+        let reserved = self.registry().memory().reserve(self.cx.user.owner(), bytes)?;
         // Never set before: every request has one body.
         let _ = self.memory.set(reserved);
         Ok(())

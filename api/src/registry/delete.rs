@@ -54,7 +54,7 @@ impl Registry {
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         loop {
             let stored = self.show(kind, Arc::clone(edit.current())).await?;
-            let (object, memory) = self.decode(kind, &stored)?;
+            let (object, memory) = self.decode(cx.user.owner(), kind, &stored)?;
             let decision = consider(self, kind, cx, options, &stored, object).await;
             if cx.dry_run || decision.is_err() {
                 // The result can be that of an old state.

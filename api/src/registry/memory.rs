@@ -5,36 +5,47 @@ use super::{Kind, Registry};
 use api_machinery::codec::DECODED_BYTES_MAX;
 use api_machinery::status::Status;
 use api_storage::Stored;
+use parking_lot::Mutex;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Memory for the decoded objects of all requests in flight: four of the largest. When it is used up, further requests with
 /// large objects get a 429, and clients retry after a second.
 const BYTES_MAX: usize = 4 * DECODED_BYTES_MAX;
+/// Further memory for users who need little, so that a few requests of one user cannot stop the writes of all others.
+const SPARE_BYTES: usize = 2 * DECODED_BYTES_MAX;
+/// A user whose requests need more than this together gets none of [`SPARE_BYTES`].
+const LITTLE_BYTES_MAX: usize = SPARE_BYTES / 4;
 /// Smaller objects are not counted: the limit on requests in flight bounds them.
 const COUNTED_BYTES_MIN: usize = 256 * 1024;
 
-/// Counts the memory of decoded objects.
-#[derive(Debug, Default)]
-pub(crate) struct Memory(Arc<AtomicUsize>);
+/// Counts the memory of decoded objects by their owner; see [`crate::auth::UserInfo::owner`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Memory(Arc<Mutex<HashMap<String, usize>>>);
 
 /// Memory reserved for a request, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reserved {
-    total: Arc<AtomicUsize>,
+    /// `None` if the object is not counted.
+    counted: Option<(Memory, String)>,
     bytes: usize,
 }
 
 impl Memory {
     /// Reserves memory for a decoded object, or returns a 429.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reserved, Status> {
-        let bytes = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
-        let reserved = Reserved { total: Arc::clone(&self.0), bytes };
-        if bytes > 0 && self.0.fetch_add(bytes, Ordering::Relaxed) + bytes > BYTES_MAX {
+    pub(crate) fn reserve(&self, owner: &str, bytes: usize) -> Result<Reserved, Status> {
+        if bytes < COUNTED_BYTES_MIN {
+            return Ok(Reserved { counted: None, bytes });
+        }
+        let mut owners = self.0.lock();
+        let own_bytes = owners.get(owner).copied().unwrap_or_default() + bytes;
+        let bytes_max = if own_bytes <= LITTLE_BYTES_MAX { BYTES_MAX + SPARE_BYTES } else { BYTES_MAX };
+        if owners.values().sum::<usize>() + bytes > bytes_max {
             return Err(Status::too_many_requests("Too many requests, please try again later.", 1));
         }
-        Ok(reserved)
+        owners.insert(owner.to_owned(), own_bytes);
+        Ok(Reserved { counted: Some((self.clone(), owner.to_owned())), bytes })
     }
 }
 
@@ -43,23 +54,31 @@ impl Registry {
     ///
     /// # Errors
     /// 429 if the objects of other requests use all of the memory.
-    pub(crate) fn decode(&self, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
-        self.decode_measured(kind, stored).map(|(object, _, memory)| (object, memory))
+    pub(crate) fn decode(&self, owner: &str, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
+        self.decode_measured(owner, kind, stored).map(|(object, _, memory)| (object, memory))
     }
 
     /// As [`Self::decode`]. Also returns the approximate memory in bytes that the object uses.
-    pub(crate) fn decode_measured(&self, kind: &Kind, stored: &Stored) -> Result<(Value, usize, Reserved), Status> {
+    pub(crate) fn decode_measured(
+        &self,
+        owner: &str,
+        kind: &Kind,
+        stored: &Stored,
+    ) -> Result<(Value, usize, Reserved), Status> {
         let (object, bytes) = stored.decode_measured().map_err(|error| kind.status(&error, stored.name()))?;
         // A larger object must not be rejected while no other request is in flight.
-        let memory = self.memory.reserve(2 * bytes.min(DECODED_BYTES_MAX))?;
+        let memory = self.memory.reserve(owner, 2 * bytes.min(DECODED_BYTES_MAX))?;
         Ok((object, bytes, memory))
     }
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+        let Some((memory, owner)) = self.counted.take() else { return };
+        let mut owners = memory.0.lock();
+        let left_bytes = owners.remove(&owner).unwrap_or_default() - self.bytes;
+        if left_bytes > 0 {
+            owners.insert(owner, left_bytes);
         }
     }
 }
@@ -72,10 +91,21 @@ mod tests {
     fn large_objects_are_rejected_while_others_fill_the_memory_and_small_ones_never() {
         let memory = Memory::default();
         let mut reserved: Vec<Reserved> =
-            (0..4).map(|_| memory.reserve(BYTES_MAX / 4).expect("the memory is not full")).collect();
-        assert_eq!(memory.reserve(COUNTED_BYTES_MIN).map(drop).expect_err("the memory is full").code, 429);
-        assert!(memory.reserve(COUNTED_BYTES_MIN - 1).is_ok());
+            (0..4).map(|_| memory.reserve("a", BYTES_MAX / 4).expect("the memory is not full")).collect();
+        assert_eq!(memory.reserve("a", COUNTED_BYTES_MIN).map(drop).expect_err("the memory is full").code, 429);
+        assert!(memory.reserve("a", COUNTED_BYTES_MIN - 1).is_ok());
         reserved.pop();
-        assert!(memory.reserve(COUNTED_BYTES_MIN).is_ok());
+        assert!(memory.reserve("a", COUNTED_BYTES_MIN).is_ok());
+    }
+
+    #[test]
+    fn a_user_who_fills_the_memory_does_not_block_users_who_need_little() {
+        let memory = Memory::default();
+        let all = memory.reserve("tenant", BYTES_MAX).expect("the memory is empty");
+        assert!(memory.reserve("a", LITTLE_BYTES_MAX + 1).is_err());
+        let others = ["a", "b", "c", "d"].map(|user| memory.reserve(user, LITTLE_BYTES_MAX).expect("it is little"));
+        assert!(memory.reserve("e", COUNTED_BYTES_MIN).is_err(), "the spare memory has a limit, too");
+        drop((all, others));
+        assert!(memory.0.lock().is_empty());
     }
 }

@@ -144,7 +144,7 @@ impl Webhook {
             serde_json::to_vec(&Review { kind: "AdmissionReview", api_version: &self.review_version, request: asked });
         let body = body.map_err(Status::internal_error)?;
         let review_bytes = body.len();
-        let _memory = request.registry.memory().reserve(review_bytes)?;
+        let _memory = request.registry.memory().reserve(request.cx.user.owner(), review_bytes)?;
         let started = Instant::now();
         let call = self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX);
         let is_overloaded = || self.client.is_overloaded(Instant::now());

@@ -48,7 +48,12 @@ async fn the_pull_secrets_of_an_account_count_toward_the_memory_of_requests() {
     let mut object = pod("p");
     object["spec"]["serviceAccountName"] = json!("a");
 
-    let all = server.handlers.registry.memory().reserve(4 * DECODED_BYTES_MAX).expect("no request is in flight");
+    let all = server
+        .handlers
+        .registry
+        .memory()
+        .reserve(server.user.owner(), 4 * DECODED_BYTES_MAX)
+        .expect("no request is in flight");
     server.post(PODS, &object).await.expect(429);
     server.post(PODS, &pod("small")).await.expect(201);
     drop(all);
