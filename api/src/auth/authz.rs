@@ -56,6 +56,10 @@ impl Authorizer {
         Self { nodes: Some(nodes), ..self }
     }
 
+    pub(crate) fn nodes(&self) -> Option<&NodeAuthorizer> {
+        self.nodes.as_ref()
+    }
+
     /// True if the cached state allows the request. Private, because it ignores webhooks.
     fn allows(&self, attributes: &Attributes<'_>) -> bool {
         attributes.user.in_group(MASTERS)

@@ -310,6 +310,36 @@ async fn a_kubelet_gets_tokens_only_for_its_own_pods_and_their_audiences() {
     assert_eq!(cluster.attack("POST", &token("default"), &token_request(&own, &[])).await.0, 201);
 }
 
+// proves: EX-24
+#[tokio::test]
+async fn a_kubelet_gets_tokens_for_the_csi_drivers_of_a_pod() {
+    let mut cluster = Cluster::start().await;
+    let admin = &mut cluster.admin;
+    for name in ["inline", "claimed", "unused"] {
+        let driver = json!({"metadata": {"name": name}, "spec": {"tokenRequests": [{"audience": name}]}});
+        assert_eq!(admin.post("/apis/storage.k8s.io/v1/csidrivers", driver).await.code, 201);
+    }
+    let volume = json!({"metadata": {"name": "v"}, "spec": {"accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "1"}, "csi": {"driver": "claimed", "volumeHandle": "h"}}});
+    assert_eq!(admin.post("/api/v1/persistentvolumes", volume).await.code, 201);
+    let claim = json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1"}}, "volumeName": "v"}});
+    assert_eq!(admin.post(&format!("{DEFAULT}/persistentvolumeclaims"), claim).await.code, 201);
+    let volumes =
+        json!([{"name": "a", "csi": {"driver": "inline"}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}]);
+    let pod =
+        json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n1", "containers": container(), "volumes": volumes}});
+    let pod = admin.post(&format!("{DEFAULT}/pods"), pod).await.json();
+
+    let (path, plain) = (format!("{DEFAULT}/serviceaccounts/default/token"), cluster.own.clone());
+    for (pod, audience, want) in
+        [(&pod, "inline", 201), (&pod, "claimed", 201), (&pod, "unused", 403), (&plain, "inline", 403)]
+    {
+        let (code, message) = cluster.attack("POST", &path, &token_request(pod, &[audience])).await;
+        assert_eq!(code, want, "{audience}: {message}");
+    }
+}
+
 // proves: SE-09, SE-11
 #[tokio::test]
 async fn impersonated_requests_and_access_reviews_get_the_same_decisions_as_the_kubelet() {

@@ -52,6 +52,11 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
     if has_audience(&pod, audience) || registry.authorizer().permits(&more).await {
         return Ok(());
     }
+    if let Some(nodes) = registry.authorizer().nodes()
+        && nodes.volumes_need_token(&pod, audience).await
+    {
+        return Ok(());
+    }
     forbid(&format!(
         "audience {} not found in pod spec volume, {} is not authorized to request tokens for this audience",
         quote(audience),
@@ -59,7 +64,7 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
     ))
 }
 
-/// True if a volume of the pod projects a token for the audience. (Tokens for CSI drivers are not supported yet.)
+/// True if a volume of the pod projects a token for the audience.
 fn has_audience(pod: &Value, audience: &str) -> bool {
     let volumes = value::items_at(pod, &["spec", "volumes"]).iter();
     let mut tokens = volumes

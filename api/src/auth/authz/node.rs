@@ -12,6 +12,7 @@ use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
 use api_storage::Storage;
 use pods::{Kind, Pods};
+use serde_json::Value;
 use std::borrow::Cow;
 use std::time::Duration;
 use volumes::Volumes;
@@ -70,6 +71,11 @@ impl NodeAuthorizer {
                 tracing::warn!("timed out refreshing the caches of pods and volumes; authorizing nodes by cached ones")
             }
         }
+    }
+
+    /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
+    pub(crate) async fn volumes_need_token(&self, pod: &Value, audience: &str) -> bool {
+        self.volumes.need_token(pod, audience).await
     }
 
     /// Authorizes a request of the node by the pods in the cache.

@@ -1,16 +1,22 @@
-//! Finds the claim that a PersistentVolume is bound to, and the secrets that a kubelet needs to mount it.
+//! Finds the claim that a PersistentVolume is bound to, and the secrets and tokens that a kubelet needs to mount it.
 
 use super::pods::Claims;
 use crate::auth::extract::Extract;
+use crate::auth::tokens::TOKEN_BYTES_MAX;
 use crate::resources::core::persistent_volume::mount_secrets;
-use api_machinery::value::str_or_empty;
+use crate::resources::core::pod::references::{Referenced, references};
+use api_machinery::meta;
+use api_machinery::value::{items_at, str_at, str_or_empty};
 use api_storage::{EncodingKey, Resource, ResourceStore, Storage, StorageError, Stored};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// No object has a longer name. References to objects are not always validated.
 const NAME_BYTES_MAX: usize = 253;
 
 const ATTACHED_TO: EncodingKey = EncodingKey("auth/attached-to");
+const AUDIENCES: EncodingKey = EncodingKey("auth/audiences");
+const DRIVER: EncodingKey = EncodingKey("auth/driver");
 const MOUNT: EncodingKey = EncodingKey("auth/mount");
 const VOLUME_NAME: EncodingKey = EncodingKey("auth/volume-name");
 
@@ -20,6 +26,7 @@ pub(super) struct Volumes {
     volumes: ResourceStore,
     claims: ResourceStore,
     attachments: ResourceStore,
+    drivers: ResourceStore,
 }
 
 /// Namespace and name of an object.
@@ -39,6 +46,7 @@ impl Volumes {
                 "VolumeAttachment",
                 false,
             )),
+            drivers: storage.resource(Resource::new("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false)),
         }
     }
 
@@ -75,6 +83,26 @@ impl Volumes {
         claims.places().filter_map(|claim| self.volume_of(claim)).any(needs)
     }
 
+    /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
+    pub(super) async fn need_token(&self, pod: &Value, audience: &str) -> bool {
+        if let Err(error) = tokio::try_join!(self.catch_up(), self.drivers.catch_up()) {
+            tracing::warn!(%error, "failed to refresh the caches of volumes and CSI drivers; using cached ones");
+        }
+        let requests = |driver: &str| {
+            let Some(driver) = self.drivers.cached_object(None, driver) else { return false };
+            let audiences = Extract::of(&driver, AUDIENCES, TOKEN_BYTES_MAX, |driver| {
+                let requests = items_at(driver, &["spec", "tokenRequests"]).iter();
+                requests.map(|request| str_or_empty(request, &["audience"])).collect()
+            });
+            audiences.texts().any(|own| own == audience)
+        };
+        let volumes = items_at(pod, &["spec", "volumes"]).iter();
+        let claims = references(pod).into_iter().filter(|(kind, _)| *kind == Referenced::PersistentVolumeClaim);
+        let mut claimed = claims.filter_map(|(_, claim)| self.volume_of((meta::namespace(pod), claim.as_str())));
+        volumes.filter_map(|volume| str_at(volume, &["csi", "driver"])).any(requests)
+            || claimed.any(|volume| requests(driver_of(&volume).first()))
+    }
+
     /// The volume that a claim names.
     fn volume_of(&self, (namespace, name): Place<'_>) -> Option<Arc<Stored>> {
         let claim = self.claims.cached_object(Some(namespace), name)?;
@@ -84,6 +112,10 @@ impl Volumes {
 
 fn name_in_spec(object: &Stored, key: EncodingKey, field: &str) -> Extract {
     Extract::of(object, key, NAME_BYTES_MAX, |object| vec![str_or_empty(object, &["spec", field])])
+}
+
+fn driver_of(volume: &Stored) -> Extract {
+    Extract::of(volume, DRIVER, NAME_BYTES_MAX, |volume| vec![str_or_empty(volume, &["spec", "csi", "driver"])])
 }
 
 /// The objects that a volume refers to.
