@@ -4,6 +4,7 @@
 mod mountable;
 
 use crate::auth::authz::node::MIRROR_ANNOTATION;
+use crate::auth::tokens::POD_TOKEN_SECONDS;
 use crate::registry::memory::Reserved;
 use crate::registry::metadata::generate_name;
 use crate::registry::{Cx, Kind, Registry};
@@ -21,8 +22,6 @@ use std::time::Duration;
 const DEFAULT: &str = "default";
 /// Directory in which clients look for the token.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// One hour and a margin for renewal, as in kube-apiserver.
-const TOKEN_SECONDS: i64 = 3607;
 /// Maximum number of attempts to find the default account, because a controller creates it shortly after the namespace.
 const DEFAULT_ATTEMPTS_MAX: u32 = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -165,7 +164,7 @@ fn push(object: &mut Value, path: &[&str], list: &str, item: Value) {
 
 fn token_volume(name: &str) -> Value {
     json!({"name": name, "projected": {"defaultMode": 420, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+        {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [
             {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},

@@ -33,6 +33,8 @@ pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// Allowed difference between clocks (kube-apiserver's leeway). Tokens are accepted for this long after they expire, and
 /// after the `deletionTimestamp` of an object that they are bound to.
 pub(super) const LEEWAY_SECONDS: u64 = 60;
+/// Requested lifetime of the token that pods get by default. The odd number marks it for an extension.
+pub(crate) const POD_TOKEN_SECONDS: i64 = 3607;
 
 /// Extra attribute of a user: name of the pod that the token is bound to.
 pub const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
@@ -67,6 +69,9 @@ pub struct Kubernetes {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Ref>,
     pub serviceaccount: Ref,
+    /// The requested time of expiry of a token whose lifetime was extended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnafter: Option<u64>,
 }
 
 /// All claims of a token. Times are in seconds since the epoch.
@@ -277,7 +282,7 @@ impl Tokens {
         if matching.is_empty() {
             return Err(TokenError::Audience { actual: claims.aud.clone(), wanted: wanted.to_vec() });
         }
-        let Kubernetes { namespace, serviceaccount, pod, secret, node } = &claims.kubernetes;
+        let Kubernetes { namespace, serviceaccount, pod, secret, node, .. } = &claims.kubernetes;
         self.check_presence(Bound::ServiceAccount, namespace, serviceaccount).await?;
         match (secret, pod, node) {
             (Some(secret), ..) => self.check_presence(Bound::Secret, namespace, secret).await?,

@@ -2,7 +2,7 @@
 
 use super::Call;
 use crate::admission;
-use crate::auth::tokens::{Kubernetes, Ref};
+use crate::auth::tokens::{Kubernetes, POD_TOKEN_SECONDS, Ref};
 use crate::http::{Body, RequestBody};
 use crate::registry::Object;
 use crate::registry::options::WriteOptions;
@@ -26,6 +26,9 @@ const SECONDS_DEFAULT: i64 = 3600;
 const SECONDS_MIN: i64 = 600;
 /// Longest lifetime that a request may ask for.
 const SECONDS_MAX: i64 = 1 << 32;
+/// Real lifetime of the default token of a pod, as in kube-apiserver, because many programs read it only once. It still ends with
+/// the pod, and the response has the requested expiry, so that the node renews it.
+const SECONDS_EXTENDED: i64 = 365 * 24 * 3600;
 
 impl Call<'_> {
     pub(super) async fn token(&self, body: RequestBody) -> Result<Response<Body>, Status> {
@@ -63,8 +66,13 @@ impl Call<'_> {
         value::set(&mut request, &["metadata", "creationTimestamp"], format_seconds(now));
         value::set(&mut request, &["spec", "audiences"], audiences.clone());
         value::set(&mut request, &["spec", "expirationSeconds"], seconds);
+        let is_extended = seconds == POD_TOKEN_SECONDS
+            && bound.pod.is_some()
+            && audiences.iter().all(|audience| tokens.audiences().contains(audience));
+        bound.warnafter = is_extended.then(|| expires.as_second().unsigned_abs());
+        let lifetime = if is_extended { SECONDS_EXTENDED } else { seconds };
         let token = tokens
-            .issue(bound, audiences, now.as_second().unsigned_abs(), seconds.unsigned_abs())
+            .issue(bound, audiences, now.as_second().unsigned_abs(), lifetime.unsigned_abs())
             .map_err(|error| Status::internal_error(format!("failed to generate token: {error}")))?;
         value::set(&mut request, &["status", "token"], token);
         value::set(&mut request, &["status", "expirationTimestamp"], format_seconds(expires));

@@ -1,10 +1,12 @@
-//! Service accounts that limit the Secrets of their pods.
+//! Service accounts: their tokens, and the Secrets of their pods.
 
 use super::{Server, pod};
 use api_machinery::codec::DECODED_BYTES_MAX;
-use serde_json::json;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
+const TOKEN: &str = "/api/v1/namespaces/default/serviceaccounts/default/token";
 
 // proves: EX-17
 #[tokio::test]
@@ -77,4 +79,31 @@ async fn a_token_request_has_the_uid_of_its_account_and_needs_no_version_of_its_
     server.post(PODS, &pod("p")).await.expect(201);
     let bound = json!({"spec": {"boundObjectRef": {"kind": "Pod", "name": "p"}}});
     assert_eq!(server.post(&path, &bound).await.expect(201)["metadata"]["uid"], uid);
+}
+
+// proves: SE-04
+#[tokio::test]
+async fn the_default_token_of_a_pod_stays_valid_after_its_reported_expiry() {
+    let server = Server::start().await;
+    server.post(PODS, &pod("p")).await.expect(201);
+    let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
+    for (spec, lifetime, warning) in [
+        (json!({"expirationSeconds": 3607, "boundObjectRef": bound}), 365 * 24 * 3600, Some(3607)),
+        (json!({"expirationSeconds": 3600, "boundObjectRef": bound}), 3600, None),
+        (json!({"expirationSeconds": 3607, "boundObjectRef": bound, "audiences": ["vault"]}), 3607, None),
+        (json!({"expirationSeconds": 3607}), 3607, None),
+    ] {
+        let status = server.post(TOKEN, &json!({"spec": spec})).await.expect(201)["status"].take();
+        let payload = status["token"].as_str().unwrap().split('.').nth(1).unwrap();
+        let claims: Value = serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(payload).unwrap()).unwrap();
+        let issued = claims["iat"].as_i64().unwrap();
+        let age = |time: &Value| time.as_i64().map(|time| time - issued);
+        assert_eq!(
+            (age(&claims["exp"]), age(&claims["kubernetes.io"]["warnafter"])),
+            (Some(lifetime), warning),
+            "{spec}"
+        );
+        let reported: jiff::Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
+        assert_eq!(spec["expirationSeconds"], reported.as_second() - issued);
+    }
 }
