@@ -6,11 +6,12 @@
 //! containers delay its removal. Signatures are verified once ([`TOKENS_REMEMBERED_MAX`]), the objects for every request.
 
 use crate::auth::external::Authentication;
-use crate::auth::keys::{KeyError, SigningKey};
+use crate::auth::keys::SigningKey;
 use crate::auth::user::UserInfo;
 use async_trait::async_trait;
 use jiff::civil::Date;
 use jsonwebtoken::Validation;
+use jsonwebtoken::errors::ErrorKind;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -35,6 +36,7 @@ pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 pub(super) const LEEWAY_SECONDS: u64 = 60;
 /// Requested lifetime of the token that pods get by default. The odd number marks it for an extension.
 pub(crate) const POD_TOKEN_SECONDS: i64 = 3607;
+const EXPIRED: &str = "service account token has expired";
 
 /// Extra attribute of a user: name of the pod that the token is bound to.
 pub const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
@@ -96,6 +98,13 @@ pub struct Claims {
     pub sub: String,
 }
 
+impl Claims {
+    /// The id of the token in audit events and in the attributes of its user.
+    pub fn credential_id(&self) -> String {
+        format!("JTI={}", self.jti)
+    }
+}
+
 /// The reason why a token is rejected. Unauthenticated clients do not see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
@@ -103,7 +112,7 @@ pub enum TokenError {
     #[error("not a token of this cluster")]
     Foreign,
     /// The signature, a time or a claim is invalid.
-    #[error("invalid bearer token: {0}")]
+    #[error("{0}")]
     Invalid(String),
     /// The token is for other audiences.
     #[error("token audiences [{}] is invalid for the target audiences [{}]", spaced(actual), spaced(wanted))]
@@ -216,18 +225,9 @@ impl Tokens {
         &self.key
     }
 
-    /// Issues a token that is valid for `seconds` from `now_seconds` (since the epoch).
-    ///
-    /// # Errors
-    /// Signing failed.
-    pub fn issue(
-        &self,
-        bound: Kubernetes,
-        audiences: Vec<String>,
-        now_seconds: u64,
-        seconds: u64,
-    ) -> Result<String, KeyError> {
-        let claims = Claims {
+    /// The claims of a new token that is valid for `seconds` from `now_seconds` (since the epoch). [`Self::key`] signs them.
+    pub fn claims(&self, bound: Kubernetes, audiences: Vec<String>, now_seconds: u64, seconds: u64) -> Claims {
+        Claims {
             aud: if audiences.is_empty() { self.audiences.clone() } else { audiences },
             exp: now_seconds + seconds,
             iat: now_seconds,
@@ -236,8 +236,7 @@ impl Tokens {
             sub: format!("system:serviceaccount:{}:{}", bound.namespace, bound.serviceaccount.name),
             kubernetes: bound,
             nbf: now_seconds,
-        };
-        self.key.sign(&claims)
+        }
     }
 
     /// Verifies a token for these audiences or, if there are none, for those of the server.
@@ -312,7 +311,7 @@ impl Tokens {
         let fingerprint: [u8; 32] = Sha256::digest(token.as_bytes()).into();
         if let Some(known) = self.remembered.lock().get(&fingerprint).cloned() {
             return if now_seconds > known.claims.exp + LEEWAY_SECONDS {
-                Err(TokenError::Invalid("token has expired".to_owned()))
+                Err(TokenError::Invalid(EXPIRED.to_owned()))
             } else {
                 Ok(known)
             };
@@ -326,7 +325,11 @@ impl Tokens {
         validation.set_required_spec_claims(&["exp", "iss", "sub"]);
         let claims = jsonwebtoken::decode::<Claims>(token, key, &validation)
             .map_err(|error| match error.kind() {
-                jsonwebtoken::errors::ErrorKind::InvalidIssuer => TokenError::Foreign,
+                ErrorKind::InvalidIssuer => TokenError::Foreign,
+                ErrorKind::ExpiredSignature => TokenError::Invalid(EXPIRED.to_owned()),
+                ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => {
+                    TokenError::Invalid("the token was not signed with the key of this cluster".to_owned())
+                }
                 _ => TokenError::Invalid(error.to_string()),
             })?
             .claims;
@@ -378,7 +381,7 @@ fn user(claims: &Claims) -> Option<UserInfo> {
     }
     let mut extra = |key: &str, value: String| user.extra.insert(key.to_owned(), vec![value]);
     if !claims.jti.is_empty() {
-        extra(crate::auth::x509::CREDENTIAL_ID, format!("JTI={}", claims.jti));
+        extra(crate::auth::x509::CREDENTIAL_ID, claims.credential_id());
     }
     for (object, name, uid) in [(pod, POD_NAME, POD_UID), (node, NODE_NAME, NODE_UID)] {
         if let Some(object) = object {

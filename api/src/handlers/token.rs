@@ -71,9 +71,12 @@ impl Call<'_> {
             && audiences.iter().all(|audience| tokens.audiences().contains(audience));
         bound.warnafter = is_extended.then(|| expires.as_second().unsigned_abs());
         let lifetime = if is_extended { SECONDS_EXTENDED } else { seconds };
-        let token = tokens
-            .issue(bound, audiences, now.as_second().unsigned_abs(), lifetime.unsigned_abs())
-            .map_err(|error| Status::internal_error(format!("failed to generate token: {error}")))?;
+        let claims = tokens.claims(bound, audiences, now.as_second().unsigned_abs(), lifetime.unsigned_abs());
+        let token = tokens.key().sign(&claims);
+        let token = token.map_err(|error| Status::internal_error(format!("failed to generate token: {error}")))?;
+        if let Some(audit) = &self.cx.audit {
+            audit.annotate("authentication.kubernetes.io/issued-credential-id", claims.credential_id());
+        }
         value::set(&mut request, &["status", "token"], token);
         value::set(&mut request, &["status", "expirationTimestamp"], format_seconds(expires));
         self.object(StatusCode::CREATED, &Object::Unstored(request))

@@ -230,3 +230,19 @@ async fn the_event_of_a_new_pod_names_the_enforced_standard() {
         assert_eq!(events[0]["annotations"]["pod-security.kubernetes.io/enforce-policy"], want);
     }
 }
+
+#[tokio::test]
+async fn the_event_of_a_token_request_has_the_id_of_the_token() {
+    let audited = Audited::start("[{level: Metadata}]", Mode::Blocking).await;
+    let mut admin = audited.server.admin().await;
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    assert_eq!(admin.post(accounts, json!({"metadata": {"name": "bot"}})).await.code, 201);
+    let path = format!("{accounts}/bot/token");
+    let issued = admin.post(&path, json!({"spec": {}})).await.json();
+    let review = json!({"spec": {"token": issued["status"]["token"]}});
+    let review = admin.post("/apis/authentication.k8s.io/v1/tokenreviews", review).await.json();
+    let id =
+        review["status"]["user"]["extra"]["authentication.kubernetes.io/credential-id"][0].as_str().expect("an id");
+    let events = audited.wait_for(&path, 2).await;
+    assert_eq!(events[1]["annotations"]["authentication.kubernetes.io/issued-credential-id"], id);
+}

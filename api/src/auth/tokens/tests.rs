@@ -1,4 +1,5 @@
 use super::*;
+use crate::auth::keys::KeyError;
 use std::collections::BTreeMap;
 
 /// Objects in memory: the uid by kind and name.
@@ -48,6 +49,12 @@ fn tokens(world: &Arc<World>) -> Tokens {
     world.set("ServiceAccount a/bot", Some("1"));
     world.set("Pod a/p", Some("2"));
     Tokens::new("https://kubernetes.default.svc".to_owned(), Vec::new(), key(), world.clone() as Arc<dyn Objects>)
+}
+
+impl Tokens {
+    fn issue(&self, bound: Kubernetes, audiences: Vec<String>, now: u64, seconds: u64) -> Result<String, KeyError> {
+        self.key.sign(&self.claims(bound, audiences, now, seconds))
+    }
 }
 
 fn now() -> u64 {
@@ -177,4 +184,12 @@ async fn tokens_with_many_audiences_are_valid_but_not_cached() {
 fn long_lists_of_audiences_are_compared_in_linear_time() {
     let numbers = |first: u32| (first..first + 100_000).map(|number| number.to_string()).collect::<Vec<_>>();
     assert_eq!(common_audiences(&numbers(0), &numbers(99_999)), ["99999"]);
+}
+
+#[tokio::test]
+async fn an_expired_token_gets_the_message_of_kube_apiserver() {
+    let tokens = tokens(&Arc::new(World::default()));
+    let old = tokens.issue(bound(None), Vec::new(), now() - 7200, 3600).expect("signs");
+    let error = tokens.verify(&old, &[]).await.expect_err("it has expired");
+    assert_eq!(error.to_string(), "service account token has expired");
 }
