@@ -2,7 +2,7 @@
 //! `plugin/pkg/admission/noderestriction`).
 //!
 //! The Node authorizer checks the names of objects; this plugin checks their content. Other users are not restricted.
-//! Kubelets can create ResourceSlices and PodCertificateRequests only if a role allows it; the restrictions still apply then.
+//! Kubelets can create ResourceSlices only if a role allows it; the restrictions still apply then.
 
 mod certificate;
 mod claim;

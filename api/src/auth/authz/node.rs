@@ -111,10 +111,9 @@ impl NodeAuthorizer {
                     false => deny("can only list/watch/deletecollection resourceslices with nodeName field selector"),
                 }
             }
-            // Nodes need no single ResourceSlice, and pods with certificates do not run here yet.
-            ("resource.k8s.io", "resourceslices") | ("certificates.k8s.io", "podcertificaterequests") => {
-                self.get(node, None, attributes)
-            }
+            // Nodes need no single ResourceSlice.
+            ("resource.k8s.io", "resourceslices") => self.get(node, None, attributes),
+            ("certificates.k8s.io", "podcertificaterequests") => pod_certificate_request(node, attributes),
             _ if self.rules.iter().any(|rule| rule.allows(attributes)) => Ok(()),
             _ => deny(""),
         }
@@ -227,6 +226,19 @@ fn lease(node: &str, attributes: &Attributes<'_>) -> Outcome {
         return deny("can only access node lease with the same name as the requesting node");
     }
     Ok(())
+}
+
+/// NodeRestriction checks new requests. Kubelets read them only by list and watch.
+fn pod_certificate_request(node: &str, attributes: &Attributes<'_>) -> Outcome {
+    if !attributes.subresource.is_empty() {
+        return deny("nodes may not access the status subresource of PodCertificateRequests");
+    }
+    match attributes.verb {
+        "create" => Ok(()),
+        "list" | "watch" if attributes.selects("spec.nodeName", node) => Ok(()),
+        "list" | "watch" => deny("can only list/watch podcertificaterequests with nodeName field selector"),
+        verb => deny(format!("nodes may not {verb} podcertificaterequests")),
+    }
 }
 
 fn csi_node(node: &str, attributes: &Attributes<'_>) -> Outcome {

@@ -325,3 +325,21 @@ async fn access_reviews_of_nodes_agree_with_the_authorization_of_their_requests(
     assert_eq!((&rules["incomplete"], &rules["evaluationError"]), (&json!(true), &json!(error)));
     assert_eq!(rules["resourceRules"], json!([]));
 }
+
+#[tokio::test]
+async fn a_node_may_create_and_watch_the_certificate_requests_of_its_pods() {
+    let cluster = Cluster::start();
+    for (verb, what, is_allowed) in [
+        ("create", "a@podcertificaterequests", true),
+        ("list", "podcertificaterequests?spec.nodeName=n1", true),
+        ("watch", "podcertificaterequests?spec.nodeName=n1", true),
+        ("watch", "podcertificaterequests?spec.nodeName=n2", false),
+        ("list", "podcertificaterequests", false),
+        ("get", "a@podcertificaterequests/r", false),
+        ("create", "a@podcertificaterequests/r/status", false),
+        ("delete", "a@podcertificaterequests/r", false),
+    ] {
+        let decision = cluster.ask("n1", verb, &format!("certificates.k8s.io:{what}")).await;
+        assert_eq!(decision == "ok", is_allowed, "{verb} {what}: {decision}");
+    }
+}
