@@ -7,7 +7,7 @@ use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::header::{CONTENT_TYPE, HeaderValue};
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::gvk::GroupKind;
+use api_machinery::gvk::{GroupKind, GroupResource};
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::time::{Layout, parse_error};
@@ -18,6 +18,7 @@ use serde_json::Value;
 use std::fmt::Write;
 
 const KIND: GroupKind<'static> = GroupKind { group: "", kind: "PodLogOptions" };
+const RESOURCE: GroupResource<'static> = GroupResource { group: "", resource: "pods/log" };
 
 impl Call<'_> {
     pub(super) async fn log(&self) -> Result<Response<Body>, Status> {
@@ -103,7 +104,7 @@ impl Call<'_> {
         match code {
             500 => Status::internal_error(text),
             400 => Status::bad_request(text),
-            _ => Status::generic_server_response(code, "", self.kind.resource(), self.name(), &text, false),
+            _ => Status::generic_server_response(code, "", RESOURCE, self.name(), &text, false),
         }
     }
 

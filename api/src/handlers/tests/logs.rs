@@ -214,3 +214,14 @@ async fn only_logs_and_proxies_of_large_pods_wait_for_the_slow_lane() {
         assert_eq!(slow.await.code, code);
     }
 }
+
+#[tokio::test]
+async fn a_pod_that_its_node_does_not_know_gets_the_message_of_kube_apiserver() {
+    let ca = Ca::new();
+    let (replies, received) = mpsc::channel(1);
+    let (port, _served) = agent(&ca, received).await;
+    let server = with_pod(ca.client(), port).await;
+    replies.send("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await.expect("open");
+    let message = server.get(&format!("{PODS}/p/log")).await.rejection().2;
+    assert_eq!(message, "the server could not find the requested resource ( pods/log p)");
+}
