@@ -7,7 +7,7 @@ use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::value;
 use api_storage::{ListOptions, Stored};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -56,25 +56,19 @@ async fn write_one(
     bootstrap.registry.update(kind, &bootstrap.cx(namespace), name, Part::Main, change).await.map(|_| ())
 }
 
-/// Adds missing rules, subjects and labels of the default, and removes its withdrawn subjects. Returns `None` if nothing
+/// Adds missing rules, subjects, selectors and labels of the default, and removes its withdrawn subjects. Returns `None` if nothing
 /// changes. Additions by users are kept. The rules of an aggregated role are set by its controller.
 fn reconcile(existing: &Value, default: &policy::Default) -> Option<Value> {
     let mut object = existing.clone();
     withdraw(&mut object, &default.withdrawn);
     let default = &default.object;
-    let aggregated = default.get("aggregationRule").is_some();
-    for list in ["rules", "subjects"] {
-        if aggregated && list == "rules" {
-            continue;
-        }
-        for wanted in value::items_at(default, &[list]) {
-            if value::items_at(&object, &[list]).contains(wanted) {
-                continue;
-            }
-            let fields = value::map_mut(&mut object, &[]);
-            match fields.entry(list).or_insert_with(|| json!([])) {
-                Value::Array(items) => items.push(wanted.clone()),
-                other => *other = json!([wanted]),
+    let lists: [&[&str]; 3] = [&["rules"], &["subjects"], &["aggregationRule", "clusterRoleSelectors"]];
+    for path in lists {
+        for wanted in value::items_at(default, path) {
+            let items = value::items_at(&object, path);
+            if !items.contains(wanted) {
+                let items: Vec<Value> = items.iter().chain([wanted]).cloned().collect();
+                value::set(&mut object, path, items);
             }
         }
     }
@@ -99,6 +93,7 @@ fn withdraw(binding: &mut Value, withdrawn: &[Value]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     // proves: AM-51
     #[test]
@@ -110,6 +105,15 @@ mod tests {
         let completed = reconcile(&existing, &default).expect("something is missing");
         assert_eq!(completed["rules"], json!([rule("own"), rule("get"), rule("list")]));
         assert_eq!(reconcile(&completed, &default), None);
+    }
+
+    #[test]
+    fn the_aggregation_rule_of_a_default_role_is_restored() {
+        let defaults = policy::defaults();
+        let admin = defaults.iter().find(|default| meta::name(&default.object) == "admin").expect("a role");
+        let mut existing = admin.object.clone();
+        value::remove(&mut existing, &["aggregationRule"]);
+        assert_eq!(reconcile(&existing, admin).as_ref(), Some(&admin.object));
     }
 
     // proves: SE-11
