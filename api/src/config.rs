@@ -57,6 +57,8 @@ pub struct Access {
     pub plugins: Arc<crate::admission::Plugins>,
     /// True to accept every serving certificate of a kubelet, as kube-apiserver does without `--kubelet-certificate-authority`.
     pub kubelet_insecure_tls: bool,
+    /// True to let the default token of a pod expire after the requested hour, not after a year.
+    pub no_token_extension: bool,
 }
 
 /// The audit policy, and the log that its events go to.

@@ -139,12 +139,13 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
             .with_plugins(Arc::clone(&config.access.plugins))
             .serving(&config.runtime_config),
     );
-    let tokens = Arc::new(Tokens::new(
+    let tokens = Tokens::new(
         config.service_account_issuer.clone(),
         config.service_account_audiences.clone(),
         key,
         Arc::new(LiveObjects::new(registry.kinds())?),
-    ));
+    );
+    let tokens = Arc::new(tokens.with_extended_expiration(!config.access.no_token_extension));
 
     let external = External::load(config.access.external.clone(), Arc::clone(&tokens), Arc::clone(&authorizer))
         .map_err(StartError::ExternalAuth)?;

@@ -184,6 +184,7 @@ pub struct Tokens {
     issuer: String,
     audiences: Vec<String>,
     key: SigningKey,
+    extends_expiration: bool,
     objects: Arc<dyn Objects>,
     /// Tokens with a valid signature, by their SHA-256 hash.
     remembered: Mutex<HashMap<[u8; 32], Arc<Remembered>>>,
@@ -200,7 +201,17 @@ impl Tokens {
     /// Accepts tokens for any of these audiences or, if there are none, for the issuer.
     pub fn new(issuer: String, audiences: Vec<String>, key: SigningKey, objects: Arc<dyn Objects>) -> Self {
         let audiences = if audiences.is_empty() { vec![issuer.clone()] } else { audiences };
-        Self { issuer, audiences, key, objects, remembered: Mutex::default(), external: Mutex::default() }
+        let (remembered, external) = (Mutex::default(), Mutex::default());
+        Self { issuer, audiences, key, extends_expiration: true, objects, remembered, external }
+    }
+
+    pub(crate) fn with_extended_expiration(self, extends_expiration: bool) -> Self {
+        Self { extends_expiration, ..self }
+    }
+
+    /// True if the default token of a pod is valid for longer than requested.
+    pub(crate) fn extends_expiration(&self) -> bool {
+        self.extends_expiration
     }
 
     /// The verification of tokens of other issuers.

@@ -66,7 +66,8 @@ impl Call<'_> {
         value::set(&mut request, &["metadata", "creationTimestamp"], format_seconds(now));
         value::set(&mut request, &["spec", "audiences"], audiences.clone());
         value::set(&mut request, &["spec", "expirationSeconds"], seconds);
-        let is_extended = seconds == POD_TOKEN_SECONDS
+        let is_extended = tokens.extends_expiration()
+            && seconds == POD_TOKEN_SECONDS
             && bound.pod.is_some()
             && audiences.iter().all(|audience| tokens.audiences().contains(audience));
         bound.warnafter = is_extended.then(|| expires.as_second().unsigned_abs());

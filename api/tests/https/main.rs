@@ -17,6 +17,7 @@ use api::config::{Config, KubeletClient};
 use api::http::TlsMaterial;
 use api::server::{Handle, start};
 use api_storage::{ContinueKey, Storage};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use client::Dial;
 use daemon::Supervisor;
@@ -454,5 +455,26 @@ async fn resources_in_discovery_are_served_and_have_openapi_schemas() {
         }
         let url = index["paths"][list.trim_start_matches('/')]["serverRelativeURL"].as_str().expect("a URL").to_owned();
         assert!(admin.get(&url).await.json()["components"]["schemas"].is_object(), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn the_extension_of_tokens_can_be_switched_off() {
+    for (is_off, lifetime) in [(false, 365 * 24 * 3600), (true, 3607)] {
+        let store = Arc::new(store_client::MemoryStore::new());
+        let server = configured(store, |config| config.access.no_token_extension = is_off).await;
+        let mut admin = server.admin().await;
+        let accounts = "/api/v1/namespaces/default/serviceaccounts";
+        assert_eq!(admin.post(accounts, json!({"metadata": {"name": "bot"}})).await.code, 201);
+        let spec = json!({"serviceAccountName": "bot", "containers": [{"name": "c", "image": "i"}]});
+        let pod = json!({"metadata": {"name": "p"}, "spec": spec});
+        assert_eq!(admin.post("/api/v1/namespaces/default/pods", pod).await.code, 201);
+        let request = json!({"spec": {"expirationSeconds": 3607, "boundObjectRef": {"kind": "Pod", "name": "p"}}});
+        let issued = admin.post(&format!("{accounts}/bot/token"), request).await.json();
+        let payload = issued["status"]["token"].as_str().and_then(|token| token.split('.').nth(1)).expect("a token");
+        let payload = BASE64_URL_SAFE_NO_PAD.decode(payload).expect("base64");
+        let claims: Value = serde_json::from_slice(&payload).expect("JSON");
+        assert_eq!(claims["exp"], claims["iat"].as_i64().expect("a time") + lifetime);
+        assert_eq!(claims["kubernetes.io"]["warnafter"].is_null(), is_off);
     }
 }

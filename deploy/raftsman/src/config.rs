@@ -365,6 +365,14 @@ mod tests {
     }
 
     #[test]
+    fn tokens_are_extended_unless_that_is_switched_off() {
+        for (text, is_off) in [("", false), ("service-account-extend-token-expiration = false", true)] {
+            let config = Settings::default().or(toml::from_str(text).unwrap()).resolve().unwrap();
+            assert_eq!(config.access.read().unwrap().no_token_extension, is_off, "{text}");
+        }
+    }
+
+    #[test]
     fn durations_have_units_or_are_hours() {
         let cases = [
             ("5m", 300_000),

@@ -57,6 +57,7 @@ struct Response {
     service_account_issuer: Option<String>,
     #[serde(default)]
     api_audiences: Vec<String>,
+    service_account_extend_token_expiration: Option<bool>,
     kubelet_insecure_tls: Option<bool>,
 }
 

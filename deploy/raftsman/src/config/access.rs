@@ -26,7 +26,12 @@ impl AccessSettings {
             authorization_webhook: settings.authorization_webhook_config_file.clone(),
         };
         let plugins = plugins.map_err(|error| anyhow!(error))?.into();
-        Ok(Access { plugins, external, kubelet_insecure_tls: settings.kubelet_insecure_tls.unwrap_or(false) })
+        Ok(Access {
+            plugins,
+            external,
+            kubelet_insecure_tls: settings.kubelet_insecure_tls.unwrap_or(false),
+            no_token_extension: settings.service_account_extend_token_expiration == Some(false),
+        })
     }
 
     /// The issuer of service-account tokens.

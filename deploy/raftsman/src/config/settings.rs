@@ -94,6 +94,9 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) api_audiences: Vec<String>,
+    /// Make the default token of a pod valid for a year, for programs that read it only once [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) service_account_extend_token_expiration: Option<bool>,
     /// Do not verify the serving certificates of kubelets, which kubeadm leaves self-signed [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) kubelet_insecure_tls: Option<bool>,
@@ -277,6 +280,9 @@ impl Settings {
             secrets_encryption: self.secrets_encryption || other.secrets_encryption,
             service_account_issuer: self.service_account_issuer.or(other.service_account_issuer),
             api_audiences: if self.api_audiences.is_empty() { other.api_audiences } else { self.api_audiences },
+            service_account_extend_token_expiration: self
+                .service_account_extend_token_expiration
+                .or(other.service_account_extend_token_expiration),
             kubelet_insecure_tls: self.kubelet_insecure_tls.or(other.kubelet_insecure_tls),
             authentication_config: self.authentication_config.or(other.authentication_config),
             oidc_issuer_url: self.oidc_issuer_url.or(other.oidc_issuer_url),

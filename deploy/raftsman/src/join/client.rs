@@ -67,6 +67,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
             virtual_address: response.virtual_address,
             service_account_issuer: response.service_account_issuer,
             api_audiences: response.api_audiences,
+            service_account_extend_token_expiration: response.service_account_extend_token_expiration,
             kubelet_insecure_tls: response.kubelet_insecure_tls,
             ..Settings::default()
         }))

@@ -297,8 +297,13 @@ impl Admission {
         let pools = || self.settings.pod_pools.iter();
         let ipv4_range = pools().map(|pool| pool.range(0)).find(|range| range.addr().is_ipv4());
         // Only as far as they are set, so that the previous release can read the settings of the new server.
-        let crate::config::Settings { service_account_issuer, api_audiences, kubelet_insecure_tls, .. } =
-            self.settings.access.given().clone();
+        let crate::config::Settings {
+            service_account_issuer,
+            api_audiences,
+            service_account_extend_token_expiration,
+            kubelet_insecure_tls,
+            ..
+        } = self.settings.access.given().clone();
         Ok(Response {
             files,
             initial_cluster: pairs.collect::<Vec<_>>().join(","),
@@ -307,6 +312,7 @@ impl Admission {
             virtual_address: self.settings.virtual_address,
             service_account_issuer,
             api_audiences,
+            service_account_extend_token_expiration,
             kubelet_insecure_tls,
             cluster_cidr: pools().map(|pool| pool.network()).collect(),
             node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),

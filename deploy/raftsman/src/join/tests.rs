@@ -35,8 +35,8 @@ fn free_port() -> u16 {
 pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member, daemon::Supervisor) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let ports = format!("peer-port = {}\njoin-port = {}", free_port(), free_port());
-    let config =
-        settings(data_dir, &format!("{ports}\nservice-account-issuer = 'https://old.example'")).resolve().unwrap();
+    let tokens = "service-account-issuer = 'https://old.example'\nservice-account-extend-token-expiration = false";
+    let config = settings(data_dir, &format!("{ports}\n{tokens}")).resolve().unwrap();
     let pki = Pki::create(&data_dir.join("pki")).unwrap();
     pki.ensure_server("default", &["127.0.0.1".to_owned()]).unwrap();
     let supervisor = daemon::Supervisor::new();
@@ -85,6 +85,7 @@ async fn a_token_admits_one_server_to_the_cluster_that_made_it() {
     let cluster = joined.initial_cluster.clone().unwrap();
     assert!(cluster.contains("default=https://127.0.0.1:") && cluster.contains("b=https://127.0.0.1:1"), "{cluster}");
     assert_eq!(joined.service_account_issuer.as_deref(), Some("https://old.example"));
+    assert_eq!(joined.service_account_extend_token_expiration, Some(false));
     let ca = |name: &str| Pki::open(&path(name).join("pki")).unwrap().ca_certificate().unwrap();
     assert_eq!(ca("a"), ca("b"));
     assert_eq!(member.members().peer_urls().len(), 2);

@@ -90,6 +90,9 @@ fn print_flags(config: &Config, encryption_file: Option<PathBuf>) {
     if !config.access.audiences().is_empty() {
         println!("  --api-audiences={}", config.access.audiences().join(","));
     }
+    if let Some(is_extended) = config.access.given().service_account_extend_token_expiration {
+        println!("  --service-account-extend-token-expiration={is_extended}");
+    }
     if let Some(file) = encryption_file {
         println!("  --encryption-provider-config={}", file.display());
     }

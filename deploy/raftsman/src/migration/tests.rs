@@ -277,6 +277,15 @@ fn the_settings_follow_from_the_configuration_of_kubeadm() {
 }
 
 #[test]
+fn the_extension_of_tokens_stays_switched_off() {
+    let mut old = Old::small();
+    let flags = "--service-cluster-ip-range=10.112.0.0/12 --service-account-extend-token-expiration=false";
+    old.put_mirror_pod("apiserver-one", "one", flags);
+    old.import(WITH_KEYS).unwrap();
+    assert!(old.settings().resolve().unwrap().access.read().unwrap().no_token_extension);
+}
+
+#[test]
 fn given_settings_win_over_the_mirror_pods_of_this_machine_and_these_over_kubeadm() {
     let mut old = Old::small();
     let flags = "--service-cluster-ip-range=10.112.0.0/12 --secure-port=1 --kubelet-certificate-authority=ca.crt";

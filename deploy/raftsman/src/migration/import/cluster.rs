@@ -43,7 +43,7 @@ const FILES: [(&str, &str); 4] = [
 
 /// Beginnings of the flags of kube-apiserver that need no warning: they are taken over, or the server behaves so anyway. A space
 /// marks the end of the value.
-const COVERED: [&str; 22] = [
+const COVERED: [&str; 23] = [
     "advertise-address=",
     "allow-privileged=true ",
     "api-audiences=",
@@ -59,6 +59,7 @@ const COVERED: [&str; 22] = [
     "proxy-client-",
     "requestheader-",
     "secure-port=",
+    "service-account-extend-token-expiration=",
     "service-account-issuer=",
     "service-account-key-file=",
     "service-account-signing-key-file=",
@@ -150,6 +151,7 @@ impl Cluster {
             service_node_port_range: api.last("service-node-port-range")?,
             service_account_issuer: issuers.first().cloned(),
             api_audiences: if audiences.is_empty() && issuers.len() > 1 { issuers } else { audiences },
+            service_account_extend_token_expiration: api.last("service-account-extend-token-expiration")?,
             kubelet_insecure_tls: Some(api.values("kubelet-certificate-authority").next().is_none()),
             cluster_cidr: manager.list("cluster-cidr")?,
             node_cidr_mask_size: manager.last("node-cidr-mask-size-ipv4")?.or(manager.ipv4_mask_size()?),
