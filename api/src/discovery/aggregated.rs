@@ -33,8 +33,7 @@ fn item(group: &Group) -> Value {
 fn resource(info: &Info) -> Value {
     let mut value = json!({
         "resource": info.resource,
-        // kube-apiserver leaves group and version empty if they are those of the enclosing document.
-        "responseKind": {"group": "", "version": "", "kind": info.kind},
+        "responseKind": response_kind(info, info.gvk()),
         "scope": if info.namespaced { "Namespaced" } else { "Cluster" },
         "singularResource": info.singular,
         "verbs": info.verbs,
@@ -49,12 +48,9 @@ fn resource(info: &Info) -> Value {
         .subresources
         .iter()
         .map(|subresource| {
-            let (group, version, kind) = subresource.body.unwrap_or(info.gvk());
-            let own = (group, version) == (&*info.group, &*info.version);
-            let (group, version) = if own { ("", "") } else { (group, version) };
             json!({
                 "subresource": subresource.name,
-                "responseKind": {"group": group, "version": version, "kind": kind},
+                "responseKind": response_kind(info, subresource.body.unwrap_or(info.gvk())),
                 "verbs": subresource.verbs,
             })
         })
@@ -63,4 +59,11 @@ fn resource(info: &Info) -> Value {
         value["subresources"] = subresources.into();
     }
     value
+}
+
+/// For built-in resources, kube-apiserver leaves group and version empty if they are those of the enclosing document.
+fn response_kind(info: &Info, (group, version, kind): (&str, &str, &str)) -> Value {
+    let is_implied = info.definition.is_none() && (group, version) == (&*info.group, &*info.version);
+    let (group, version) = if is_implied { ("", "") } else { (group, version) };
+    json!({"group": group, "version": version, "kind": kind})
 }

@@ -5,11 +5,13 @@ use super::webhooks::rules;
 use super::{Reply, Server};
 use crate::auth::UserInfo;
 use crate::custom::controller;
+use crate::discovery::Discovery;
 use crate::handlers::table::Rows;
 use crate::outbound::testing;
-use ::http::Method;
+use ::http::{HeaderMap, HeaderValue, Method};
 use api_machinery::partial::MetaVersion;
 use api_machinery::table::IncludeObject;
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -506,4 +508,23 @@ async fn a_change_of_one_definition_leaves_the_kinds_of_the_others_in_place() {
     for at in [0, 2] {
         assert!(Arc::ptr_eq(before[at].as_ref().unwrap(), after[at].as_ref().unwrap()));
     }
+}
+
+#[tokio::test]
+async fn aggregated_discovery_has_group_and_version_of_custom_kinds() {
+    let server = Server::with_hats().await;
+    let discovery = Discovery::new(server.handlers.registry().snapshot().kinds(), &Default::default(), &[], None);
+    let accept = HeaderValue::from_static("application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
+    let headers: HeaderMap = HeaderMap::from_iter([(::http::header::ACCEPT, accept)]);
+    let body = discovery.reply("/apis", &headers).unwrap().unwrap().into_body();
+    let all: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
+    let first_resource = |name: &str| {
+        let group = all["items"].as_array().unwrap().iter().find(|group| group["metadata"]["name"] == name).unwrap();
+        group["versions"][0]["resources"][0].clone()
+    };
+    let (hats, kind) = (first_resource("example.com"), json!({"group": "example.com", "version": "v2", "kind": "Hat"}));
+    assert_eq!(hats["responseKind"], kind);
+    assert_eq!(hats["subresources"][0]["responseKind"], kind);
+    assert_eq!(hats["subresources"][1]["responseKind"]["group"], "autoscaling");
+    assert_eq!(first_resource("apps")["responseKind"]["group"], "");
 }
