@@ -72,14 +72,7 @@ impl Backend {
     /// Opens the state below `root`, which is created if need be. Leftovers of interrupted snapshots are removed.
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        let number = match fs::read_to_string(root.join(CURRENT_FILE)) {
-            Ok(text) => text.trim().parse().map_err(|_| invalid(format!("{CURRENT_FILE} holds {text:?}")))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                write_durably(&root.join(CURRENT_FILE), b"1\n")?;
-                1
-            }
-            Err(error) => return Err(error),
-        };
+        let number = current_number(root)?;
         for entry in fs::read_dir(root)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -242,6 +235,33 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
+/// The number of the generation in use. If [`CURRENT_FILE`] is missing, it is written for the only generation, or for a new one.
+/// Fails if it is unknown which generation has the state, because the caller removes all others.
+fn current_number(root: &Path) -> io::Result<u64> {
+    let mut found: Vec<u64> = Vec::new();
+    for entry in fs::read_dir(root)? {
+        let name = entry?.file_name();
+        found.extend(name.to_str().and_then(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<u64>().ok()));
+    }
+    found.sort_unstable();
+    let path = root.join(CURRENT_FILE);
+    let unknown = || invalid(format!("{} must hold the number of one of the generations {found:?}", path.display()));
+    match fs::read_to_string(&path) {
+        Ok(text) => {
+            let number: u64 = text.trim().parse().map_err(|_| invalid(format!("{CURRENT_FILE} holds {text:?}")))?;
+            if found.is_empty() || found.contains(&number) { Ok(number) } else { Err(unknown()) }
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        // The newest may be a snapshot that was not installed, or the copy of a reset, which has uncommitted writes.
+        Err(_) if found.len() > 1 => Err(unknown()),
+        Err(_) => {
+            let number = found.first().copied().unwrap_or(1);
+            write_durably(&path, format!("{number}\n").as_bytes())?;
+            Ok(number)
+        }
+    }
+}
+
 fn generation_path(root: &Path, number: u64) -> PathBuf {
     root.join(format!("{GENERATION_PREFIX}{number}"))
 }
@@ -285,6 +305,42 @@ mod tests {
         }
         let restored = replace(&backend, &copy);
         assert_eq!(restored.recover().unwrap().last.map(|id| id.index), Some(1));
+    }
+
+    /// Creates a state whose only database is generation 2.
+    fn create_second_generation(root: &Path) {
+        let backend = Backend::open(root).unwrap();
+        write(&backend.generation(), 1);
+        let checkpoint = backend.transient("out");
+        backend.generation().checkpoint(&checkpoint).unwrap();
+        replace(&backend, &checkpoint);
+    }
+
+    #[test]
+    fn the_only_database_is_opened_if_its_number_was_lost() {
+        let directory = tempfile::tempdir().unwrap();
+        let current = directory.path().join(CURRENT_FILE);
+        create_second_generation(directory.path());
+        fs::remove_file(&current).unwrap();
+        let backend = Backend::open(directory.path()).unwrap();
+        assert_eq!(backend.generation().recover().unwrap().last.map(|id| id.index), Some(1));
+        assert_eq!(fs::read_to_string(&current).unwrap(), "2\n");
+    }
+
+    #[test]
+    fn no_database_is_removed_while_the_current_one_is_unknown() {
+        let directory = tempfile::tempdir().unwrap();
+        let (root, current) = (directory.path(), directory.path().join(CURRENT_FILE));
+        create_second_generation(root);
+        fs::create_dir(generation_path(root, 3)).unwrap();
+        fs::remove_file(&current).unwrap();
+        assert!(Backend::open(root).is_err());
+        fs::write(&current, "1\n").unwrap();
+        assert!(Backend::open(root).is_err());
+        fs::write(&current, "2\n").unwrap();
+        let backend = Backend::open(root).unwrap();
+        assert_eq!(backend.generation().recover().unwrap().last.map(|id| id.index), Some(1));
+        assert!(!generation_path(root, 3).exists());
     }
 
     #[test]
