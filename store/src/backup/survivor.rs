@@ -40,8 +40,13 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     let kept = tokio::task::spawn_blocking(move || {
         let name = node.as_ref().map_or_else(|| "default".to_owned(), |node| node.name.clone());
         let (backup, new) = (beside(&data_dir, "reset-backup"), beside(&data_dir, "reset-new"));
-        // An attempt that was interrupted may have left both.
-        if new.exists() {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        // An attempt that was interrupted may have left both. After its exchange, `new` has the old data.
+        if data_dir::is_in_use(&new)? {
+            let leftover = beside(&data_dir, &format!("interrupted-{now}"));
+            fs::rename(&new, &leftover)?;
+            tracing::warn!(path = %leftover.display(), "kept the directory of an interrupted reset; it may have the old data");
+        } else if new.exists() {
             fs::remove_dir_all(&new)?;
         }
         match fs::remove_file(&backup) {
@@ -79,7 +84,6 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
         // Both directories exist at any time: without one, the next start would begin an empty cluster.
         let (cwd, exchange) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
         rustix::fs::renameat_with(cwd, &new, cwd, &data_dir, exchange)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let old_data = beside(&data_dir, &format!("before-{now}"));
         fs::rename(&new, &old_data)?;
         sync_directory(data_dir.parent().unwrap_or(Path::new("/")))?;

@@ -291,3 +291,23 @@ async fn a_reset_applies_no_uncommitted_write_to_the_old_data() {
     assert_eq!(survivor.restored.keys, 2, "the new cluster has the whole log");
     assert_eq!(old.unwrap().1.manifest.revision, acknowledged);
 }
+
+#[tokio::test]
+async fn a_reset_keeps_the_old_data_of_an_interrupted_one() {
+    let parent = tempfile::tempdir().unwrap();
+    let (data_dir, new) = (parent.path().join("store"), parent.path().join("store.reset-new"));
+    let member = start_single(&data_dir).await;
+    put_at(&member.client(), "key", "value").await;
+    member.shut_down().await;
+    // As after a crash while the new directory was being filled.
+    fs::create_dir_all(new.join("state")).unwrap();
+    let old_data = store::backup::keep_one_member(&data_dir).await.unwrap().old_data;
+    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 2, "an incomplete directory is removed");
+
+    // As after a crash between the exchange of the directories and the rename of the old one.
+    let identity = |directory: &Path| fs::read(directory.join("identity.json")).unwrap();
+    let old_identity = identity(&old_data);
+    fs::rename(&old_data, &new).unwrap();
+    store::backup::keep_one_member(&data_dir).await.unwrap();
+    assert!(fs::read_dir(parent.path()).unwrap().any(|entry| identity(&entry.unwrap().path()) == old_identity));
+}
