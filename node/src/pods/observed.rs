@@ -100,6 +100,12 @@ fn is_interrupted(one: &ContainerStatus) -> bool {
     one.state == ContainerState::Exited && one.started_at.is_none() && (is_cancelled || is_killed)
 }
 
+/// True if this run of an init container was successful. As in the kubelet, it has failed if the kernel killed one of its processes for
+/// lack of memory, even with the exit code 0.
+pub(super) fn is_init_complete(one: &ContainerStatus) -> bool {
+    one.state == ContainerState::Exited && one.exit_code == 0 && one.reason != "OOMKilled"
+}
+
 /// True for an init container that keeps running beside the app containers.
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")

@@ -5,7 +5,7 @@ pub(super) mod restart_rules;
 use super::backoff::Backoff;
 use super::config::IMAGE_ANNOTATION;
 use super::ephemeral;
-use super::observed::{Observed, is_sidecar};
+use super::observed::{Observed, is_init_complete, is_sidecar};
 use super::unsupported::{Rejection, unsupported};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
@@ -178,12 +178,9 @@ impl Planner<'_> {
     /// Plans the init containers, one after another. Returns true if the app containers may start.
     fn init(&mut self) -> bool {
         let containers = self.spec.init_containers.as_deref().unwrap_or_default();
-        // Once an app container exists in this sandbox, initialisation is over and only sidecars are kept running.
-        let started = self.spec.containers.iter().any(|container| self.observed.current(&container.name).is_some());
-        // The same holds for the init containers before the last one that exists: a sidecar among them no longer holds back others.
-        let reached = containers.iter().rposition(|container| self.observed.current(&container.name).is_some());
+        let passed = passed_init_containers(self.spec, self.observed);
         for (index, container) in containers.iter().enumerate() {
-            let is_passed = started || reached.is_some_and(|reached| index < reached);
+            let is_passed = index < passed;
             if is_sidecar(container) {
                 self.container(container, "Always");
                 let running = self
@@ -199,7 +196,7 @@ impl Planner<'_> {
                 continue;
             }
             let current = self.observed.current(&container.name);
-            if current.is_some_and(|current| current.state == ContainerState::Exited && current.exit_code == 0) {
+            if current.is_some_and(is_init_complete) {
                 continue;
             }
             // A new image applies only to the next run, as in the kubelet.
@@ -315,12 +312,21 @@ fn is_superseded(container: &Container, ended: &ContainerStatus, health: &Health
         || (health.replaced.contains(&container.name) && has_other_image(container, ended))
 }
 
+/// The number of init containers after which a later container exists in this sandbox. They no longer hold back others, and only the
+/// sidecars among them are kept running.
+fn passed_init_containers(spec: &PodSpec, observed: &Observed) -> usize {
+    let init = spec.init_containers.as_deref().unwrap_or_default();
+    let exists = |container: &Container| observed.current(&container.name).is_some();
+    if spec.containers.iter().any(exists) { init.len() } else { init.iter().rposition(exists).unwrap_or(0) }
+}
+
 /// True if the pod's containers have ended and none will be restarted.
 pub fn is_done(spec: &PodSpec, observed: &Observed, health: &Health) -> bool {
-    let mut init = spec.init_containers.iter().flatten().filter(|container| !is_sidecar(container));
-    init.any(|container| {
+    let init = spec.init_containers.iter().flatten().skip(passed_init_containers(spec, observed));
+    init.filter(|container| !is_sidecar(container)).any(|container| {
         let exit_code = exit_code(container, observed, health);
-        exit_code.is_some_and(|code| code != 0 && !is_restarted(container, init_policy(spec, container), code, health))
+        !observed.newest(&container.name).is_some_and(is_init_complete)
+            && exit_code.is_some_and(|code| !is_restarted(container, init_policy(spec, container), code, health))
     }) || spec.containers.iter().all(|container| is_container_done(spec, container, observed, health))
 }
 
@@ -353,11 +359,11 @@ fn policy<'a>(spec: &'a PodSpec, container: &'a Container) -> &'a str {
     container.restart_policy.as_deref().or(spec.restart_policy.as_deref()).unwrap_or("Always")
 }
 
-/// The restart policy of an init container. After a success it never runs again, so `Always` means `OnFailure`.
+/// The restart policy of an init container that has not completed. Its exit code may be 0, so `OnFailure` means `Always`.
 fn init_policy<'a>(spec: &'a PodSpec, container: &'a Container) -> &'a str {
     match policy(spec, container) {
         "Never" => "Never",
-        _ => "OnFailure",
+        _ => "Always",
     }
 }
 

@@ -7,7 +7,7 @@ mod resources;
 
 use super::config::{RECURSIVE_ANNOTATION, wants_recursive_read_only};
 use super::ephemeral;
-use super::observed::{Observed, is_sidecar};
+use super::observed::{Observed, is_init_complete, is_sidecar};
 use super::plan::{self, Health, Plan, is_done};
 use super::resize::Obstacle;
 use super::resources::Size;
@@ -265,7 +265,7 @@ impl StatusBuilder<'_> {
             return false;
         }
         if init && !is_sidecar(container) {
-            return current.state == ContainerState::Exited && current.exit_code == 0;
+            return is_init_complete(current);
         }
         let name = &container.name;
         current.state == ContainerState::Running
@@ -286,7 +286,7 @@ impl StatusBuilder<'_> {
                 true => newest.is_some_and(|one| {
                     one.state == ContainerState::Running && !self.health.starting.contains(&container.name)
                 }),
-                false => newest.is_some_and(|one| one.state == ContainerState::Exited && one.exit_code == 0),
+                false => newest.is_some_and(is_init_complete),
             }
         }) || self.spec.containers.iter().any(|container| self.observed.newest(&container.name).is_some())
     }

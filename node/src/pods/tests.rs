@@ -455,3 +455,27 @@ fn a_sidecar_that_ends_holds_back_only_init_containers_whose_turn_has_not_come()
     check(init.clone(), true, "s:0:exited=1 i:0:exited=0", "start s#1, start j#0");
     check(init, true, "s:0:exited=1 i:0:exited=0 j:0:exited=0", "start s#1, start c#0");
 }
+
+/// The kernel may kill only a child of the main process, which then exits with 0.
+#[test]
+fn an_init_container_that_ran_out_of_memory_has_failed_with_any_exit_code() {
+    for (policy, containers, actions, phase, is_initialised) in [
+        ("Always", "i:0:exited=0", "start i#1", "Pending", false),
+        ("OnFailure", "i:0:exited=0", "start i#1", "Pending", false),
+        ("Never", "i:0:exited=0", "stop pod", "Failed", false),
+        // The runtime may report the reason late.
+        ("Never", "i:0:exited=0 c:0:running", "", "Running", true),
+        ("OnFailure", "i:0:exited=0 c:0:exited=0", "stop pod", "Succeeded", true),
+    ] {
+        let pod = pod(json!({"restartPolicy": policy, "initContainers": [{"name": "i"}]}));
+        let (mut observed, health) = (observed(true, containers), Health::default());
+        let ended = observed.containers.iter_mut().filter(|one| one.state == ContainerState::Exited);
+        ended.for_each(|one| one.reason = "OOMKilled".to_owned());
+        let plan = plan::plan(&pod, &observed, &Backoff::default(), &health, now());
+        assert_eq!(describe(&plan.actions), actions, "{policy} with {containers}");
+        let status = status::status(&pod, &observed, &plan, &health, &Default::default(), now());
+        assert_eq!(status["phase"], phase, "{policy} with {containers}");
+        let condition = status["conditions"].as_array().unwrap().iter().find(|one| one["type"] == "Initialized");
+        assert_eq!(condition.unwrap()["status"] == "True", is_initialised, "{policy} with {containers}");
+    }
+}
