@@ -14,7 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, PostParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
@@ -23,6 +23,9 @@ use std::time::Duration;
 const NAME: &str = "endpointslice-controller";
 /// Source of events.
 const COMPONENT: &str = "endpoint-slice-controller";
+/// Reasons of events.
+const HINTS_ENABLED: &str = "TopologyAwareHintsEnabled";
+const HINTS_DISABLED: &str = "TopologyAwareHintsDisabled";
 /// Services reconciled at a time (kube-controller-manager: 5).
 const WORKERS: usize = 5;
 /// Time after which a Service is reconciled again if the informer does not show this controller's own writes yet. Mostly the
@@ -52,7 +55,7 @@ pub fn start(context: &Context) {
         writes: Writes::new(&informers.endpoint_slices),
         tracker: Tracker::default(),
         shares: Mutex::new(Arc::new(topology::shares(&informers.nodes.index().list()))),
-        hinted: Mutex::default(),
+        hint_outcomes: Mutex::default(),
     });
     follow_nodes(context, Arc::clone(&controller), queue.clone());
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
@@ -92,9 +95,12 @@ struct Controller {
     writes: Writes<EndpointSlice>,
     tracker: Tracker,
     shares: Mutex<Arc<Shares>>,
-    /// Services whose last event about topology hints was that they are enabled.
-    hinted: Mutex<HashSet<Key>>,
+    /// The last outcomes of the Services with the topology mode `Auto`.
+    hint_outcomes: Mutex<HashMap<Key, HintOutcomes>>,
 }
+
+/// Results of [`topology::add_hints`] by address family.
+type HintOutcomes = HashMap<String, Result<(), String>>;
 
 impl Controller {
     async fn reconcile(&self, key: Key) -> Result<Next, Failure> {
@@ -103,7 +109,7 @@ impl Controller {
         }
         let Some(service) = self.informers.services.index().get(&key) else {
             self.tracker.forget(&key);
-            self.hinted.lock().remove(&key);
+            self.hint_outcomes.lock().remove(&key);
             return Ok(Next::Wait);
         };
         if !has_endpoints(&service) {
@@ -155,22 +161,30 @@ impl Controller {
         topology::zone(&node).map(str::to_owned)
     }
 
-    /// Adds the hints of the topology mode `Auto`. Events report when they begin and end, and why there are none.
+    /// Adds the hints of the topology mode `Auto`. Events report when they begin and end, and why there are none. Unlike in
+    /// kube-controller-manager an event is not repeated, because a change of one node reconciles all of these Services.
     fn add_hints(&self, key: &Key, service: &Service, wanted: &mut Groups) {
         let shares = self.shares.lock().clone();
+        let old = self.hint_outcomes.lock().remove(key).unwrap_or_default();
+        let mut new = HintOutcomes::new();
         for family in plan::families(service) {
             let outcome = topology::is_automatic(service).then(|| topology::add_hints(wanted, &family, &shares));
-            let has_changed = match outcome {
-                Some(Ok(())) => self.hinted.lock().insert(key.clone()),
-                _ => self.hinted.lock().remove(key),
+            let event = match (old.get(&family), outcome.as_ref()) {
+                (before, now) if before == now => None,
+                (_, Some(Ok(()))) => Some((Level::Normal, HINTS_ENABLED, "Topology Aware Hints has been enabled")),
+                (_, Some(Err(text))) => Some((Level::Warning, HINTS_DISABLED, text.as_str())),
+                (Some(Ok(())), None) => {
+                    Some((Level::Warning, HINTS_DISABLED, "Topology Aware Hints has been disabled"))
+                }
+                (_, None) => None,
             };
-            let (level, reason, text) = match &outcome {
-                Some(Err(text)) => (Level::Warning, "TopologyAwareHintsDisabled", text.as_str()),
-                _ if !has_changed => continue,
-                Some(Ok(())) => (Level::Normal, "TopologyAwareHintsEnabled", "Topology Aware Hints has been enabled"),
-                None => (Level::Warning, "TopologyAwareHintsDisabled", "Topology Aware Hints has been disabled"),
-            };
-            self.recorder.event(service, level, reason, format!("{text}, addressType: {family}"));
+            if let Some((level, reason, text)) = event {
+                self.recorder.event(service, level, reason, format!("{text}, addressType: {family}"));
+            }
+            new.extend(outcome.map(|outcome| (family, outcome)));
+        }
+        if !new.is_empty() {
+            self.hint_outcomes.lock().insert(key.clone(), new);
         }
     }
 }

@@ -195,3 +195,17 @@ async fn a_forbidden_creation_of_a_slice_is_an_error() {
     let plan = planned(&service(), &[], &[], |_| None);
     assert!(super::carry_out(&api, plan, |_| ()).await.is_err());
 }
+
+#[test]
+fn a_deleted_pod_changes_the_topology_hints_of_few_slices() {
+    let shares: super::topology::Shares = ["a", "b", "c"].map(|zone| (zone.to_owned(), 1.0 / 3.0)).into();
+    let with_hints = |pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| {
+        let mut wanted = plan::wanted(&service(), pods, |_| Some("a".to_owned()));
+        super::topology::add_hints(&mut wanted, "IPv4", &shares).unwrap();
+        plan::plan(&service(), wanted, slices)
+    };
+    let pods: Vec<_> = (0..1000).map(|number| pod(number, true)).collect();
+    let slices = existing(&with_hints(&pods, &[]));
+    let updated = with_hints(&pods[1..], &slices).update.len();
+    assert!(updated <= 3, "{updated} of {} slices", slices.len());
+}

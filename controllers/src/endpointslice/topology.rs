@@ -59,16 +59,14 @@ pub(super) fn shares(nodes: &[Arc<Node>]) -> Shares {
 pub(super) fn add_hints(groups: &mut Groups, family: &str, shares: &Shares) -> Result<(), String> {
     let endpoints = groups.iter_mut().filter(|(key, _)| key.0 == family).flat_map(|(_, endpoints)| endpoints);
     let mut ready: Vec<&mut Endpoint> = endpoints.filter(|endpoint| plan::is_ready(endpoint)).collect();
-    let mut surplus = targets(shares, ready.len())?;
+    let targets = targets(shares, ready.len())?;
     let mut present: BTreeMap<&str, f64> = BTreeMap::new();
     for endpoint in &ready {
         let zone = endpoint.zone.as_deref().ok_or("One or more endpoints do not have a zone specified")?;
         *present.entry(zone).or_default() += 1.0;
     }
-    for (zone, target) in &mut surplus {
-        *target = present.get(*zone).copied().unwrap_or(0.0) - *target;
-    }
-    let mut loans = loans(surplus);
+    let surplus = targets.into_iter().map(|(zone, target)| (zone, present.get(zone).copied().unwrap_or(0.0) - target));
+    let mut loans = loans(surplus.collect());
     for endpoint in &mut ready {
         let own = endpoint.zone.as_deref().unwrap_or_default();
         let name = loans.get_mut(own).and_then(Vec::pop).unwrap_or_else(|| own.to_owned());
@@ -97,18 +95,28 @@ fn targets(shares: &Shares, endpoints: usize) -> Result<Vec<(&str, f64)>, String
     Ok(shares.iter().map(|(zone, share)| (zone.as_str(), minimum(*share).max(share * total))).collect())
 }
 
-/// Lends endpoints of zones above their target to zones below it. Returns, for each lending zone, the receiver of each endpoint.
+/// Lends endpoints of zones above their target to zones below it. `surplus` has each zone's endpoints minus its target. Returns, for
+/// each lending zone, the receiver of each lent endpoint.
 fn loans(mut surplus: Vec<(&str, f64)>) -> BTreeMap<String, Vec<String>> {
-    let mut loans: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let (mut lenders, mut receivers) = (Vec::<&str>::new(), Vec::<&str>::new());
     loop {
         surplus.sort_by(|one, other| one.1.total_cmp(&other.1));
-        let [receiver, .., lender] = surplus.as_mut_slice() else { return loans };
+        let [receiver, .., lender] = surplus.as_mut_slice() else { break };
         let (spare, needed) = (lender.1, -receiver.1);
         if spare.min(needed) < 0.5 || spare.max(needed) < 1.0 {
-            return loans;
+            break;
         }
-        loans.entry(lender.0.to_owned()).or_default().push(receiver.0.to_owned());
+        lenders.push(lender.0);
+        receivers.push(receiver.0);
         lender.1 -= 1.0;
         receiver.1 += 1.0;
     }
+    // Neighbouring endpoints get the same receiver, so that one endpoint more or less changes few hints and few slices.
+    lenders.sort_unstable();
+    receivers.sort_unstable();
+    let mut loans: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (lender, receiver) in lenders.into_iter().zip(receivers) {
+        loans.entry(lender.to_owned()).or_default().push(receiver.to_owned());
+    }
+    loans
 }

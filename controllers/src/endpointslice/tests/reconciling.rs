@@ -106,3 +106,14 @@ async fn a_rejected_slice_has_an_event() {
     let (_, events) = cluster.outcome().await;
     assert!(events[0].ends_with("failed to create EndpointSlice for Service a/web: InternalError"), "{events:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_a_node_does_not_repeat_the_event_about_missing_hints() {
+    let cluster = Cluster::start(automatic(), "a");
+    cluster.outcome().await;
+    cluster.outcome().await;
+    assert!(!cluster.events.writes().is_empty());
+    cluster.context.informers.nodes.apply(node("b", "12"));
+    cluster.outcome().await;
+    assert_eq!(cluster.events.writes(), [""; 0]);
+}
