@@ -135,6 +135,8 @@ impl Controller {
             delete_exactly(&api, &attachment.metadata).await?;
             self.writes.record_deletion(&ALL, attachment);
         }
+        // Computed once per node, because it reads all claims of the node's pods.
+        let mut needed_elsewhere: HashMap<String, Needed> = HashMap::new();
         for (volume, pods) in volumes.values().filter(|_| node.is_some()) {
             let holder = || self.informers.attachments.index().list().into_iter().find(|other| volume.has(other));
             let holder = if volume.is_shared { None } else { holder() };
@@ -142,10 +144,12 @@ impl Controller {
                 self.writes.record(&ALL, &api.create(&PostParams::default(), &volume.attachment(&key.name)).await?);
                 continue;
             };
-            let users = self.needed(&holder.spec.node_name).volumes.remove(&volume.unique_name());
-            let users = users.map(|(_, users)| users).unwrap_or_default();
+            let other = &holder.spec.node_name;
+            let needed = needed_elsewhere.entry(other.clone()).or_insert_with(|| self.needed(other));
+            let users =
+                needed.volumes.get(&volume.unique_name()).map(|(_, users)| users.as_slice()).unwrap_or_default();
             for pod in pods {
-                let message = format!("Multi-Attach error for volume {:?} {}", volume.name, conflict(pod, &users));
+                let message = format!("Multi-Attach error for volume {:?} {}", volume.name, conflict(pod, users));
                 self.recorder.event(pod.as_ref(), Level::Warning, "FailedAttachVolume", message);
             }
             waits = true;
