@@ -2,12 +2,12 @@
 
 use api_client::Cached;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, PodCondition, PodSpec};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, ObjectReference, Pod, PodCondition, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, Resource};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -141,6 +141,12 @@ pub(crate) fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
 /// The init containers that run as long as the pod.
 pub(crate) fn sidecars(spec: &PodSpec) -> impl Iterator<Item = &Container> + Clone {
     spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"))
+}
+
+pub(crate) fn sidecar_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let names: HashSet<&str> = pod.spec.iter().flat_map(sidecars).map(|sidecar| sidecar.name.as_str()).collect();
+    let statuses = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
+    statuses.filter(move |status| names.contains(status.name.as_str()))
 }
 
 /// The node that a pod is bound to; empty while there is none.

@@ -17,8 +17,6 @@ use std::time::Duration;
 const NAME: &str = "endpoint-controller";
 /// Services reconciled at a time (kube-controller-manager: `--concurrent-endpoint-syncs`).
 const WORKERS: usize = 5;
-/// Annotation of Endpoints that are the lock of a leader election. They have no Service.
-const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// Time after which the informer is checked again for this controller's own write, which triggers no reconciliation.
 const STALE_RETRY: Duration = Duration::from_millis(20);
@@ -29,7 +27,7 @@ pub fn start(context: &Context) {
     // Existing Endpoints are queued once, since their Service may have been deleted while no controller ran. Later, only
     // deleted Endpoints are restored; changes by other clients are kept.
     let mut existing = context.informers.endpoints.index().list();
-    existing.retain(|endpoints| annotation(&endpoints.metadata, LEADER).is_none());
+    existing.retain(|endpoints| annotation(&endpoints.metadata, plan::LEADER).is_none());
     existing.iter().for_each(|endpoints| queue.add(Key::of(endpoints.as_ref())));
     let (keys, writes) = (queue.clone(), Arc::new(Writes::new(&context.informers.endpoints)));
     context.informers.endpoints.on_change(move |delta| {

@@ -16,6 +16,8 @@ pub const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 pub const MANAGER: &str = "endpoint-controller";
 /// Annotation of an object from which addresses were left out.
 pub const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
+/// Annotation of Endpoints that are the lock of a leader election. They have no Service.
+pub const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// The object to write, or `None` if the existing one is correct. A new object has no resourceVersion.
 pub fn plan(

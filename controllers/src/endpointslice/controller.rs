@@ -31,7 +31,8 @@ const WORKERS: usize = 5;
 /// Time after which a Service is reconciled again if the informer does not show this controller's own writes yet. Mostly the
 /// watch triggers that earlier.
 const STALE_RETRY: Duration = Duration::from_secs(1);
-/// Longest delay after a failure or a missing Node (kube-controller-manager: `maxSyncBackOff`).
+/// Longest delay after a failure. A pod whose Node was missing becomes an endpoint only at the next attempt, so this is shorter
+/// than the 1000 s of kube-controller-manager.
 const BACKOFF_MAX: Duration = Duration::from_secs(100);
 
 pub fn start(context: &Context) {
@@ -141,7 +142,7 @@ impl Controller {
         outcome.map(|()| next)
     }
 
-    /// Returns a message for each pod that it removes.
+    /// Removes the pods whose Node the informer does not show, and returns an error message for each.
     fn skip_pods_without_node(&self, key: &Key, service: &Service, pods: &mut Vec<Arc<Pod>>) -> Vec<String> {
         let nodes = self.informers.nodes.index();
         let mut messages = Vec::new();

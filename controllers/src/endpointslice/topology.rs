@@ -2,6 +2,7 @@
 //! (kube-controller-manager: `topologycache`). Pure.
 
 use super::plan::{self, Groups};
+use crate::node_lifecycle::plan::is_ready;
 use crate::objects::annotation;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -32,10 +33,9 @@ pub(super) fn zone(node: &Node) -> Option<&str> {
 /// Zone and allocatable CPU in thousandths; `None` if the node does not count for the shares.
 pub(super) fn capacity(node: &Node) -> Option<(Option<&str>, i64)> {
     let (status, labels) = (node.status.as_ref()?, node.metadata.labels.as_ref());
-    let is_ready = status.conditions.iter().flatten().any(|one| one.type_ == "Ready" && one.status == "True");
     let is_control_plane = labels.is_some_and(|labels| CONTROL_PLANE.iter().any(|key| labels.contains_key(*key)));
     let cpu = status.allocatable.as_ref().and_then(|amounts| amounts.get("cpu")?.0.parse::<Quantity>().ok());
-    (is_ready && !is_control_plane).then_some((zone(node), cpu.map_or(0, Quantity::milli_value)))
+    (is_ready(node) && !is_control_plane).then_some((zone(node), cpu.map_or(0, Quantity::milli_value)))
 }
 
 pub(super) fn shares(nodes: &[Arc<Node>]) -> Shares {

@@ -1,6 +1,7 @@
 //! Computes the slices that mirror an Endpoints object. Pure.
 
 use crate::endpoints::Subsets;
+use crate::endpoints::plan::LEADER;
 use crate::endpointslice::plan::{MANAGED_BY, Plan, SERVICE_NAME};
 use crate::objects::{Labels, annotation, controller_reference, is_terminating, name};
 use crate::trigger_time::LAST_CHANGE;
@@ -23,8 +24,6 @@ pub const ADDRESSES_MAX: usize = 1000;
 pub const SLICES_BYTES_MAX: usize = 32 << 20;
 /// Label of Endpoints that must not be mirrored, for example because their writer also writes slices.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Annotation of Endpoints that only serve as a lock for leader election.
-const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotation of kubectl, which is not copied to the slices.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 

@@ -1,9 +1,8 @@
 //! Computes how long the replacement of a failed pod is delayed.
 
-use crate::objects::created;
+use crate::objects::{created, sidecar_statuses};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
-use std::collections::HashSet;
+use k8s_openapi::api::core::v1::Pod;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,18 +46,11 @@ pub(super) fn finished_at(pod: &Pod) -> Timestamp {
 /// `None` if a container has not ended. Sidecars end last.
 fn last_exit(pod: &Pod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
-    let init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-    let sidecars: HashSet<&str> = init
-        .filter(|container| container.restart_policy.as_deref() == Some("Always"))
-        .map(|container| container.name.as_str())
-        .collect();
-    let is_sidecar = |container: &&ContainerStatus| sidecars.contains(container.name.as_str());
-    let init = status.init_container_statuses.iter().flatten().filter(is_sidecar);
     let exits = status
         .container_statuses
         .iter()
         .flatten()
-        .chain(init)
+        .chain(sidecar_statuses(pod))
         .map(|container| container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0));
     exits.collect::<Option<Vec<_>>>()?.into_iter().max()
 }

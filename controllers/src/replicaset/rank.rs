@@ -1,11 +1,11 @@
 //! Orders the pods of a ReplicaSet that has too many, to select those to delete (kube-controller-manager:
 //! `ActivePodsWithRanks`).
 
-use crate::objects::{created, node_name, phase, ready_condition, sidecars};
+use crate::objects::{created, node_name, phase, ready_condition, sidecar_statuses};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Annotation with the cost of a pod's deletion. Pods with lower costs are deleted first.
@@ -62,8 +62,7 @@ fn age_rank(since: Option<Timestamp>, now: Timestamp) -> u32 {
 /// The highest number of restarts of a regular container, and that of a sidecar.
 pub(crate) fn restarts(pod: &Pod) -> (i32, i32) {
     let Some(status) = &pod.status else { return (0, 0) };
-    let names: HashSet<&str> = pod.spec.iter().flat_map(sidecars).map(|sidecar| sidecar.name.as_str()).collect();
-    let regular = status.container_statuses.iter().flatten();
-    let init = status.init_container_statuses.iter().flatten().filter(|one| names.contains(one.name.as_str()));
-    (regular.map(|one| one.restart_count).max().unwrap_or(0), init.map(|one| one.restart_count).max().unwrap_or(0))
+    let regular = status.container_statuses.iter().flatten().map(|container| container.restart_count).max();
+    let sidecar = sidecar_statuses(pod).map(|container| container.restart_count).max();
+    (regular.unwrap_or(0), sidecar.unwrap_or(0))
 }
