@@ -92,9 +92,9 @@ pub struct SchedulingQueue {
     pods: HashMap<String, (Queued, Stage)>,
     active: BTreeMap<Rank, String>,
     backoff: BTreeSet<(Instant, String)>,
-    /// The pods in backoff that plugins rejected, as opposed to those that had an error.
-    helped: BTreeSet<(Instant, String)>,
-    /// Earliest time at which the backoff of one of them may be ended.
+    /// The pods in `backoff` that an idle scheduler may retry early: those that plugins rejected, but not those that had an error.
+    early_retries: BTreeSet<(Instant, String)>,
+    /// Earliest time of the next early retry.
     early_retry_at: Instant,
     unschedulable: BTreeSet<(Instant, String)>,
     /// The unschedulable pods that a new pod on a node may help.
@@ -129,7 +129,7 @@ impl SchedulingQueue {
             pods: HashMap::new(),
             active: BTreeMap::new(),
             backoff: BTreeSet::new(),
-            helped: BTreeSet::new(),
+            early_retries: BTreeSet::new(),
             early_retry_at: Instant::now(),
             unschedulable: BTreeSet::new(),
             gated: HashSet::new(),
@@ -230,7 +230,7 @@ impl SchedulingQueue {
     pub fn next_due(&self) -> Option<Instant> {
         let backoff = self.backoff.first().map(|(at, _)| *at);
         let timeout = self.unschedulable.first().map(|(since, _)| *since + UNSCHEDULABLE_MAX);
-        let early = self.helped.first().map(|_| self.early_retry_at);
+        let early = self.early_retries.first().map(|_| self.early_retry_at);
         backoff.into_iter().chain(timeout).chain(early).min()
     }
 
@@ -239,7 +239,7 @@ impl SchedulingQueue {
     pub fn reject(&mut self, uid: &str, rejected_by: BTreeSet<&'static str>, now: Instant) {
         let in_flight = self.in_flight.get(uid).copied();
         let Some(queued) = self.take(uid) else { return };
-        // A rejection during the binding counts as an error.
+        // No events were kept during the binding, so the pod cannot wait for one. It is retried as after an error.
         let rejected_by = if in_flight.is_some() { rejected_by } else { BTreeSet::new() };
         // As in kube-scheduler, the pod loses its position. Enough pods with slow attempts would otherwise starve all newer ones.
         self.arrivals += 1;
@@ -289,7 +289,7 @@ impl SchedulingQueue {
 
     /// Returns a pod before the end of its backoff.
     fn pop_early(&mut self, now: Instant) -> Option<Queued> {
-        let uid = self.helped.first().filter(|_| self.early_retry_at <= now)?.1.clone();
+        let uid = self.early_retries.first().filter(|_| self.early_retry_at <= now)?.1.clone();
         self.early_retry_at = now + EARLY_RETRY_INTERVAL;
         self.pop_member(&uid)
     }
@@ -354,7 +354,7 @@ impl SchedulingQueue {
             Stage::Backoff(at) => {
                 self.backoff.insert((*at, uid.clone()));
                 if !queued.rejected_by.is_empty() {
-                    self.helped.insert((*at, uid.clone()));
+                    self.early_retries.insert((*at, uid.clone()));
                 }
                 "backoff"
             }
@@ -382,7 +382,7 @@ impl SchedulingQueue {
             Stage::Backoff(at) => {
                 let entry = (at, uid.to_owned());
                 self.backoff.remove(&entry);
-                self.helped.remove(&entry);
+                self.early_retries.remove(&entry);
             }
             Stage::Unschedulable(since) => {
                 let entry = (since, uid.to_owned());
