@@ -52,6 +52,7 @@ impl Registry {
         admission::delete(kind, name)?;
         let fail = |error| kind.status(&error, name);
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
+        let mut can_mark = true;
         loop {
             let stored = self.show(kind, Arc::clone(edit.current())).await?;
             let (object, memory) = self.decode(cx.user.owner(), kind, &stored)?;
@@ -62,7 +63,7 @@ impl Registry {
                     continue;
                 }
             }
-            let must_mark = matches!(decision, Ok(Decision::Delete(Some(_)))) && !stored.is_deleting();
+            let must_mark = can_mark && matches!(decision, Ok(Decision::Delete(Some(_)))) && !stored.is_deleting();
             let (change, last) = match decision? {
                 Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Unstored(value))),
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
@@ -74,7 +75,15 @@ impl Registry {
             };
             // A new state is encoded before the write begins to wait.
             let _memory = last.as_ref().map(|_| memory);
-            match edit.write(change, kind.ttl()).await.map_err(fail)? {
+            let written = match edit.write(change, kind.ttl()).await {
+                // The pod must be removable even if the store is full, or if the mark makes it too large.
+                Err(StorageError::Store(_)) if must_mark => {
+                    can_mark = false;
+                    continue;
+                }
+                written => written.map_err(fail)?,
+            };
+            match written {
                 None => {}
                 Some(updated) if updated.outcome == Outcome::Deleted => {
                     self.after_delete(kind, &updated.object).await;

@@ -283,3 +283,19 @@ async fn finalizers_of_leases_and_webhooks_need_no_domain() {
         server.post(path, &json!({"metadata": {"name": "a", "finalizers": ["hold.example.com"]}})).await.expect(201);
     }
 }
+
+#[tokio::test]
+async fn a_pod_that_is_too_large_to_be_marked_is_deleted_without_a_grace_period() {
+    const STORE_BYTES_MAX: usize = 1_536 * 1024;
+    let server = Server::start().await;
+    let mut object = pod("p");
+    // The first pod that fits is closer to the limit than the length of a deletionTimestamp.
+    for unused_bytes in (512..8_192).step_by(32) {
+        object["spec"]["containers"][0]["args"] = json!(["x".repeat(STORE_BYTES_MAX - unused_bytes)]);
+        if server.post(PODS, &object).await.code == 201 {
+            break;
+        }
+    }
+    server.delete(&format!("{PODS}/p")).await.expect(200);
+    assert_eq!(server.get(&format!("{PODS}/p")).await.code, 404);
+}
