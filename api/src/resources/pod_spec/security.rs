@@ -97,7 +97,7 @@ pub(crate) fn validate_host_users(spec: &Value, path: &Path, errors: &mut ErrorL
     }
 }
 
-pub(crate) fn validate_id(id: &Value, path: &Path, errors: &mut ErrorList) {
+fn validate_id(id: &Value, path: &Path, errors: &mut ErrorList) {
     if let Some(id) = id.as_i64()
         && !(0..=i64::from(i32::MAX)).contains(&id)
     {

@@ -3,11 +3,11 @@
 mod devices;
 
 use crate::resources::check;
-use crate::resources::pod_spec::security::validate_id;
 use crate::resources::value::{
     by_text, child, default_absent, existing_mut, has, int, items_mut, list, remove, set, text,
 };
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::names::inclusive_range_error;
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
@@ -141,6 +141,14 @@ fn validate_users(status: &Value, spec: &Value, errors: &mut ErrorList) {
                 validate_id(group, &path.child("supplementalGroups").index(index), errors);
             }
         }
+    }
+}
+
+/// Accepts all IDs of Linux, unlike a security context: an image can have any, and a pod is stuck if its status is rejected.
+/// kube-apiserver does so only for the uid.
+fn validate_id(id: &Value, path: &Path, errors: &mut ErrorList) {
+    if let Some(id) = id.as_i64().filter(|id| u32::try_from(*id).is_err()) {
+        errors.push(Error::invalid(path, id, inclusive_range_error(0, u32::MAX.into())));
     }
 }
 
@@ -304,6 +312,15 @@ mod tests {
                 assert_eq!(errors.is_empty(), wanted, "{key}: {container}, exit code {code}");
             }
         }
+    }
+
+    #[test]
+    fn the_user_of_an_image_may_have_ids_of_32_bits() {
+        let errors = |id: i64| {
+            let user = json!({"linux": {"uid": id, "gid": id, "supplementalGroups": [id]}});
+            validate(&json!({"status": {"containerStatuses": [{"name": "a", "user": user}]}}), &json!({})).len()
+        };
+        assert_eq!([errors(u32::MAX.into()), errors(1 << 32)], [0, 3]);
     }
 
     #[test]
