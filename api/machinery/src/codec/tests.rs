@@ -238,3 +238,11 @@ fn the_documents_of_one_body_share_the_limit_of_examined_duplicates() {
     let reported = || super::json::decode(body.as_bytes(), &budget).unwrap().duplicates.len();
     assert_eq!([reported(), reported()], [1, 0]);
 }
+
+#[test]
+fn large_yaml_may_have_keys_that_begin_with_punctuation() {
+    let value = format!("{}[{}a]{}", "{b: ".repeat(10), "a,".repeat(30_000), "}".repeat(10));
+    for key in ["/path", "$ref", ".file", "_private"] {
+        assert!(decode(Format::Yaml, format!("{key}: {value}").as_bytes()).is_ok(), "{key}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Estimates how much of a YAML document serde-saphyr copies, which none of its limits covers.
 //!
-//! After a key that is a number, a merge key, a list or a map, it buffers the rest of the map. It does so again for each such
+//! After a key that is an integer, a merge key, a list or a map, it buffers the rest of the map. It does so again for each such
 //! key within the buffer, and keeps all buffers until the outermost map ends.
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
@@ -56,8 +56,8 @@ impl Level {
     }
 }
 
-/// True if the node is certainly neither a number nor a merge key.
+/// True if the node is certainly neither an integer nor the merge key `<<`.
 fn is_text(node: &Event<'_>) -> bool {
     let Event::Scalar(text, style, _, None) = node else { return false };
-    *style != ScalarStyle::Plain || text.starts_with(char::is_alphabetic)
+    *style != ScalarStyle::Plain || !text.starts_with(|first: char| matches!(first, '0'..='9' | '+' | '-' | '<'))
 }
