@@ -15,7 +15,6 @@ use crate::backup::BACKUPS_MAX;
 use crate::config::{Config, ConnectionLimits};
 use crate::metrics::Metrics;
 use crate::raft::Replica;
-use crate::state::client_error;
 use crate::watch;
 
 /// The version in [`pb::StatusResponse::version`], from which clients detect features: the first release of etcd whose
@@ -111,7 +110,7 @@ impl LocalStore {
     }
 
     async fn propose(&self, operation: Operation) -> Result<CommandResponse> {
-        store_mvcc::check::operation(&operation).map_err(client_error)?;
+        store_mvcc::check::operation(&operation)?;
         self.check_intact()?;
         if self.quota_bytes > 0 {
             self.check_quota(&operation).await?;
@@ -120,7 +119,7 @@ impl LocalStore {
             // Commands that will be rejected must not fill the log of a full disk. The alarm may have ended without this member
             // having applied that yet.
             self.replica.linearize().await?;
-            self.replica.state().mvcc().alarms().check(&operation).map_err(client_error)?;
+            self.replica.state().mvcc().alarms().check(&operation)?;
         }
         self.replica.propose(operation).await
     }
@@ -213,7 +212,7 @@ fn is_serializable(request: &pb::TxnRequest) -> bool {
 #[async_trait]
 impl Store for LocalStore {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
-        store_mvcc::check::range(&request).map_err(client_error)?;
+        store_mvcc::check::range(&request)?;
         self.check_intact()?;
         if !request.serializable {
             self.linearize().await?;
@@ -247,9 +246,9 @@ impl Store for LocalStore {
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
         self.check_size(prost::Message::encoded_len(&request))?;
-        store_mvcc::check::txn_size(&request).map_err(client_error)?;
+        store_mvcc::check::txn_size(&request)?;
         if only_reads(&request) {
-            store_mvcc::check::txn(&request).map_err(client_error)?;
+            store_mvcc::check::txn(&request)?;
             self.check_intact()?;
             if !is_serializable(&request) {
                 self.linearize().await?;

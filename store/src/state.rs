@@ -309,7 +309,7 @@ impl State {
                     batch.change(change);
                 }
                 pending.extend(changes);
-                entry.outcomes.push(response.map_err(client_error));
+                entry.outcomes.push(response.map_err(Error::from));
             }
             let noted = match probe::planted(Bug::ApplyTwice) {
                 true => self.position.read().last.unwrap_or(position),
@@ -436,11 +436,6 @@ fn row_bytes(command: &Command) -> usize {
         Operation::Txn(request) => ROW_BYTES + prost::Message::encoded_len(request),
         _ => ROW_BYTES,
     }
-}
-
-/// Converts an error of the state to the one that clients get.
-pub(crate) fn client_error(error: store_mvcc::Error) -> Error {
-    error.into()
 }
 
 /// A failure of the backend as clients see it; the member itself is about to stop.

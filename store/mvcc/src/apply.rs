@@ -1,8 +1,8 @@
 //! Applies one command: returns the response and the changes to store.
 //!
 //! A rejected command changes nothing, and every member rejects it with the same error. All checks of a transaction
-//! come before its first change, so there is no rollback. [`Error::ReadsTooLarge`] is no rejection: members of
-//! earlier releases apply such a transaction, so all do.
+//! come before its first change, so there is no rollback. The exception is [`Error::ReadsTooLarge`]: the writes of
+//! that transaction are applied, because members of earlier releases apply them, and all members must have the same data.
 
 mod lease;
 pub(crate) mod txn;

@@ -69,7 +69,7 @@ pub fn txn(request: &pb::TxnRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks the size of a new transaction. This is no part of [`txn`], because logs of earlier releases may have larger ones.
+/// Checks the size of a new transaction. [`txn`] does not, because it also checks log entries of earlier releases.
 pub fn txn_size(request: &pb::TxnRequest) -> Result<(), Error> {
     if total_operations(request) > TXN_TOTAL_OPERATIONS_MAX { Err(Error::TooManyOps) } else { Ok(()) }
 }

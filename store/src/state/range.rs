@@ -6,7 +6,7 @@ use store_mvcc::RangePlan;
 use store_mvcc::range::FetchError;
 use store_types::etcdserverpb as pb;
 
-use super::{State, backend_error, client_error};
+use super::{State, backend_error};
 
 /// Keys chosen before the lock is released for others.
 const CHOOSE_KEYS_MAX: usize = 2_000;
@@ -44,17 +44,17 @@ impl State {
 
     /// Chooses all rows of a read.
     pub(crate) fn choose_now(&self, request: &pb::RangeRequest) -> Result<RangePlan> {
-        store_mvcc::check::range(request).map_err(client_error)?;
+        store_mvcc::check::range(request)?;
         loop {
             let mut mvcc = self.mvcc();
-            let mut plan = mvcc.plan_range(request).map_err(client_error)?;
+            let mut plan = mvcc.plan_range(request)?;
             loop {
                 match plan.choose(&mvcc, CHOOSE_KEYS_MAX) {
                     Ok(true) => return Ok(plan),
                     Ok(false) => parking_lot::RwLockReadGuard::bump(&mut mvcc),
                     // A read of the newest state begins again at a newer revision.
                     Err(store_mvcc::Error::Compacted) if request.revision <= 0 => break,
-                    Err(error) => return Err(client_error(error)),
+                    Err(error) => return Err(error.into()),
                 }
             }
         }

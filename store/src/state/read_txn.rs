@@ -6,7 +6,7 @@ use store_mvcc::Mvcc;
 use store_mvcc::read_txn::{Shared, read_txn};
 use store_types::etcdserverpb as pb;
 
-use super::{State, backend_error, client_error};
+use super::{State, backend_error};
 use crate::backend::Generation;
 
 impl Shared for State {
@@ -28,7 +28,7 @@ impl State {
         // It may read any number of keys.
         let read = crate::blocking::run(move || read_txn(&*state, &request));
         let read = read.await.map_err(|_| Error::STOPPED)?;
-        read.map_err(|error| backend_error(&error))?.map_err(client_error)
+        read.map_err(|error| backend_error(&error))?.map_err(Error::from)
     }
 }
 
