@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 
 /// Warnings that are kept for one response; further ones are dropped. The headers can hold fewer.
-const WARNINGS_MAX: usize = 1_000;
+pub(crate) const WARNINGS_MAX: usize = 1_000;
 
 /// The parsed target and the user of a request, and the warnings for its response.
 #[derive(Debug)]

@@ -1,11 +1,9 @@
 //! Warnings about IPv6 addresses and ranges that are valid but not canonical. Validation rejects other unusual notations.
 
+use crate::http::context::WARNINGS_MAX;
 use ipnet::Ipv6Net;
 use std::fmt::Arguments;
 use std::net::Ipv6Addr;
-
-/// Number of warnings from which no further ones are added.
-const WARNINGS_MAX: usize = 100;
 
 /// Adds a warning if `value` is an IPv6 address or CIDR in another notation than that of RFC 5952.
 pub(crate) fn ipv6_notation(value: &str, field: Arguments<'_>, warnings: &mut Vec<String>) {

@@ -7,9 +7,14 @@ use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::pod::container_resources;
 use serde_json::Value;
 
+/// True if a PodSpec has requests or limits for the whole pod.
+pub(crate) fn has_pod_resources(spec: &Value) -> bool {
+    size(&spec["resources"], "requests") + size(&spec["resources"], "limits") > 0
+}
+
 /// Completes the requests and limits of a pod that has any, from those of its containers.
 pub(crate) fn default_pod_resources(spec: &mut Value) {
-    if size(&spec["resources"], "requests") + size(&spec["resources"], "limits") == 0 {
+    if !has_pod_resources(spec) {
         return;
     }
     let (mut requests, mut limits) = (read(spec, &["resources", "requests"]), read(spec, &["resources", "limits"]));

@@ -1,7 +1,7 @@
 //! `pods/resize`: changes the CPU and memory of a running pod's containers.
 
 use crate::resources::lifecycle::{bump_generation, keep_metadata};
-use crate::resources::pod_spec::pod_resources::{default_pod_resources, keep_omitted_resources};
+use crate::resources::pod_spec::pod_resources::{default_pod_resources, has_pod_resources, keep_omitted_resources};
 use crate::resources::value::{existing_mut, has, items_mut, keep, list, remove, same, set, size, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::pod::quality;
@@ -56,8 +56,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut ErrorList) {
         errors.push(Error::forbidden(&path, "Pod running on node without support for resize"));
     }
     let mut rest = wanted.clone();
-    let has_amounts = |spec: &Value| size(&spec["resources"], "requests") + size(&spec["resources"], "limits") > 0;
-    if has_amounts(wanted) || has_amounts(stored) {
+    if has_pod_resources(wanted) || has_pod_resources(stored) {
         validate_pod(wanted, stored, &mut rest, &path, errors);
     }
     if !validate_order(wanted, stored, &path, errors) {

@@ -9,15 +9,13 @@ pub(crate) use deprecated::of_term as node_term_warnings;
 #[cfg(test)]
 mod tests;
 
+use crate::http::context::WARNINGS_MAX;
 use crate::resources::pod_spec::affinity::{PREFERRED, REQUIRED};
 use crate::resources::value::{has, int, list, name, text, texts};
 use api_machinery::field::Path;
 use api_machinery::names;
 use serde_json::Value;
 use std::collections::HashSet;
-
-/// With so many warnings, further values of labels are not checked. A response has far fewer.
-const WARNINGS_MAX: usize = 1_000;
 
 pub(crate) fn of_pod(pod: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
