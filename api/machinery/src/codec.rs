@@ -122,8 +122,8 @@ pub fn decode_within(body: &[u8], memory_bytes_max: usize) -> Result<Decoded, De
     json::decode(body, &Budget::of(memory_bytes_max))
 }
 
-/// Decodes the JSON response to a request that this server has sent. [`DECODED_BYTES_MAX`] is too low for one that only returns
-/// what was sent: a single object can reach that limit, and has got defaults and managedFields since.
+/// Decodes the JSON response to a request that this server has sent. It may exceed [`DECODED_BYTES_MAX`], because it can contain
+/// the objects of the request: a client's object can reach that limit, and then grows by defaults and managedFields.
 pub fn decode_response(body: &[u8], request: &[u8]) -> Result<Value, DecodeError> {
     let decoded = match decode(Format::Json, body) {
         Err(DecodeError::TooLarge) => decode_within(body, RESPONSE_GROWTH_MAX * decode_stored(request)?.memory_bytes),

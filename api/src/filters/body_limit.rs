@@ -8,8 +8,8 @@ use std::time::Duration;
 
 /// The largest request body (kube-apiserver's value). Larger ones get 413.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Time for which a handler, which has seats, waits for a body. Then the client gets 429. A body is not buffered before if its
-/// permission or its kind is newer than the request.
+/// Time for which a handler waits for a body while it holds seats. Then the client gets 429. Bodies are normally buffered before the
+/// request gets seats, but not if the server did not know the kind or the user's permission yet when the request arrived.
 const UNBUFFERED_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Reads the whole body now, so that [`read`] returns it to the handler without waiting.

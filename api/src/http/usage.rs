@@ -290,10 +290,11 @@ impl Drop for HeldBytes {
 #[derive(Debug)]
 pub(crate) struct UnreadBody {
     usage: Arc<Usage>,
-    /// The position in the input before which no frame waits.
+    /// Offset in the input of the connection. All frames of this body that arrived before it have been read.
     since: usize,
-    /// A later position. No frame before it waits when a whole window of the body has been taken since.
+    /// The next value of `since`. It applies when `taken_bytes` reaches the flow-control window, which limits the unread bytes.
     next: usize,
+    /// Bytes of the body that were read since `next` was set.
     taken_bytes: usize,
 }
 
@@ -308,7 +309,7 @@ impl UnreadBody {
         &self.usage
     }
 
-    /// Notes that this many bytes of the body no longer wait.
+    /// Records that this many bytes of the body were read.
     pub(crate) fn taken(&mut self, bytes: usize) {
         self.taken_bytes += bytes;
         if self.taken_bytes >= super::connection::STREAM_WINDOW_BYTES as usize {

@@ -38,7 +38,7 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// The task also yields when the number of its steps, with or without items, times the conditions of its selectors reaches this.
+/// Limit for the work between two yields of the task. Each step counts once per condition of the watch's selectors.
 const TURN_CONDITIONS_MAX: usize = 500;
 
 /// An open watch. Dropping it ends it.
@@ -54,7 +54,7 @@ pub struct Watch {
     bookmark_due: bool,
     /// See [`Self::unshared_bytes`].
     unshared_bytes: usize,
-    /// Work since the last yield for [`TURN_CONDITIONS_MAX`].
+    /// Work since the last yield; see [`TURN_CONDITIONS_MAX`].
     turn_conditions: usize,
 }
 

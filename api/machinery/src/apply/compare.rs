@@ -196,7 +196,7 @@ fn struct_part(
     set
 }
 
-/// True for a field of a struct that has an owner whatever its type: one that is undeclared, null or an empty map.
+/// True if a field of a struct is owned itself, not only the fields within it: it is not in the schema, null or an empty map.
 fn is_owned_itself(step: &Step, value: &Value) -> bool {
     matches!(step, Step::Text(_)) || value.is_null() || value.as_object().is_some_and(Map::is_empty)
 }

@@ -42,8 +42,8 @@ pub fn record(kind: &Kind<'_>, old: Option<&Value>, new: &mut Value, author: &Au
 
 /// [`record`] for an update or patch of `scale`, which sets `replicas`.
 ///
-/// kube-apiserver tracks the owners in the Scale, which omits 0 replicas and, like any object, gets no owners if it has none. In
-/// both cases the field has no owner afterwards, so that the next apply has no conflict.
+/// The field has no owner afterwards if it had none before, or if `replicas` is 0. So the next apply has no conflict. The reason is
+/// that kube-apiserver tracks the owners in the Scale object: that omits 0 replicas, and an update adds no first owner to an object.
 pub fn record_scale(kind: &Kind<'_>, old: &Value, new: &mut Value, author: &Author<'_>, replicas: i64) {
     let mut managers = Managers::read(kind, meta::metadata_mut(new).remove(LIST)).unwrap_or_default();
     let changed = kind.compare(Old::Value(old), new).changed;

@@ -75,7 +75,7 @@ impl NodeAuthorizer {
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
     pub(crate) async fn volumes_need_token(&self, pod: &Value, audience: &str) -> bool {
-        self.volumes.need_token(pod, audience).await
+        self.volumes.drivers_request_token(pod, audience).await
     }
 
     /// Authorizes a request of the node by the pods in the cache.

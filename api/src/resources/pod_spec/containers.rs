@@ -27,7 +27,7 @@ pub(crate) struct Pod<'a> {
 const NOT_FOR_INIT: &str = "may not be set for init containers without restartPolicy=Always";
 const NOT_FOR_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 /// Fields that ephemeral containers may not have, in kube-apiserver's order.
-const NOT_OF_EPHEMERAL: [&str; 9] = [
+const FORBIDDEN_EPHEMERAL_FIELDS: [&str; 9] = [
     "ports",
     "resources",
     "resizePolicy",
@@ -107,7 +107,7 @@ pub(crate) fn validate_ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &
         if !target.is_empty() && !others.contains(target) {
             errors.push(Error::not_found(&path.child("targetContainerName"), target));
         }
-        for key in NOT_OF_EPHEMERAL {
+        for key in FORBIDDEN_EPHEMERAL_FIELDS {
             let is_default = key == "resources" && size(container, key) == 0;
             if has(container, key) && !is_default {
                 errors.push(Error::forbidden(&path.child(key), NOT_FOR_EPHEMERAL));

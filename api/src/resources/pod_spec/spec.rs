@@ -52,7 +52,7 @@ pub(crate) fn validate_pod_spec(spec: &Value, pod: Option<&Value>, path: &Path, 
     validate_spread(spread, &path.child("topologySpreadConstraints"), errors);
     validate_host_users(spec, path, errors);
     for key in ["serviceAccountName", "nodeName", "priorityClassName", "runtimeClassName"] {
-        // Of these, only `runtimeClassName` is still present after defaulting if it is empty.
+        // Defaulting removes empty names, except that of the runtime class, which is an error.
         if let Some(name) = spec[key].as_str() {
             check::subdomain(name, &path.child(key), errors);
         }

@@ -84,7 +84,7 @@ impl Volumes {
     }
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
-    pub(super) async fn need_token(&self, pod: &Value, audience: &str) -> bool {
+    pub(super) async fn drivers_request_token(&self, pod: &Value, audience: &str) -> bool {
         if let Err(error) = tokio::try_join!(self.catch_up(), self.drivers.catch_up()) {
             tracing::warn!(%error, "failed to refresh the caches of volumes and CSI drivers; using cached ones");
         }

@@ -5,7 +5,8 @@ use crate::resources::value::{default_absent, existing_mut, items_mut, list, set
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
-/// Further keys of a pod are not merged, because a requirement needs a hundred times the memory of a short key.
+/// Maximum number of requirements that are added to a pod, because one needs a hundred times the memory of a short key. The
+/// built-in scheduler merges further keys itself.
 const MERGED_KEYS_MAX: usize = 10_000;
 /// Longer values of labels are invalid. They are not copied, because any number of terms can refer to them.
 const VALUE_BYTES_MAX: usize = 63;
