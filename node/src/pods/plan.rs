@@ -330,6 +330,13 @@ pub fn is_done(spec: &PodSpec, observed: &Observed, health: &Health) -> bool {
     }) || spec.containers.iter().all(|container| is_container_done(spec, container, observed, health))
 }
 
+/// True if all app containers have exited with 0 and none is due to run again.
+pub(super) fn has_succeeded(spec: &PodSpec, observed: &Observed, health: &Health) -> bool {
+    spec.containers.iter().all(|container| {
+        exit_code(container, observed, health) == Some(0) && is_container_done(spec, container, observed, health)
+    })
+}
+
 /// True if an app container has ended and will not be restarted.
 fn is_container_done(spec: &PodSpec, container: &Container, observed: &Observed, health: &Health) -> bool {
     let exit_code = exit_code(container, observed, health);

@@ -301,12 +301,7 @@ impl StatusBuilder<'_> {
             return "Failed";
         }
         if is_done(self.spec, self.observed, self.health) {
-            let ok = |name: &str| self.observed.newest(name).is_some_and(|newest| newest.exit_code == 0);
-            return if self.spec.containers.iter().all(|container| ok(&container.name)) {
-                "Succeeded"
-            } else {
-                "Failed"
-            };
+            return if plan::has_succeeded(self.spec, self.observed, self.health) { "Succeeded" } else { "Failed" };
         }
         let has_run = |container: &Container| {
             self.observed

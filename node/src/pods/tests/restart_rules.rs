@@ -70,3 +70,11 @@ fn a_sidecar_restarts_all_containers_only_if_it_ends_before_the_pod_is_done() {
     assert_eq!(sync(&spec, "s:0:exited=1@5 c:0:exited=137@1").0, "start s#1");
     assert_eq!(sync(&spec, "s:0:exited=137@1 c:0:exited=0@5").0, "stop pod");
 }
+
+#[test]
+fn a_pod_fails_if_an_init_container_fails_after_a_restart_of_all_containers() {
+    let app = with_rule("c", "Never", "RestartAllContainers", "In", 0);
+    let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [app]});
+    let (actions, status) = sync(&spec, "i:1:exited=1 c:0:exited=0");
+    assert_eq!((actions.as_str(), &status["phase"]), ("stop pod", &json!("Failed")));
+}
