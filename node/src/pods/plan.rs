@@ -354,6 +354,12 @@ fn is_restarted(container: &Container, policy: &str, exit_code: i32, health: &He
     }
 }
 
+/// True if the spec alone restarts a container after this exit code. Otherwise kube-apiserver does not let its state leave
+/// `terminated`.
+pub(super) fn is_restarted_by_spec(spec: &PodSpec, container: &Container, exit_code: i32) -> bool {
+    is_restarted(container, policy(spec, container), exit_code, &Health::default())
+}
+
 /// The exit code of the newest run of a container, if it has ended and is not being replaced.
 fn exit_code(container: &Container, observed: &Observed, health: &Health) -> Option<i32> {
     let newest = observed.newest(&container.name).filter(|newest| !observed.is_of_earlier_round(newest))?;

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus, ResourceRequirements, VolumeMount};
 use node_cri::{ContainerState, ContainerStatus};
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use patch::patch;
 
@@ -34,7 +34,7 @@ pub struct Context {
     /// Reason and message of each container that cannot start yet, by name.
     pub waiting: BTreeMap<String, (String, String)>,
     /// Containers whose readiness probe has not succeeded.
-    pub unready: std::collections::BTreeSet<String>,
+    pub unready: BTreeSet<String>,
     /// The back-off of each container in seconds, for its message.
     pub backoff_seconds: BTreeMap<String, i64>,
     /// Last known addresses of the pod, which can end before they are reported.
@@ -88,7 +88,7 @@ fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context:
     let empty = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty);
     let old = pod.status.clone().unwrap_or_default();
-    let builder = StatusBuilder { pod, spec, observed, plan, health, context };
+    let builder = StatusBuilder { pod, spec, observed, plan, to_start: plan.started_names(), health, context };
     let init: Vec<Value> =
         spec.init_containers.iter().flatten().map(|container| builder.container(container, true)).collect();
     let main: Vec<Value> = spec.containers.iter().map(|container| builder.container(container, false)).collect();
@@ -159,6 +159,8 @@ struct StatusBuilder<'a> {
     spec: &'a PodSpec,
     observed: &'a Observed,
     plan: &'a Plan,
+    /// The names of the containers that the plan starts.
+    to_start: BTreeSet<&'a str>,
     health: &'a Health,
     context: &'a Context,
 }
@@ -180,7 +182,7 @@ impl StatusBuilder<'_> {
             "ready": is_ready,
             "started": is_started,
         });
-        let (state, last_state) = self.states(name, current, last);
+        let (state, last_state) = self.states(container, current, last);
         status["state"] = state;
         status["lastState"] = last_state;
         if let Some(current) = current {
@@ -206,7 +208,13 @@ impl StatusBuilder<'_> {
     }
 
     /// Returns the `state` and `lastState` of a container.
-    fn states(&self, name: &str, current: Option<&ContainerStatus>, last: Option<&ContainerStatus>) -> (Value, Value) {
+    fn states(
+        &self,
+        container: &Container,
+        current: Option<&ContainerStatus>,
+        last: Option<&ContainerStatus>,
+    ) -> (Value, Value) {
+        let name = container.name.as_str();
         let ended = |one: Option<&ContainerStatus>| one.map_or_else(|| json!({}), |one| self.terminated(one));
         let waiting = |reason: &str, message: Option<String>| {
             let mut waiting = json!({ "reason": reason });
@@ -239,6 +247,13 @@ impl StatusBuilder<'_> {
                 ContainerState::Exited if self.observed.is_of_earlier_round(current) => {
                     let message = "The container is removed because RestartAllContainers in place".to_owned();
                     (waiting("RestartingAllContainers", Some(message)), ended(Some(current)))
+                }
+                // After `terminated`, the API server would reject the status of the next run.
+                ContainerState::Exited
+                    if self.to_start.contains(name)
+                        && !plan::is_restarted_by_spec(self.spec, container, current.exit_code) =>
+                {
+                    (waiting(self.default_waiting_reason(), None), ended(Some(current)))
                 }
                 ContainerState::Exited | ContainerState::Unknown => (self.terminated(current), ended(last)),
             },

@@ -479,3 +479,23 @@ fn an_init_container_that_ran_out_of_memory_has_failed_with_any_exit_code() {
         assert_eq!(condition.unwrap()["status"] == "True", is_initialised, "{policy} with {containers}");
     }
 }
+
+/// The API server would reject each later status in which such a container runs.
+#[test]
+fn a_container_that_is_restarted_despite_its_policy_is_not_reported_as_terminated() {
+    let replaced = Health { replaced: ["c".to_owned()].into(), ..Health::default() };
+    let with_init = json!({"restartPolicy": "OnFailure", "initContainers": [{"name": "i"}]});
+    for (spec, containers, list, field) in [
+        (with_init, "i:0:exited=0", "initContainerStatuses", "lastState"),
+        (json!({"restartPolicy": "Never"}), "c:0:exited=137", "containerStatuses", "lastState"),
+        (json!({"restartPolicy": "OnFailure"}), "c:0:exited=0", "containerStatuses", "lastState"),
+        (json!({"restartPolicy": "OnFailure"}), "c:0:exited=1", "containerStatuses", "state"),
+    ] {
+        let (pod, mut observed) = (pod(spec), observed(true, containers));
+        observed.containers[0].reason = "OOMKilled".to_owned();
+        observed.containers[0].annotations.insert(config::IMAGE_ANNOTATION.to_owned(), "old".to_owned());
+        let plan = plan::plan(&pod, &observed, &Backoff::default(), &replaced, now());
+        let status = status::status(&pod, &observed, &plan, &replaced, &status::Context::default(), now());
+        assert_eq!(status[list][0][field]["terminated"]["reason"], "OOMKilled", "{containers}");
+    }
+}

@@ -4,8 +4,7 @@
 
 use super::{RETRY, Worker};
 use crate::pods::observed::Observed;
-use crate::pods::plan::Plan;
-use crate::pods::status;
+use crate::pods::{plan, status};
 use crate::static_pods::is_static;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -56,7 +55,10 @@ impl Worker {
         if !is_changed {
             return true;
         }
-        let mut status = status::status(pod, observed, &Plan::default(), &self.health, &context, Timestamp::now());
+        let now = Timestamp::now();
+        // Without the plan, containers that wait for their restart would be shown as terminated.
+        let plan = plan::plan(pod, observed, &self.backoff, &self.health, now);
+        let mut status = status::status(pod, observed, &plan, &self.health, &context, now);
         if let Some(fields) = status.as_object_mut() {
             fields.retain(|key, _| FIELDS.contains(&key.as_str()));
         }
