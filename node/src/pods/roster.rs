@@ -106,6 +106,12 @@ impl Roster {
         }
     }
 
+    /// True if the pod is deleted, or the node has decided to end it.
+    pub(crate) fn is_ending(&self, uid: &str) -> bool {
+        self.get(uid)
+            .is_some_and(|entry| entry.termination.is_some() || entry.pod.metadata.deletion_timestamp.is_some())
+    }
+
     /// Waits until the node has decided to end the pod.
     pub(crate) async fn termination(&self, uid: &str) -> PodFailure {
         loop {

@@ -280,6 +280,10 @@ impl Worker {
                 self.report(pod, &observed, &plan, now).await?;
                 return self.finish(pod, &observed).await;
             }
+            // The volumes and the actions before this one can have taken long.
+            if creates(action) && self.shared.roster.is_ending(uid(pod)) {
+                return Ok(Outcome::Again);
+            }
             // A start can fail without waiting for anything, and a pod can have thousands of containers.
             tokio::task::coop::consume_budget().await;
             // A deleted pod does not fail, but an eviction shortens its grace period.

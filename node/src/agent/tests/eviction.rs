@@ -59,3 +59,14 @@ async fn an_eviction_does_not_wait_for_hooks_and_grace_periods() {
     }
     assert!(times.iter().all(|time| time.as_secs() < 120), "{times:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_container_starts_after_an_eviction_has_interrupted_a_stop() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    let slow = json!({"name": "c", "image": "web", "lifecycle": {"preStop": {"sleep": {"seconds": 500}}}});
+    pod["spec"]["containers"] = json!([slow, {"name": "d", "image": "web"}]);
+    pod["spec"]["terminationGracePeriodSeconds"] = json!(600);
+    run_containers(&runtime, "p", &["c"], "old").await;
+    time_until_eviction(runtime.clone(), pod, "Killing").await;
+    assert!(!runtime.was_called("create_container"));
+}
