@@ -8,10 +8,13 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
-use tokio::sync::Semaphore;
+use std::time::Duration;
+use tokio::sync::{AcquireError, Semaphore};
 
-/// One namespace gets this fraction of the threads, so that it cannot block the others.
+/// The threads are divided into this many shares. A namespace gets at most one, so that it cannot block the others.
 const SHARES: usize = 8;
+/// Longest wait for a thread. A pod's worker cannot stop or restart containers meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The threads for one kind of work.
 pub(crate) struct Threads {
@@ -30,15 +33,22 @@ impl Threads {
     }
 
     /// Waits for a thread and runs the work on it. The thread counts until the work ends, also if the future is dropped.
+    ///
+    /// # Errors
+    /// The work fails, or no thread becomes free within [`WAIT_MAX`].
     pub(crate) async fn run<T: Send + 'static>(
         &'static self,
         namespace: &str,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let of_namespace = self.slots_of(namespace).acquire_owned().await.map_err(io::Error::other)?;
-        let of_all = self.all.acquire().await.map_err(io::Error::other)?;
+        let acquire = async {
+            let of_namespace = self.slots_of(namespace).acquire_owned().await?;
+            Ok::<_, AcquireError>((of_namespace, self.all.acquire().await?))
+        };
+        let busy = |_| io::Error::new(io::ErrorKind::TimedOut, "too many slow operations of pods are in progress");
+        let slots = tokio::time::timeout(WAIT_MAX, acquire).await.map_err(busy)?.map_err(io::Error::other)?;
         let counted = move || {
-            let _slots = (of_namespace, of_all);
+            let _slots = slots;
             work()
         };
         blocking(counted).await
@@ -73,5 +83,13 @@ mod tests {
         THREADS.run("other", || Ok(())).await.unwrap();
         drop(senders);
         THREADS.run("hanging", || Ok(())).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_thread_is_limited() {
+        static THREADS: Threads = Threads::new(SHARES);
+        let _hanging = THREADS.slots_of("a").acquire_owned().await.unwrap();
+        let waiting = tokio::time::timeout(Duration::from_secs(3600), THREADS.run("a", || Ok(())));
+        assert_eq!(waiting.await.expect("the wait ends").unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }
