@@ -17,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio_util::sync::DropGuard;
 
-/// Limits for TCP connections and UDP flows together. Further ones are rejected, or replace one of a client that has more.
+/// Limits for TCP connections, and separately for UDP flows. Further ones are rejected, or replace one of a client that has more.
 const FLOWS_MAX: usize = 16_384;
 const FLOWS_PER_CLIENT_MAX: usize = 2048;
 /// Maximum number of frontends with a socket, so that open files are left for the store.
@@ -27,7 +27,9 @@ pub(crate) struct Sockets {
     listeners: HashMap<Frontend, (Arc<Listener>, DropGuard)>,
     /// The networks of clients inside the cluster.
     internal: Arc<[IpNet]>,
-    quota: Quota,
+    tcp_quota: Quota,
+    /// Separate, because datagrams with forged senders could otherwise close TCP connections.
+    udp_quota: Quota,
     supervisor: Supervisor,
 }
 
@@ -46,7 +48,8 @@ impl Sockets {
         Self {
             listeners: HashMap::new(),
             internal: own.chain(options.pod_cidrs.iter().copied()).collect(),
-            quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
+            tcp_quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
+            udp_quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
             supervisor: supervisor.clone(),
         }
     }
@@ -66,7 +69,8 @@ impl Sockets {
             }
             (Some(route), None) => {
                 let balancer = Mutex::new(Balancer::new(route, Arc::clone(&self.internal)));
-                let (quota, supervisor) = (self.quota.clone(), self.supervisor.child());
+                let quota = if frontend.protocol == Protocol::Udp { &self.udp_quota } else { &self.tcp_quota };
+                let (quota, supervisor) = (quota.clone(), self.supervisor.child());
                 let listener = Arc::new(Listener { address, balancer, quota, supervisor: supervisor.clone() });
                 self.listeners.insert(frontend, (Arc::clone(&listener), supervisor.token().clone().drop_guard()));
                 match frontend.protocol {
@@ -78,5 +82,23 @@ impl Sockets {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn udp_flows_do_not_compete_with_tcp_connections() {
+        let mut sockets = Sockets::new(&Options::default(), &Supervisor::new());
+        let [tcp, udp] = [Protocol::Tcp, Protocol::Udp].map(|protocol| {
+            let frontend = Frontend { address: "127.0.0.1:0".parse().unwrap(), protocol };
+            sockets.apply(RouteChange { frontend, old: None, new: Some(Arc::default()) });
+            sockets.listeners[&frontend].0.quota.clone()
+        });
+        let forged = (0..).map(|number: u32| IpAddr::from(number.to_be_bytes()));
+        let _flows: Vec<_> = forged.map_while(|client| udp.take(client)).collect();
+        assert!(tcp.take(IpAddr::from([192, 0, 2, 1])).is_some());
     }
 }
