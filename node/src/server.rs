@@ -151,7 +151,9 @@ pub struct Caller {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trust {
     Stranger,
+    /// The client has not proved its access yet, but [`Caller::is_known`] is set.
     KnownAddress,
+    /// The client has proved its access.
     Access,
 }
 

@@ -178,7 +178,7 @@ fn stopping_target(frontend: Frontend, route: &Route) -> Option<&'static str> {
     (lacks_backends || route.sources.is_some()).then_some("DROP")
 }
 
-/// A name of 26 characters. That of a chain may have 28.
+/// A name of 26 characters. iptables allows 28 for a chain, which leaves space for a suffix.
 fn name(hasher: &impl BuildHasher, subject: impl Hash) -> String {
     format!("{PREFIX}{:016x}", hasher.hash_one(subject))
 }

@@ -117,6 +117,7 @@ fn quoted<'a>(first: &'a str, lines: &mut Lines<'a>) -> Option<String> {
     }
 }
 
+/// The key of a value in [`FileValues`].
 fn id(selector: &FileKeySelector) -> [String; 3] {
     [selector.volume_name.clone(), selector.path.clone(), selector.key.clone()]
 }

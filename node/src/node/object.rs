@@ -96,7 +96,7 @@ pub struct Health {
     pub pressure: Pressure,
     pub images: Vec<Image>,
     pub handlers: Vec<Handler>,
-    /// `None` if the runtime reports no features.
+    /// True if the runtime supports `supplementalGroupsPolicy: Strict`; `None` if it reports no features.
     pub has_strict_groups: Option<bool>,
     pub volumes_in_use: Option<BTreeSet<String>>,
 }

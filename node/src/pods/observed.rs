@@ -17,7 +17,8 @@ pub struct Observed {
     pub sandboxes: Vec<SandboxStatus>,
     /// By attempt, newest first.
     pub containers: Vec<ContainerStatus>,
-    /// Number of restarts of all containers, including one that is due. `None` if the pod has no rule for that, or is ending.
+    /// Number of times that a rule with `RestartAllContainers` has applied, including a restart that is still due. `None` if the
+    /// pod has no such rule, or is ending. See `plan::restart_rules`.
     pub round: Option<u32>,
 }
 
@@ -56,6 +57,7 @@ impl Observed {
         newest.filter(|one| !self.is_of_earlier_round(one))
     }
 
+    /// True if the container was created before the last restart of all containers.
     pub(super) fn is_of_earlier_round(&self, container: &ContainerStatus) -> bool {
         self.round.is_some_and(|current| round(container).is_some_and(|own| own < current))
     }
@@ -87,6 +89,7 @@ impl Observed {
     }
 }
 
+/// The round in which a container was created.
 pub(super) fn round(container: &ContainerStatus) -> Option<u32> {
     container.annotations.get(ROUND_ANNOTATION)?.parse().ok()
 }

@@ -141,6 +141,7 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         plan.actions.push(Action::CreateSandbox(attempt));
         return plan;
     }
+    // A restart of all containers first stops the old ones, with the kubelet's message and without a grace period.
     for container in observed.running().filter(|container| observed.is_of_earlier_round(container)) {
         let message = "killing".to_owned();
         plan.actions.push(Action::Stop { id: container.id.clone(), message, grace_seconds: Some(0) });
@@ -312,8 +313,8 @@ fn is_superseded(container: &Container, ended: &ContainerStatus, health: &Health
         || (health.replaced.contains(&container.name) && has_other_image(container, ended))
 }
 
-/// The number of init containers after which a later container exists in this sandbox. They no longer hold back others, and only the
-/// sidecars among them are kept running.
+/// The number of init containers whose turn is over, because a later container exists in this sandbox. They no longer hold back
+/// others, and only the sidecars among them are kept running.
 fn passed_init_containers(spec: &PodSpec, observed: &Observed) -> usize {
     let init = spec.init_containers.as_deref().unwrap_or_default();
     let exists = |container: &Container| observed.current(&container.name).is_some();
@@ -372,7 +373,8 @@ fn policy<'a>(spec: &'a PodSpec, container: &'a Container) -> &'a str {
     container.restart_policy.as_deref().or(spec.restart_policy.as_deref()).unwrap_or("Always")
 }
 
-/// The restart policy of an init container that has not completed. Its exit code may be 0, so `OnFailure` means `Always`.
+/// The restart policy of an init container that has not completed. After an OOM kill its exit code may be 0, so `OnFailure` means
+/// `Always`.
 fn init_policy<'a>(spec: &'a PodSpec, container: &'a Container) -> &'a str {
     match policy(spec, container) {
         "Never" => "Never",

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Time between two checks if a pod has to end, or has stopped.
+/// Interval at which [`Roster::termination`] and [`Roster::terminate`] check the entry of their pod.
 const STOP_POLL: Duration = Duration::from_millis(200);
 
 /// Entries by pod UID, and the resources that cannot be resized.

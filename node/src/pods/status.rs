@@ -84,6 +84,7 @@ pub fn status(
     status
 }
 
+/// As [`status`], but the containers of a failed pod may still be waiting.
 fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context: &Context, now: Timestamp) -> Value {
     let empty = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty);

@@ -20,7 +20,8 @@ pub struct Bridge {
     /// Each pod gets an address of each range.
     pub ranges: Vec<ipnet::IpNet>,
     pub mtu: u64,
-    /// True if the node has no rules of its own. All packets that leave the ranges then get the address of the machine.
+    /// True if the CNI plugin gives all packets that leave the ranges the address of the machine. It is set if the agent could not
+    /// install its nftables rules.
     pub masquerades: bool,
 }
 
@@ -130,7 +131,7 @@ pub(super) fn network(bridge: &Bridge, addresses: &Path, has_portmap: bool, has_
         },
     })];
     if has_portmap {
-        // `snat` turns on `route_localnet`, which is safe only with the node's rules.
+        // `snat` turns on `route_localnet`. Without the agent's nftables rules, that would open 127.0.0.0/8 to pods.
         let snat = !bridge.masquerades;
         plugins.push(json!({ "type": "portmap", "snat": snat, "capabilities": { "portMappings": true } }));
     }

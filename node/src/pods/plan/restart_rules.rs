@@ -38,8 +38,8 @@ pub(in crate::pods) fn set_round(pod: &Pod, observed: &mut Observed, health: &He
     }
 }
 
-/// True if a container of this round has ended with an exit code that restarts all containers. The sidecars that are stopped because
-/// the pod is done do not count.
+/// True if a container of this round has ended with an exit code that restarts all containers. A sidecar does not count if it
+/// ended after all other containers of a pod that is done, since the agent then stops it.
 fn ends_round(pod: &Pod, observed: &Observed, health: &Health) -> bool {
     let end = |container: &Container| observed.newest(&container.name).and_then(|newest| newest.finished_at);
     let last_end = containers(pod).filter(|container| !is_sidecar(container)).filter_map(end).max();

@@ -26,7 +26,7 @@ impl Worker {
         if !plan.actions.iter().any(|action| matches!(action, Action::CreateSandbox(_))) {
             return Ok(true);
         }
-        let rejection = self.rejection_of_groups(pod).await?;
+        let rejection = self.strict_groups_rejection(pod).await?;
         let admitted = match (rejection, &self.shared.setup) {
             (Some(rejection), _) => Err(Obstacle::Permanent(rejection)),
             (None, Some(setup)) => self.unless_ending(setup.hardware.admit(pod, &self.shared.roster)).await?,

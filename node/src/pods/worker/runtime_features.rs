@@ -9,7 +9,7 @@ use node_cri::{ContainerConfig, SandboxStatus};
 
 impl Worker {
     /// The kubelet's rejection of a pod with `supplementalGroupsPolicy: Strict`, unless the runtime supports that.
-    pub(super) async fn rejection_of_groups(&self, pod: &Pod) -> Result<Option<Rejection>, Failure> {
+    pub(super) async fn strict_groups_rejection(&self, pod: &Pod) -> Result<Option<Rejection>, Failure> {
         if !config::has_strict_groups(pod) || self.shared.runtime.status().await?.has_strict_groups == Some(true) {
             return Ok(None);
         }

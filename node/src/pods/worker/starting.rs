@@ -37,7 +37,7 @@ impl Worker {
         if let Some(Err(rejection)) = converted.as_ref().map(unsupported::container::check) {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
         }
-        let rejection = self.rejection_of_groups(pod).await?;
+        let rejection = self.strict_groups_rejection(pod).await?;
         if let Some(rejection) = rejection {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
         }

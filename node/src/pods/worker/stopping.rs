@@ -40,6 +40,7 @@ impl Worker {
             .iter()
             .zip(first)
             .map(|((one, grace), is_first)| self.stop_one(pod, observed, one, *grace, is_first, &order));
+        // An eviction interrupts this call only if it stops further containers, or has a shorter grace period.
         let evicted = async {
             let failure = self.shared.roster.termination(uid(pod)).await;
             if !runs_others && grace(pod, failure.grace_seconds) >= longest {
