@@ -2,7 +2,7 @@
 
 use crate::forward::Forwarder;
 use crate::transport::Transport;
-use crate::zone::{Lookup, RECORDS_MAX, Record, Zone};
+use crate::zone::{Lookup, Record, Zone};
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{CNAME, OPT, PTR, RData, SOA, SRV, TXT};
 use simple_dns::{
@@ -19,6 +19,8 @@ const ALIASES_MAX: usize = 8;
 const PLAIN_BYTES_MAX: u16 = 512;
 const EDNS_BYTES_MAX: u16 = 4096;
 const HEADER_BYTES: usize = 12;
+/// Length of an IPv4 address record with a compressed name. No record of a long response is shorter.
+const RECORD_BYTES_MIN: usize = 16;
 
 pub(crate) struct Resolver {
     pub(crate) zone: Zone,
@@ -45,26 +47,28 @@ impl Resolver {
         *response.opcode_mut() = query.opcode();
         *response.opt_mut() = query.opt().map(|_| edns());
 
+        let bytes_max = match transport {
+            Transport::Udp => query.opt().map_or(0, |edns| edns.udp_packet_size).clamp(PLAIN_BYTES_MAX, EDNS_BYTES_MAX),
+            Transport::Tcp => u16::MAX,
+        };
+        // More than fit, so that `encode` sets the flag TC if any are left out.
+        let records_max = usize::from(bytes_max) / RECORD_BYTES_MIN + 1;
         let name = question.qname.to_string().to_ascii_lowercase();
         let is_supported =
             query.opcode() == OPCODE::StandardQuery && ![QTYPE::AXFR, QTYPE::IXFR].contains(&question.qtype);
-        *response.rcode_mut() = match is_supported.then(|| self.lookup(&name, question.qtype)) {
+        *response.rcode_mut() = match is_supported.then(|| self.lookup(&name, question.qtype, records_max)) {
             None => RCODE::NotImplemented,
             Some(Lookup::Foreign) => match self.forwarder.forward(&name, message, transport).await {
                 Some(forwarded) => return Some(forwarded),
                 None => RCODE::ServerFailure,
             },
-            Some(lookup) => self.answer(question, lookup, transport, &mut response).await,
-        };
-        let bytes_max = match transport {
-            Transport::Udp => query.opt().map_or(0, |edns| edns.udp_packet_size).clamp(PLAIN_BYTES_MAX, EDNS_BYTES_MAX),
-            Transport::Tcp => u16::MAX,
+            Some(lookup) => self.answer(question, lookup, transport, records_max, &mut response).await,
         };
         encode(response, bytes_max.into())
     }
 
-    fn lookup(&self, name: &str, kind: QTYPE) -> Lookup {
-        self.zone.lookup(name, kind == TYPE::SRV.into())
+    fn lookup(&self, name: &str, kind: QTYPE, records_max: usize) -> Lookup {
+        self.zone.lookup(name, kind == TYPE::SRV.into(), records_max)
     }
 
     /// Adds the records of a name of the cluster, and follows aliases: the resolvers of C libraries do not.
@@ -73,6 +77,7 @@ impl Resolver {
         question: &Question<'a>,
         mut lookup: Lookup,
         transport: Transport,
+        records_max: usize,
         response: &mut Packet<'a>,
     ) -> RCODE {
         response.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
@@ -90,10 +95,10 @@ impl Resolver {
             match &records[..] {
                 [alias @ Record::Cname(target)] if kind != TYPE::CNAME.into() => {
                     response.answers.push(self.resource(owner, alias));
-                    (owner, lookup) = (name(target), self.lookup(target, kind));
+                    (owner, lookup) = (name(target), self.lookup(target, kind, records_max));
                 }
                 _ => {
-                    self.add_records(&owner, kind, records, response);
+                    self.add_records(&owner, kind, records, records_max, response);
                     return code;
                 }
             }
@@ -102,17 +107,25 @@ impl Resolver {
         RCODE::ServerFailure
     }
 
-    fn add_records<'a>(&self, owner: &Name<'a>, kind: QTYPE, mut records: Vec<Record>, response: &mut Packet<'a>) {
+    fn add_records<'a>(
+        &self,
+        owner: &Name<'a>,
+        kind: QTYPE,
+        mut records: Vec<Record>,
+        records_max: usize,
+        response: &mut Packet<'a>,
+    ) {
         records.retain(|record| kind == QTYPE::ANY || kind == self.data(record).type_code().into());
         records.sort_unstable();
         records.dedup();
         // Most clients use the first record.
         records.shuffle(&mut rand::rng());
-        for record in records.iter().take(RECORDS_MAX) {
+        for record in records.iter().take(records_max) {
             response.answers.push(self.resource(owner.clone(), record));
             if let Record::Srv { target, addresses, .. } = record {
                 let address = |ip: &IpAddr| self.resource(name(target), &Record::Address(*ip));
-                response.additional_records.extend(addresses.iter().map(address));
+                let left = records_max.saturating_sub(response.additional_records.len());
+                response.additional_records.extend(addresses.iter().take(left).map(address));
             }
         }
         if records.is_empty() {

@@ -157,6 +157,29 @@ async fn a_long_response_is_truncated_over_udp_only() {
     assert_eq!(ask(&resolver, "db@", TYPE::A, Tcp).await.split(' ').count(), 200);
 }
 
+/// The records are shuffled, so a high port shows that all of them were built.
+#[tokio::test]
+async fn a_query_builds_few_more_records_than_fit_into_its_response() {
+    let (informers, resolver) = cluster();
+    let port = |number: u16| ["TCP", "UDP", "SCTP"].map(|protocol| json!({"port": number, "protocol": protocol}));
+    let ports: Vec<Value> = (1..=1000).flat_map(port).collect();
+    let spec = json!({"clusterIPs": ["10.96.0.5"], "ports": ports});
+    informers
+        .services
+        .apply(from_value(json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": spec})).unwrap());
+    let slice = json!({"metadata": {"namespace": "ns", "name": "db-x", "labels": {"kubernetes.io/service-name": "db"}},
+        "addressType": "IPv4", "ports": ports, "endpoints": [{"addresses": ["10.42.0.2"]}]});
+    informers.slices.apply(from_value(slice).unwrap());
+    for name in ["web@", "db@"] {
+        let message = resolver.respond(&query(name, TYPE::SRV), Udp).await.unwrap();
+        let response = Packet::parse(&message).unwrap();
+        assert!(response.has_flags(PacketFlag::TRUNCATION) && !response.answers.is_empty(), "{name}");
+        let is_low = |record: &ResourceRecord| matches!(&record.rdata, RData::SRV(data) if data.port < 50);
+        assert!(response.answers.iter().all(is_low), "{name}");
+        assert_eq!(ask(&resolver, name, TYPE::SRV, Tcp).await.split(' ').count(), 1000, "{name}");
+    }
+}
+
 #[tokio::test]
 async fn damaged_queries_get_a_valid_response_or_none() {
     let (_, resolver) = cluster();

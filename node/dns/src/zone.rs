@@ -5,13 +5,13 @@ use crate::{Informers, Options};
 use api_client::{Key, slices};
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 const SPECIFICATION_VERSION: &str = "1.1.0";
-/// Maximum number of records in a response. More do not fit into a message.
-pub(crate) const RECORDS_MAX: usize = 4096;
+/// Maximum number of pairs of an endpoint and a port that one query examines. More records do not fit into a message.
+const PAIRS_MAX: usize = 4096;
 /// Maximum number of endpoints that one query examines.
 const ENDPOINTS_MAX: usize = 16_384;
 
@@ -54,8 +54,8 @@ impl Zone {
     }
 
     /// `name` is in lower case and has no final dot. SRV records of the name of a Service, of which there can be many, are
-    /// computed only with `wants_ports`.
-    pub(crate) fn lookup(&self, name: &str, wants_ports: bool) -> Lookup {
+    /// computed only with `wants_ports`. No name gets more than `ports_max` SRV records.
+    pub(crate) fn lookup(&self, name: &str, wants_ports: bool, ports_max: usize) -> Lookup {
         let Some(prefix) = prefix_in(name, &self.domain) else {
             let names = reverse::address(name).map(|address| self.names_of(address)).unwrap_or_default();
             return if names.is_empty() { Lookup::Foreign } else { Lookup::Found(names) };
@@ -73,7 +73,7 @@ impl Zone {
             [namespace, "svc"] => (!self.informers.services.index().in_namespace(namespace).is_empty()).then(Vec::new),
             [address, _, "pod"] => undashed(address).map(|address| vec![Record::Address(address)]),
             [ref below @ .., service, namespace, "svc"] => match self.service(Key::new(namespace, service)) {
-                Some(service) => service.records(below, wants_ports),
+                Some(service) => service.records(below, wants_ports, ports_max),
                 // Configurations of nginx name the DNS server in this way.
                 None if prefix == "kube-dns.kube-system.svc." => own(),
                 None => None,
@@ -117,7 +117,7 @@ struct Named {
 
 impl Named {
     /// The records of the name that has the labels `below` in front of the Service's name.
-    fn records(&self, below: &[&str], wants_ports: bool) -> Option<Vec<Record>> {
+    fn records(&self, below: &[&str], wants_ports: bool, ports_max: usize) -> Option<Vec<Record>> {
         let spec = self.object.spec.as_ref()?;
         if spec.type_.as_deref() == Some("ExternalName") {
             let target = spec.external_name.as_ref()?.trim_end_matches('.');
@@ -128,7 +128,7 @@ impl Named {
         let records: Vec<_> = match below {
             [] => {
                 let headless = self.endpoints().take_while(|_| self.cluster_ips.is_empty()).map(|(ip, _)| ip);
-                let ports = if wants_ports { self.ports(spec, None) } else { Vec::new() };
+                let ports = if wants_ports { self.ports(spec, None, ports_max) } else { Vec::new() };
                 self.cluster_ips.iter().copied().chain(headless).map(Record::Address).chain(ports).collect()
             }
             [host] => {
@@ -137,14 +137,16 @@ impl Named {
                     |(ip, one): &(IpAddr, &Endpoint)| one.hostname.as_deref() == Some(host) || Some(*ip) == address;
                 self.endpoints().filter(is_named).map(|(ip, _)| Record::Address(ip)).collect()
             }
-            [port, protocol] => self.ports(spec, Some((port.strip_prefix('_')?, protocol.strip_prefix('_')?))),
+            [port, protocol] => {
+                self.ports(spec, Some((port.strip_prefix('_')?, protocol.strip_prefix('_')?)), ports_max)
+            }
             _ => return None,
         };
         (!records.is_empty()).then_some(records)
     }
 
     /// The SRV records of the port with this name and protocol, or of all ports.
-    fn ports(&self, spec: &ServiceSpec, wanted: Option<(&str, &str)>) -> Vec<Record> {
+    fn ports(&self, spec: &ServiceSpec, wanted: Option<(&str, &str)>, records_max: usize) -> Vec<Record> {
         let number = |name: &Option<String>, protocol: &Option<String>, port: i32| {
             let is_wanted = wanted.is_none_or(|wanted| {
                 name.as_deref() == Some(wanted.0) && protocol.as_deref().unwrap_or("TCP").eq_ignore_ascii_case(wanted.1)
@@ -154,14 +156,20 @@ impl Named {
         if !self.cluster_ips.is_empty() {
             let ports = spec.ports.iter().flatten().filter_map(|port| number(&port.name, &port.protocol, port.port));
             let record = |port| Record::Srv { target: self.name.clone(), port, addresses: self.cluster_ips.clone() };
-            return ports.map(record).take(RECORDS_MAX).collect();
+            // One number can have several protocols.
+            let mut seen = BTreeSet::new();
+            return ports.filter(|port| seen.insert(*port)).map(record).take(records_max).collect();
         }
         let mut targets: BTreeMap<(String, u16), Vec<IpAddr>> = BTreeMap::new();
-        let ports = self.slices.iter().flat_map(|slice| slice.ports.iter().flatten().map(move |port| (slice, port)));
+        let serving = self.slices.iter().filter(|slice| slices::ready(slice).next().is_some());
+        let ports = serving.flat_map(|slice| slice.ports.iter().flatten().map(move |port| (slice, port)));
         let ports = ports.filter_map(|(slice, port)| Some((slice, number(&port.name, &port.protocol, port.port?)?)));
         let pairs = ports.flat_map(|(slice, port)| slices::ready(slice).map(move |endpoint| (endpoint, port)));
-        for ((ip, endpoint), port) in pairs.take(RECORDS_MAX) {
+        for ((ip, endpoint), port) in pairs.take(PAIRS_MAX) {
             targets.entry((self.name_of(ip, endpoint), port)).or_default().push(ip);
+            if targets.len() >= records_max {
+                break;
+            }
         }
         targets.into_iter().map(|((target, port), addresses)| Record::Srv { target, port, addresses }).collect()
     }
