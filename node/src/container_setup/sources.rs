@@ -1,5 +1,6 @@
 //! Fetches the ConfigMaps and secrets that a pod refers to, and returns their data by name.
 
+use crate::locks::Locks;
 use api_client::key::escape;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -8,7 +9,7 @@ use kube::{Api, Client};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of the objects that a pod's volumes, or the environment of one container, refer to.
 const BYTES_MAX: usize = 64 << 20;
@@ -72,10 +73,18 @@ type Data = BTreeMap<String, Vec<u8>>;
 /// Fetches the objects for all pods of a node, and limits how many of them are in memory.
 pub struct Fetcher {
     client: Client,
-    slots: Arc<Semaphore>,
+    slots: Slots,
     /// Limits concurrent lists of services.
-    lists: Semaphore,
+    lists: Slots,
 }
+
+/// [`SLOTS`] slots. A namespace gets at most one, since its users control how long a pod holds it.
+struct Slots {
+    all: Arc<Semaphore>,
+    namespaces: Locks,
+}
+
+type Slot = (OwnedMutexGuard<()>, OwnedSemaphorePermit);
 
 /// The fetched objects; `None` for those that do not exist.
 #[derive(Debug, Default)]
@@ -83,12 +92,23 @@ pub struct Sources {
     found: HashMap<(Kind, String), Option<Data>>,
     bytes: usize,
     /// The slot for long objects.
-    _slot: Option<OwnedSemaphorePermit>,
+    _slot: Option<Slot>,
+}
+
+impl Slots {
+    fn new() -> Self {
+        Self { all: Arc::new(Semaphore::new(SLOTS)), namespaces: Locks::default() }
+    }
+
+    async fn acquire(&self, namespace: &str) -> Slot {
+        let of_namespace = self.namespaces.lock(namespace.to_owned()).await;
+        (of_namespace, Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed"))
+    }
 }
 
 impl Fetcher {
     pub fn new(client: Client) -> Self {
-        Self { client, slots: Arc::new(Semaphore::new(SLOTS)), lists: Semaphore::new(SLOTS) }
+        Self { client, slots: Slots::new(), lists: Slots::new() }
     }
 
     /// Fetches the `wanted` objects of a namespace.
@@ -108,8 +128,8 @@ impl Fetcher {
                 return Err(FetchError::TooLong);
             }
             if sources.bytes > SMALL_BYTES_MAX && sources._slot.is_none() {
-                let slot = tokio::time::timeout(SLOT_WAIT_MAX, Arc::clone(&self.slots).acquire_owned()).await;
-                sources._slot = Some(slot.map_err(|_| FetchError::Busy)?.expect("the semaphore is never closed"));
+                let slot = tokio::time::timeout(SLOT_WAIT_MAX, self.slots.acquire(namespace)).await;
+                sources._slot = Some(slot.map_err(|_| FetchError::Busy)?);
             }
         }
         Ok(sources)
@@ -120,10 +140,14 @@ impl Fetcher {
     /// # Errors
     /// A request to the API server failed, or the services have more ports than an environment can contain.
     pub async fn services(&self, namespace: &str, links: bool) -> Result<Vec<Service>, FetchError> {
-        let _list = self.lists.acquire().await.expect("the semaphore is never closed");
-        let mut found = Vec::new();
+        let api: Api<Service> = Api::namespaced(self.client.clone(), "default");
+        let mut found = Vec::from_iter(api.get_opt("kubernetes").await?.map(address_of));
+        if !links {
+            return Ok(found);
+        }
+        let _slot = self.lists.acquire(namespace).await;
         let mut left_ports = SERVICE_PORTS_MAX;
-        let mut next = links.then(|| ListParams::default().limit(SERVICES_PAGE));
+        let mut next = Some(ListParams::default().limit(SERVICES_PAGE));
         while let Some(page) = next {
             let list = Api::namespaced(self.client.clone(), namespace).list(&page).await?;
             for service in list.items.into_iter().map(address_of) {
@@ -134,8 +158,6 @@ impl Fetcher {
             let token = list.metadata.continue_.filter(|token| !token.is_empty());
             next = token.map(|token| page.continue_token(&token));
         }
-        let api: Api<Service> = Api::namespaced(self.client.clone(), "default");
-        found.extend(api.get_opt("kubernetes").await?.map(address_of));
         Ok(found)
     }
 }
@@ -251,14 +273,42 @@ mod tests {
     async fn few_pods_have_long_objects_in_memory_at_the_same_time() {
         let fetcher = fetcher();
         let mut long = Vec::new();
-        for _ in 0..SLOTS {
-            long.push(fetcher.fetch("a", &wanted(3)).await.unwrap());
+        for namespace in 0..SLOTS {
+            long.push(fetcher.fetch(&namespace.to_string(), &wanted(3)).await.unwrap());
         }
         let error = fetcher.fetch("a", &wanted(3)).await.unwrap_err();
         assert_eq!(error.to_string(), "waiting for other pods with long ConfigMaps and secrets");
         assert!(fetcher.fetch("a", &wanted(1)).await.is_ok(), "other pods do not wait");
         long.pop();
         assert!(fetcher.fetch("a", &wanted(3)).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_namespace_cannot_take_all_slots_for_long_objects() {
+        let fetcher = fetcher();
+        let mut long = Vec::new();
+        for _ in 0..SLOTS {
+            long.push(fetcher.fetch("a", &wanted(2)).await);
+        }
+        assert!(long[0].is_ok() && fetcher.fetch("b", &wanted(2)).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_lists_of_services_do_not_delay_other_namespaces() {
+        let respond = |request: Request<kube::client::Body>| {
+            let is_slow = request.uri().path().ends_with("/namespaces/a/services");
+            async move {
+                if is_slow {
+                    std::future::pending::<()>().await;
+                }
+                Ok::<_, Infallible>(Response::new(Body::from(json!({"metadata": {}, "items": []}).to_string())))
+            }
+        };
+        let (fetcher, limit) =
+            (Fetcher::new(Client::new(tower::service_fn(respond), "default")), Duration::from_secs(60));
+        let mut slow = Box::pin(futures::future::join_all((0..SLOTS).map(|_| fetcher.services("a", true))));
+        assert!(tokio::time::timeout(limit, &mut slow).await.is_err());
+        tokio::time::timeout(limit, fetcher.services("b", true)).await.expect("a slot is free").unwrap();
     }
 
     #[tokio::test]
