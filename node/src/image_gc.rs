@@ -1,7 +1,7 @@
 //! Removes unused images when their disk is almost full, or when they reach `imageMaximumGCAge`.
 //!
-//! Unlike the kubelet, the agent keeps images that have a tag but no digest of a registry. They were imported from a file, and
-//! could not be pulled again.
+//! Unlike the kubelet, the agent keeps images that have a tag but no digest of a registry, unless it has pulled them. They were
+//! imported from a file, and could not be pulled again.
 
 use crate::eviction::Amount;
 use crate::kubelet_config::Fields;
@@ -78,11 +78,18 @@ impl Policy {
     }
 
     /// Selects among unused images those that are too old, and the least recently used ones with a size of `bytes`.
-    fn select<'a>(&self, mut unused: Vec<(&'a Image, Seen)>, mut bytes: u64, now: Instant) -> Vec<&'a Image> {
+    fn select<'a>(
+        &self,
+        mut unused: Vec<(&'a Image, Seen)>,
+        mut bytes: u64,
+        now: Instant,
+        was_pulled: impl Fn(&str) -> bool,
+    ) -> Vec<&'a Image> {
         unused.sort_by_key(|(_, seen)| seen.used_at);
         let mut selected = Vec::new();
         for (image, seen) in unused {
-            let is_imported = image.digests.is_empty() && !image.tags.is_empty();
+            // containerd also reports no digest if the registry has sent a manifest of schema 1.
+            let is_imported = image.digests.is_empty() && !image.tags.is_empty() && !was_pulled(&image.id);
             let is_needed = image.pinned || is_imported || image.tags.iter().any(|tag| tag == PAUSE_IMAGE);
             let has_expired = self.age_max.is_some_and(|age| now - seen.used_at > age);
             if !is_needed && now - seen.first_at >= self.age_min && (has_expired || bytes > 0) {
@@ -137,7 +144,8 @@ impl Collector {
             }
         }
         let mut removed = 0;
-        for image in self.policy.select(unused, bytes, now) {
+        let was_pulled = |id: &str| self.shared.setup.as_ref().is_some_and(|setup| setup.pulled.has_record(id));
+        for image in self.policy.select(unused, bytes, now, was_pulled) {
             tracing::info!(image = image.id, tags = ?image.tags, "removing an unused image");
             match self.shared.runtime.remove_image(&image.id).await {
                 Ok(()) => {
@@ -202,7 +210,8 @@ mod tests {
         let check = |config: &str, free_gib: u64| {
             let policy = kubelet_config(config).unwrap().image_gc;
             let bytes = policy.bytes_to_free(Level { available: free_gib << 30, capacity: 1000 << 30 });
-            let selected = policy.select(images.iter().map(|(image, seen)| (image, *seen)).collect(), bytes, now);
+            let unused = images.iter().map(|(image, seen)| (image, *seen)).collect();
+            let selected = policy.select(unused, bytes, now, |_| false);
             selected.iter().map(|image| image.id.as_str()).collect::<String>()
         };
         assert_eq!(check("", 10), "");

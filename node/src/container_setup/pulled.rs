@@ -84,6 +84,11 @@ impl PulledImages {
         if folder.exists() { [namespace, ALL].iter().any(|name| folder.join(name).exists()) } else { !may_be_new }
     }
 
+    /// True if the agent has pulled the image, for any namespace or for none.
+    pub(crate) fn has_record(&self, image_id: &str) -> bool {
+        self.folder_of(image_id).exists()
+    }
+
     /// Writes the intent of a pull with credentials. `before` has the IDs of the present images.
     pub(crate) async fn begin(&self, image: &str, before: BTreeSet<String>) -> io::Result<Pull> {
         let pull = {
@@ -158,7 +163,7 @@ impl PulledImages {
 
     fn close(&self, intent: &Arc<Intent>, image_id: Option<&str>, namespace: Option<&str>) -> io::Result<()> {
         // A pull does not take an imported image away from other namespaces.
-        if let Some(id) = image_id.filter(|id| !intent.before.contains(*id) || self.folder_of(id).exists()) {
+        if let Some(id) = image_id.filter(|id| !intent.before.contains(*id) || self.has_record(id)) {
             self.record(id, namespace)?;
         }
         self.remove(intent);

@@ -1,4 +1,4 @@
-//! Access to private images.
+//! Access to private images, and removal of unused ones.
 
 use super::*;
 use crate::testing::plugin::{Plugin, respond};
@@ -130,4 +130,27 @@ async fn a_pull_that_cannot_be_recorded_locks_only_its_own_image() {
         let outcome = tokio::time::timeout(Duration::from_secs(600), outcome_without_pull(&api, namespace));
         assert_eq!(outcome.await, Ok(wanted));
     }
+}
+
+/// The fake runtime reports no digests, like containerd for an image with a manifest of schema 1.
+#[tokio::test(start_paused = true)]
+async fn a_pulled_image_without_a_digest_is_collected_and_an_imported_one_is_not() {
+    let (folder, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    for image in ["web", "imported"] {
+        runtime.inner.pull_image(image, None).await.unwrap();
+    }
+    let (mut options, mut real) = options(folder.path());
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {}\nimageMaximumGCAge: 1m").unwrap().into();
+    options.real = Some(real);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_pull("a"))]);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| has_container(&runtime, 0)).await;
+    let mut pulling = pod_without_pull("b");
+    pulling["spec"]["containers"][0] = json!({"name": "c", "image": "pulled"});
+    api.change("pods", pulling.clone());
+    assert_eq!(outcome_without_pull(&api, "b").await, "running");
+    api.remove("pods", pulling);
+    let is_present = |image: &str| runtime.inner.image_status(image).now_or_never().unwrap().unwrap().is_some();
+    until(|| !is_present("pulled")).await;
+    assert!(is_present("imported"));
 }
