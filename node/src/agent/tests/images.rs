@@ -154,3 +154,16 @@ async fn a_pulled_image_without_a_digest_is_collected_and_an_imported_one_is_not
     until(|| !is_present("pulled")).await;
     assert!(is_present("imported"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_access_to_an_image_is_checked_for_the_id_that_the_container_gets() {
+    use sha2::{Digest, Sha256};
+    let (runtime, api) = (FaultyRuntime::new(), FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b"))]));
+    let id = runtime.inner.pull_image("web", None).await.unwrap();
+    runtime.inject("image_status", Fault::Takes(Duration::from_secs(30)));
+    let (folder, _agent) = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.body["reason"] == "Pulled")).await;
+    // From now on the name leads to a private image, as after a pull by another namespace.
+    std::fs::create_dir_all(folder.path().join(format!("pulled-images/{:x}", Sha256::digest(id)))).unwrap();
+    assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
+}

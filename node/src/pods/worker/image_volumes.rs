@@ -24,7 +24,10 @@ impl Worker {
             if !self.ensure_image(pod, &container.name, image, source.pull_policy.as_deref()).await? {
                 return Ok(false);
             }
-            let id = self.shared.runtime.image_status(image).await?.unwrap_or_default().id;
+            let Some(id) = self.usable_image(pod, image).await?.map(|found| found.id) else {
+                let message = format!("image {image:?} not found");
+                return Ok(self.cannot_create(pod, &container.name, "ImageVolumeMountFailed", &message));
+            };
             fs::create_dir_all(&folder)?;
             if let Err(error) = self.shared.runtime.mount_image(&id, &folder).await {
                 return Ok(self.cannot_create(pod, &container.name, "ImageVolumeMountFailed", &error.message));

@@ -6,6 +6,7 @@ use crate::pods::image_name;
 use crate::pods::status::{WAITING_BYTES_MAX, cut};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use node_cri::{Error, Image};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -63,8 +64,8 @@ impl Worker {
             recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
             return Ok(self.waits_for_image(pod, name, "InvalidImageName", message));
         }
-        let present = match self.shared.runtime.image_status(image).await {
-            Ok(found) => found.is_some_and(|found| self.may_use(pod, &found.id)),
+        let present = match self.usable_image(pod, image).await {
+            Ok(found) => found.is_some(),
             Err(error) => {
                 let message = format!("Failed to inspect image {image:?}: {error}");
                 recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
@@ -116,10 +117,12 @@ impl Worker {
         }
     }
 
-    /// False for the private image of another namespace. The pod has to pull it, so that the registry checks its credentials.
-    fn may_use(&self, pod: &Pod, image_id: &str) -> bool {
+    /// The image that has this name now. `None` also for the private image of another namespace: the pod has to pull it, so that
+    /// the registry checks its credentials.
+    pub(super) async fn usable_image(&self, pod: &Pod, image: &str) -> Result<Option<Image>, Error> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(image_id, namespace))
+        let found = self.shared.runtime.image_status(image).await?;
+        Ok(found.filter(|one| self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(&one.id, namespace))))
     }
 
     /// Pulls the image with each matching credential of the pod and of the node's providers until one succeeds, or anonymously if

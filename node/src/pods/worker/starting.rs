@@ -57,7 +57,7 @@ impl Worker {
         let mut container_config = match self.shared.setup.clone() {
             None => config::container(pod, container, attempt),
             Some(setup) => {
-                let Some(image) = runtime.image_status(image).await? else {
+                let Some(image) = self.usable_image(pod, image).await? else {
                     return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &format!("image {image:?} not found")));
                 };
                 let config = match self.environment(&setup, pod, container, sandbox).await {
