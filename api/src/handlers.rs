@@ -18,6 +18,7 @@ mod list;
 mod list_body;
 mod log;
 pub mod negotiate;
+mod pace;
 mod partial;
 mod patch;
 mod pieces;

@@ -1,6 +1,7 @@
 //! LIST: the stored bytes of the objects, joined without parsing.
 
 use super::negotiate::{self, Encoding, View};
+use super::pace::Pace;
 use super::{Call, list_body, partial, pretty, protobuf, table};
 use crate::http::{Body, Query, respond};
 use ::http::{Response, StatusCode};
@@ -57,6 +58,7 @@ impl Call<'_> {
 
     /// One page in the media type and view that the client accepts.
     pub(super) async fn page(&self, output: negotiate::Output, page: ListPage) -> Result<Response<Body>, Status> {
+        let mut pace = Pace::new(self.shown, self.cx.connection.as_deref());
         let json = match output.view {
             View::Object => {
                 if output.encoding == Encoding::Protobuf {
@@ -68,9 +70,9 @@ impl Call<'_> {
                 }
                 list_body::whole(self.shown, &page)
             }
-            View::PartialList(version) => partial::list(version, &page).await,
+            View::PartialList(version) => partial::list(version, &page, &mut pace).await,
             View::Table(version) => {
-                self.rows(version)?.page(&page).await.map_err(|error| self.kind.status(&error, ""))?
+                self.rows(version)?.page(&page, &mut pace).await.map_err(|error| self.kind.status(&error, ""))?
             }
             View::Partial(_) => {
                 return Err(Status::failure(

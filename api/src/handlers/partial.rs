@@ -1,6 +1,7 @@
 //! PartialObjectMetadata and its list: the metadata of objects, cut out of their bytes without parsing them.
 
 use super::list_body;
+use super::pace::Pace;
 use crate::registry::Object;
 use api_machinery::partial::{self, MetaVersion};
 use api_machinery::{codec, list};
@@ -45,7 +46,7 @@ pub(super) fn stored(version: MetaVersion, stored: &Stored) -> Bytes {
 }
 
 /// A list of metadata. Yields to other tasks between items.
-pub(super) async fn list(version: MetaVersion, page: &ListPage) -> BytesMut {
+pub(super) async fn list(version: MetaVersion, page: &ListPage, pace: &mut Pace) -> BytesMut {
     let (api_version, kind) = (version.api_version(), "PartialObjectMetadataList");
     let mut out = BytesMut::with_capacity(256 + page.items.len() * 512);
     if page.items.is_empty() {
@@ -58,7 +59,7 @@ pub(super) async fn list(version: MetaVersion, page: &ListPage) -> BytesMut {
             out.put_u8(b',');
         }
         out.put_slice(&stored(version, item));
-        tokio::task::coop::consume_budget().await;
+        pace.after(item, out.len()).await;
     }
     list::write_tail(&mut out);
     out

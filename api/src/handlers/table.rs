@@ -1,6 +1,7 @@
 //! Tables for `kubectl get`, with the kind's columns. Rows need the whole object and the current time, so they are
 //! generated for each request.
 
+use super::pace::Pace;
 use super::{list_body, partial};
 use crate::http::Query;
 use crate::registry::{Kind, Object};
@@ -15,10 +16,6 @@ use api_storage::{EncodingKey, ListPage, StorageError, WatchItem};
 use bytes::{BufMut, Bytes, BytesMut};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tokio::task::coop::consume_budget;
-
-/// A list yields to other tasks when it has parsed objects of this length, or less with expensive columns.
-const YIELD_BYTES: usize = 256 * 1024;
 
 const SCALE_COLUMNS: &[Column] =
     &[Column::NAME, Column::new("Desired", "integer"), Column::new("Available", "integer"), Column::AGE];
@@ -75,22 +72,16 @@ impl Rows<'_> {
     }
 
     /// A table of a page. Yields to other tasks between rows, because each row parses an object.
-    pub(super) async fn page(&self, page: &ListPage) -> Result<BytesMut, StorageError> {
+    pub(super) async fn page(&self, page: &ListPage, pace: &mut Pace) -> Result<BytesMut, StorageError> {
         let mut out = BytesMut::with_capacity(2048 + page.items.len() * 1024);
         table::write_head_with(self.version, &self.columns(), &list_body::meta(page), &mut out);
-        let (default, mut parsed_bytes) = (self.default_of(page)?, 0);
-        let yield_bytes = row_budget_bytes(self.kind, YIELD_BYTES);
+        let default = self.default_of(page)?;
         for (at, item) in page.items.iter().enumerate() {
             if at > 0 {
                 out.put_u8(b',');
             }
             self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out)?;
-            parsed_bytes += item.json_bytes_max();
-            if parsed_bytes >= yield_bytes {
-                parsed_bytes = 0;
-                tokio::task::yield_now().await;
-            }
-            consume_budget().await;
+            pace.after(item, out.len()).await;
         }
         table::write_tail(&mut out);
         Ok(out)

@@ -1,5 +1,6 @@
 //! The context of a request that the filters pass to the handlers: its target, its user and its warnings.
 
+use super::usage::Usage;
 use crate::audit::Record;
 use crate::auth::UserInfo;
 use crate::fairness::ReleasableSeats;
@@ -21,6 +22,8 @@ pub struct RequestContext {
     pub user: Arc<UserInfo>,
     /// The address of the client.
     pub(crate) address: Option<std::net::IpAddr>,
+    /// `None` for clients in this process.
+    pub(crate) connection: Option<Arc<Usage>>,
     /// `None` if the request is not audited.
     pub(crate) audit: Option<Arc<Record>>,
     /// The seats of a write, if priority and fairness are on and an admission webhook exists.
@@ -36,6 +39,7 @@ impl RequestContext {
             info,
             user,
             address: None,
+            connection: None,
             audit: None,
             seats: OnceLock::new(),
             warnings: Mutex::new(Vec::new()),

@@ -198,6 +198,9 @@ impl App {
                 }
                 let mut cx = RequestContext::new(info, acting).audited(audit.clone());
                 cx.address = Some(caller.address());
+                if let Caller::Peer(peer) = caller {
+                    cx.connection = Some(Arc::clone(&peer.usage));
+                }
                 self.unblocked(Arc::new(cx), started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),

@@ -6,6 +6,7 @@ use super::{Reply, Server};
 use crate::auth::UserInfo;
 use crate::custom::controller;
 use crate::discovery::Discovery;
+use crate::handlers::pace::Pace;
 use crate::handlers::table::Rows;
 use crate::outbound::testing;
 use ::http::{HeaderMap, HeaderValue, Method};
@@ -390,7 +391,8 @@ async fn a_table_with_expensive_columns_yields_after_a_small_object() {
         let page = kind.store().unwrap().list(api_storage::ListOptions::default()).await.unwrap();
         let (version, include) = (MetaVersion::V1, IncludeObject::None);
         let rows = Rows { kind, version, of_scales: false, include, now: jiff::Timestamp::UNIX_EPOCH };
-        let is_pending = futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page)))).is_pending();
+        let mut pace = Pace::new(kind, None);
+        let is_pending = futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page, &mut pace)))).is_pending();
         assert_eq!(is_pending, yields, "{path}");
     }
 }

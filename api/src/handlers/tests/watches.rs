@@ -1,12 +1,16 @@
 //! WATCH.
 
 use super::{MAPS, Server, map};
+use crate::filters::request_info::RequestInfo;
+use crate::handlers::pace::Pace;
 use crate::handlers::table::Rows;
-use ::http::Method;
+use crate::http::usage::Usage;
+use crate::http::{RequestBody, RequestContext};
+use ::http::{Method, Request};
 use api_machinery::partial::MetaVersion;
 use api_machinery::table::IncludeObject;
 use bytes::Bytes;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -273,5 +277,42 @@ async fn the_table_of_a_list_yields_after_a_large_object() {
     let page = kind.store().expect("a store").list(api_storage::ListOptions::default()).await.expect("a page");
     let (version, include) = (MetaVersion::V1, IncludeObject::None);
     let rows = Rows { kind, version, of_scales: false, include, now: jiff::Timestamp::UNIX_EPOCH };
-    assert!(futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page)))).is_pending());
+    let mut pace = Pace::new(kind, None);
+    assert!(futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page, &mut pace)))).is_pending());
+}
+
+/// Creates eight objects with 200 KB of metadata each.
+async fn create_large(server: &Server, path: &str, mut object: Value) {
+    for at in 0..8 {
+        object["metadata"] = json!({"name": format!("large-{at}"), "annotations": {"a": "x".repeat(200_000)}});
+        server.post(path, &object).await.expect(201);
+    }
+}
+
+/// The memory of the connection each time that a list yields to other tasks.
+async fn memory_at_yields(server: &Server, path: &str, accept: &str) -> Vec<usize> {
+    let request = Request::get(path).header("accept", accept);
+    let request = request.body(RequestBody::boxed(Full::new(Bytes::new()))).expect("a request");
+    let info = RequestInfo::new(request.method(), request.uri()).expect("a path");
+    let (mut cx, usage) = (RequestContext::new(info, Arc::clone(&server.user)), Arc::new(Usage::default()));
+    cx.connection = Some(Arc::clone(&usage));
+    let (mut serving, mut seen) = (Box::pin(server.handlers.serve(&cx, request)), Vec::new());
+    let response = std::future::poll_fn(|task| {
+        let polled = serving.as_mut().poll(task);
+        seen.extend(polled.is_pending().then(|| usage.memory_bytes()));
+        polled
+    })
+    .await;
+    assert_eq!((response.status().as_u16(), usage.memory_bytes()), (200, 0));
+    seen
+}
+
+#[tokio::test]
+async fn an_incomplete_list_counts_as_memory_of_its_connection() {
+    let server = Server::start().await;
+    create_large(&server, MAPS, map("")).await;
+    for view in ["Table", "PartialObjectMetadataList"] {
+        let seen = memory_at_yields(&server, MAPS, &format!("application/json;as={view};v=v1;g=meta.k8s.io")).await;
+        assert!(seen.iter().any(|bytes| *bytes > 1_000_000), "{view}: {seen:?}");
+    }
 }
