@@ -4,6 +4,7 @@ use super::negotiate::{self, Encoding, View};
 use super::pace::Pace;
 use super::{Call, list_body, partial, pretty, protobuf, table};
 use crate::http::{Body, Query, respond};
+use crate::registry::form::Form;
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gotext::quote;
@@ -62,13 +63,14 @@ impl Call<'_> {
         let json = match output.view {
             View::Object => {
                 if output.encoding == Encoding::Protobuf {
-                    return protobuf::list(self.shown, list_body::meta(&page), &page).await;
+                    return protobuf::list(self.shown, list_body::meta(&page), &page, &mut pace).await;
                 }
                 let plain = output.encoding == Encoding::Json && !pretty::wanted(self.query(), &self.head.headers);
-                if plain {
+                // A body cannot yield within a frame, which can hold many large objects if they shrink by their conversion.
+                if plain && !self.form.is_some_and(Form::parses) {
                     return Ok(respond::with_body(StatusCode::OK, list_body::objects(self.shown, page)));
                 }
-                list_body::whole(self.shown, &page)
+                list_body::whole(self.shown, &page, &mut pace).await
             }
             View::PartialList(version) => partial::list(version, &page, &mut pace).await,
             View::Table(version) => {

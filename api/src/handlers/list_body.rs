@@ -1,5 +1,6 @@
 //! The body of a list, encoded while it is sent, so that a large list is never in memory twice.
 
+use super::pace::Pace;
 use crate::http::body::Kept;
 use crate::http::{Body, BoxError};
 use crate::registry::Kind;
@@ -28,7 +29,9 @@ const MEASURED_ITEMS_MAX: usize = 64;
 pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
     let bytes: usize = page.items.iter().map(|item| item.json_bytes_max() + 1).sum();
     if bytes <= FRAME_BYTES {
-        let mut out = whole(kind, &page);
+        let mut out = begin_whole(kind, &page);
+        page.items.iter().enumerate().for_each(|(at, item)| append(kind, at, item, &mut out));
+        list::write_tail(&mut out);
         out.put_u8(b'\n');
         return Body::full(out.freeze());
     }
@@ -45,18 +48,29 @@ pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
 }
 
 /// The list in one piece, without a final line feed.
-pub(super) fn whole(kind: &Kind, page: &ListPage) -> BytesMut {
-    let bytes: usize = page.items.iter().map(|item| item.json_bytes_max() + 1).sum();
-    let mut out = BytesMut::with_capacity(bytes + 256);
-    head(kind, page, &mut out);
+pub(super) async fn whole(kind: &Kind, page: &ListPage, pace: &mut Pace) -> BytesMut {
+    let mut out = begin_whole(kind, page);
     for (at, item) in page.items.iter().enumerate() {
-        if at > 0 {
-            out.put_u8(b',');
-        }
-        write_item(ItemForm::of(kind), item, &mut out);
+        append(kind, at, item, &mut out);
+        pace.after(item, out.len()).await;
     }
     list::write_tail(&mut out);
     out
+}
+
+/// The head of the list, with capacity for its items.
+fn begin_whole(kind: &Kind, page: &ListPage) -> BytesMut {
+    let bytes: usize = page.items.iter().map(|item| item.json_bytes_max() + 1).sum();
+    let mut out = BytesMut::with_capacity(bytes + 256);
+    head(kind, page, &mut out);
+    out
+}
+
+fn append(kind: &Kind, at: usize, item: &Stored, out: &mut BytesMut) {
+    if at > 0 {
+        out.put_u8(b',');
+    }
+    write_item(ItemForm::of(kind), item, out);
 }
 
 fn head(kind: &Kind, page: &ListPage, out: &mut BytesMut) {

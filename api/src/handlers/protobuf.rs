@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use tokio::task::coop::consume_budget;
 
 use super::list_body::{FRAME_BYTES, FRAME_CAPACITY_BYTES, kept_bytes};
 use super::negotiate::Encoding;
+use super::pace::Pace;
 
 const MESSAGE: EncodingKey = EncodingKey("protobuf");
 
@@ -87,11 +87,17 @@ fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
 ///
 /// # Errors
 /// 500 if a stored object does not fit the schema.
-pub(super) async fn list(shown: &Kind, meta: ListMeta<'_>, page: &ListPage) -> Result<Response<Body>, Status> {
+pub(super) async fn list(
+    shown: &Kind,
+    meta: ListMeta<'_>,
+    page: &ListPage,
+    pace: &mut Pace,
+) -> Result<Response<Body>, Status> {
     let mut items = Vec::with_capacity(page.items.len());
     for item in &page.items {
         items.push(message(shown, item)?);
-        consume_budget().await;
+        // The messages belong to the objects, not to this list.
+        pace.after(item, 0).await;
     }
     let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &meta, &items);
     let bytes = head.len() + items.iter().map(|item| protobuf::item_bytes(item)).sum::<usize>();

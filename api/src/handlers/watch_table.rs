@@ -1,5 +1,5 @@
-//! Encodes the events of a watch as tables. Each row parses an object, and an open watch has no seat. So the watches of a user
-//! take turns, and large objects are parsed in the slow lane.
+//! Encodes the events of a watch as tables, or in a version whose conversion parses objects. An open watch has no seat. So the
+//! watches of a user take turns, and large objects are parsed in the slow lane.
 
 use super::table::row_budget_bytes;
 use super::watch_body::Encoder;

@@ -55,6 +55,11 @@ impl Form {
         }
     }
 
+    /// True if [`Self::write`] parses the object, which takes long for a large one.
+    pub fn parses(&self) -> bool {
+        matches!(self.conversion, Conversion::Functions { .. })
+    }
+
     /// Converts an object to the stored kind.
     pub fn store(&self, object: &mut Value, stored: &Kind) {
         match self.conversion {

@@ -316,3 +316,35 @@ async fn an_incomplete_list_counts_as_memory_of_its_connection() {
         assert!(seen.iter().any(|bytes| *bytes > 1_000_000), "{view}: {seen:?}");
     }
 }
+
+const AUTOSCALERS_V1: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+
+async fn server_with_large_autoscalers() -> Server {
+    let server = Server::start().await;
+    let spec =
+        json!({"scaleTargetRef": {"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"}, "maxReplicas": 3});
+    let autoscaler = json!({"kind": "HorizontalPodAutoscaler", "apiVersion": "autoscaling/v1", "spec": spec});
+    create_large(&server, AUTOSCALERS_V1, autoscaler).await;
+    server
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_converts_large_objects_to_another_version_in_the_slow_lane() {
+    let server = server_with_large_autoscalers().await;
+    let mut events = Events::open(&server, &format!("{AUTOSCALERS_V1}?watch=1"), "*/*").await;
+    let slots = server.handlers.registry().lane().fill();
+    assert!(tokio::time::timeout(Duration::from_secs(1), events.next()).await.is_err());
+    drop(slots);
+    assert_eq!(events.expect("ADDED", "large-0").await["apiVersion"], "autoscaling/v1");
+}
+
+#[tokio::test]
+async fn a_list_yields_while_it_converts_large_objects_to_another_version() {
+    let server = server_with_large_autoscalers().await;
+    let path = format!("{AUTOSCALERS_V1}?resourceVersion=0");
+    // Fills the cache.
+    server.get(&path).await.expect(200);
+    for accept in ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"] {
+        assert!(memory_at_yields(&server, &path, accept).await.len() >= 4, "{accept}");
+    }
+}
