@@ -2,6 +2,7 @@
 
 use super::negotiate::{self, Encoding, View};
 use super::pace::Pace;
+use super::reply::CONVERTED_AT_ONCE_BYTES_MAX;
 use super::{Call, list_body, partial, pretty, protobuf, table};
 use crate::http::{Body, Query, respond};
 use crate::registry::form::Form;
@@ -88,6 +89,9 @@ impl Call<'_> {
             }
         };
         let items = if let View::Table(_) = output.view { "rows" } else { "items" };
+        if output.encoding == Encoding::Protobuf && json.len() > CONVERTED_AT_ONCE_BYTES_MAX {
+            return self.registry().lane().run(|| self.list_as(output, json, items)).await;
+        }
         self.list_as(output, json, items)
     }
 }

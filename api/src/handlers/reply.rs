@@ -10,8 +10,9 @@ use api_machinery::codec;
 use api_machinery::status::Status;
 use bytes::{BufMut, BytesMut};
 
-/// JSON up to this length is indented or converted to YAML at once; longer lists are converted while they are sent.
-const CONVERTED_AT_ONCE_BYTES_MAX: usize = 1024 * 1024;
+/// JSON up to this length is indented or converted to YAML at once; longer lists are converted while they are sent, or to
+/// protobuf in the slow lane.
+pub(super) const CONVERTED_AT_ONCE_BYTES_MAX: usize = 1024 * 1024;
 /// Largest ratio of the length of JSON to that of the same document in YAML or indented.
 const JSON_PER_TEXT_MAX: usize = 4;
 

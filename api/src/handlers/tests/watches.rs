@@ -348,3 +348,15 @@ async fn a_list_yields_while_it_converts_large_objects_to_another_version() {
         assert!(memory_at_yields(&server, &path, accept).await.len() >= 4, "{accept}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_long_list_of_metadata_is_converted_to_protobuf_in_the_slow_lane() {
+    const ACCEPT: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+    let server = Server::start().await;
+    create_large(&server, MAPS, map("")).await;
+    let slots = server.handlers.registry().lane().fill();
+    assert_eq!(server.get_as(&format!("{MAPS}?limit=1"), ACCEPT).await.code, 200);
+    assert!(tokio::time::timeout(Duration::from_secs(1), server.get_as(MAPS, ACCEPT)).await.is_err());
+    drop(slots);
+    assert_eq!(server.get_as(MAPS, ACCEPT).await.code, 200);
+}
