@@ -23,8 +23,20 @@ struct Trial<'a> {
     differences: BTreeMap<&'a str, (&'a PodInfo, i64)>,
     requested: Resources,
     pod_count: i64,
-    /// Weights by the id of a query and the uid of a pod. Preemption asks for them again after each change of the trial.
-    weights: RefCell<HashMap<(usize, &'a str), i64>>,
+    /// All additions and removals, in their order.
+    changes: Vec<(&'a PodInfo, i64)>,
+    /// By the id of a query. Preemption asks for them again after each change of the trial.
+    tallies: RefCell<HashMap<usize, Tally<'a>>>,
+}
+
+/// The weights of a trial's changes for one query.
+#[derive(Debug, Default)]
+struct Tally<'a> {
+    /// Number of the changes in `sum`.
+    counted: usize,
+    sum: i64,
+    /// By the uid of a pod.
+    weights: HashMap<&'a str, i64>,
 }
 
 impl<'a> NodeView<'a> {
@@ -51,9 +63,14 @@ impl<'a> NodeView<'a> {
     /// `query` identifies `weigh`: the same number must not stand for another function while this view exists.
     pub fn weigh_differences(&self, query: usize, weigh: impl Fn(&PodInfo) -> i64) -> i64 {
         let Some(trial) = &self.trial else { return 0 };
-        let mut weights = trial.weights.borrow_mut();
-        let signed = trial.differences.values();
-        signed.map(|&(pod, sign)| sign * *weights.entry((query, pod.uid())).or_insert_with(|| weigh(pod))).sum()
+        let mut tallies = trial.tallies.borrow_mut();
+        let tally = tallies.entry(query).or_default();
+        for &(pod, sign) in &trial.changes[tally.counted..] {
+            let weight = *tally.weights.entry(pod.uid()).or_insert_with(|| weigh(pod));
+            tally.sum += sign * weight;
+        }
+        tally.counted = trial.changes.len();
+        tally.sum
     }
 
     pub fn is_trial(&self) -> bool {
@@ -83,11 +100,13 @@ impl<'a> NodeView<'a> {
                 differences: BTreeMap::new(),
                 requested: self.info.requested.clone(),
                 pod_count,
-                weights: RefCell::default(),
+                changes: Vec::new(),
+                tallies: RefCell::default(),
             })
         });
         trial.requested.add(&pod.requests, sign);
         trial.pod_count += sign;
+        trial.changes.push((pod, sign));
         if trial.differences.remove(pod.uid()).is_none() {
             trial.differences.insert(pod.uid(), (pod, sign));
         }
@@ -109,6 +128,18 @@ mod tests {
         assert_eq!(view.weigh_differences(1, weigh), -6);
         view.add(&pods[0]);
         assert_eq!((view.weigh_differences(1, weigh), calls.get()), (-5, 3));
-        assert_eq!((view.weigh_differences(2, weigh), calls.get()), (-9, 5));
+        assert_eq!((view.weigh_differences(2, weigh), calls.get()), (-11, 6));
+    }
+
+    #[test]
+    fn a_change_of_a_trial_does_not_visit_the_other_differences() {
+        let pods: Vec<_> = (0..5000).map(|number| pod(&format!("p{number}"))).collect();
+        let info = NodeInfo::default();
+        let mut view = NodeView::new(&info, 0);
+        pods.iter().for_each(|pod| view.remove(pod));
+        for (pod, expected) in pods.iter().zip(-4999..=0) {
+            view.add(pod);
+            assert!((0..20).all(|query| view.weigh_differences(query, |_| 1) == expected));
+        }
     }
 }
