@@ -64,3 +64,12 @@ fn a_nominated_pod_waits_for_its_victims_and_keeps_their_resources() {
     bench.cache.nominate(&pod(wanted), None);
     assert_eq!(bench.feasible("q cpu=1"), "a b");
 }
+
+#[test]
+fn no_pods_are_preempted_on_a_node_with_thousands_of_pods() {
+    let mut running: Vec<String> = (0..2500).map(|number| format!("m{number} node=a")).collect();
+    running.push("x cpu=4 node=a".to_owned());
+    let running: Vec<&str> = running.iter().map(String::as_str).collect();
+    let found = Bench::new(&["a pods=9000"], &running).schedule("p cpu=1 priority=5");
+    assert!(found.ends_with("1 node(s) had too many pods for preemption."), "{found}");
+}

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
+/// Nodes with more pods are no candidates. The filters of ports and volumes read all pods of the node for each possible victim, and a
+/// node can create any number of mirror pods.
+const PODS_MAX: usize = 2500;
 
 /// A node on which the pod fits once the victims are gone.
 #[derive(Clone, Debug)]
@@ -41,6 +44,9 @@ pub(super) fn select(
     budgets: &Index<PodDisruptionBudget>,
 ) -> Result<Candidate, Rejection> {
     let mut node = cycle.snapshot.view(position);
+    if node.info.pods.len() > PODS_MAX {
+        return Err(Rejection::unresolvable("node(s) had too many pods for preemption"));
+    }
     let mut lower: Vec<_> = node.info.pods.values().filter(|other| other.priority() < cycle.pod.priority()).collect();
     if lower.is_empty() {
         return Err(Rejection::unresolvable(NO_VICTIMS));
