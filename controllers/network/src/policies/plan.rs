@@ -16,6 +16,9 @@ use std::sync::Arc;
 
 /// Limit for a resolved policy, below that of a ConfigMap.
 const BYTES_MAX: usize = 1_000_000;
+/// Addresses of one node that a policy isolates; further ones are left out. Only forged mirror pods reach this number. Without a
+/// limit they would make the ConfigMap too large, and new pods of other nodes would not be isolated.
+const NODE_ADDRESSES_MAX: usize = 5000;
 /// A rule counts as at least this size, which limits the rules in the kernel.
 const RULE_BYTES_MIN: usize = 2000;
 /// Maximum number of comparisons for one policy.
@@ -57,7 +60,9 @@ impl Cluster<'_> {
         let mut policy = Policy { pods: BTreeMap::new(), ingress: rules("Ingress"), egress: rules("Egress") };
         for pod in &selected {
             let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
-            policy.pods.entry(node).or_default().extend(addresses(pod));
+            let isolated = policy.pods.entry(node).or_default();
+            let capacity = NODE_ADDRESSES_MAX - isolated.len();
+            isolated.extend(addresses(pod).take(capacity));
         }
         let bytes_left = BYTES_MAX.saturating_sub(serde_json::to_vec(&policy).map_or(0, |bytes| bytes.len()));
         let mut resolver = Resolver { cluster: self, namespace, selected, bytes_left, steps_left: STEPS_MAX };

@@ -98,3 +98,21 @@ fn the_peers_of_a_rule_are_not_read_for_each_named_port() {
     let (policy, is_cut) = resolve(json!({"policyTypes": ["Egress"], "egress": [rule]}));
     assert_eq!((policy.egress.unwrap().len(), is_cut), (2, false));
 }
+
+#[test]
+fn one_node_cannot_make_a_policy_too_large_for_its_config_map() {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    // The addresses of many mirror pods, in one pod to keep the test fast.
+    let forged: Value =
+        (0..30_000).map(|number| json!({"ip": format!("fd00:1111:2222:3333:4444:5555:6666:{number:x}")})).collect();
+    for (node, addresses) in [("hostile", forged), ("honest", json!([{"ip": "10.0.0.1"}]))] {
+        let pod = json!({"metadata": {"namespace": "shop", "name": node}, "spec": {"nodeName": node, "containers": []},
+            "status": {"podIPs": addresses}});
+        pods.apply(from_value(pod).unwrap());
+    }
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{}]});
+    let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+    let (resolved, is_cut) = Cluster { pods: pods.index(), namespaces: namespaces.index() }.resolve(&policy);
+    assert!(serde_json::to_vec(&resolved).unwrap().len() < 1 << 20);
+    assert_eq!((resolved.pods["honest"].len(), is_cut), (1, false));
+}
