@@ -21,6 +21,9 @@ const PRESSURES: [(&str, &str); 4] = [
 ];
 /// Conditions that become `Unknown` when a node stops reporting its status.
 const CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+/// `NoExecute` taints of a node that evict; further ones are ignored. Each is compared with all tolerations of the node's pods, and a
+/// node chooses both its first taints and its mirror pods.
+const EVICTING_TAINTS_MAX: usize = 100;
 
 /// The new conditions of a node that stopped reporting, or `None` if it already has them.
 pub fn unknown_conditions(node: &Node, now: Timestamp) -> Option<Vec<NodeCondition>> {
@@ -145,7 +148,7 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
     }
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut soonest = None;
-    for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
+    for taint in taints.iter().filter(|taint| taint.effect == "NoExecute").take(EVICTING_TAINTS_MAX) {
         // As in kube-controller-manager, only the first matching toleration counts.
         let Some(toleration) = tolerations.iter().find(|toleration| tolerates(toleration, taint)) else {
             return Eviction::In(0);
@@ -324,5 +327,16 @@ mod tests {
             node.spec.as_mut().unwrap().taints = Some(vec![taint]);
             assert_eq!(taints(&node, now(), |_| true), None, "{key}:{effect}");
         }
+    }
+
+    #[test]
+    fn only_the_first_hundred_taints_of_a_node_evict() {
+        let taint = |key: &str| Taint { key: key.into(), effect: "NoExecute".into(), ..Taint::default() };
+        let spec = json!({"containers": [], "tolerations": [{"key": "a", "operator": "Exists"}]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let mut all = vec![taint("a"); 100];
+        all.push(taint("b"));
+        assert_eq!(eviction(&pod, &all[1..], now(), now()), Eviction::In(0));
+        assert_eq!(eviction(&pod, &all, now(), now()), Eviction::Never);
     }
 }
