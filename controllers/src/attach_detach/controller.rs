@@ -71,6 +71,18 @@ struct Needed {
     has_unbound_claims: bool,
 }
 
+/// All attachments by the unique name of their volume, or by `None` if it is unknown.
+#[derive(Default)]
+struct Holders(HashMap<Option<String>, Vec<Arc<VolumeAttachment>>>);
+
+impl Holders {
+    /// An attachment of the volume to any node.
+    fn of(&self, volume: &Volume) -> Option<Arc<VolumeAttachment>> {
+        let lists = [self.0.get(&Some(volume.unique_name())), self.0.get(&None)];
+        lists.into_iter().flatten().flatten().find(|attachment| volume.has(attachment)).cloned()
+    }
+}
+
 impl Controller {
     pub(super) fn new(context: &Context) -> Self {
         Self {
@@ -137,9 +149,9 @@ impl Controller {
         }
         // Computed once per node, because it reads all claims of the node's pods.
         let mut needed_elsewhere: HashMap<String, Needed> = HashMap::new();
+        let mut holders: Option<Holders> = None;
         for (volume, pods) in volumes.values().filter(|_| node.is_some()) {
-            let holder = || self.informers.attachments.index().list().into_iter().find(|other| volume.has(other));
-            let holder = if volume.is_shared { None } else { holder() };
+            let holder = if volume.is_shared { None } else { holders.get_or_insert_with(|| self.holders()).of(volume) };
             let Some(holder) = holder else {
                 self.writes.record(&ALL, &api.create(&PostParams::default(), &volume.attachment(&key.name)).await?);
                 continue;
@@ -184,6 +196,15 @@ impl Controller {
             }
         }
         needed
+    }
+
+    fn holders(&self) -> Holders {
+        let mut holders = Holders::default();
+        for attachment in self.informers.attachments.index().list() {
+            let name = self.volume_of(&attachment).map(|volume| volume.unique_name());
+            holders.0.entry(name).or_default().push(attachment);
+        }
+        holders
     }
 
     /// `None` for an attachment that another client has created.

@@ -1,9 +1,9 @@
 use super::controller::Controller;
-use super::plan::{UNMOUNT_WAIT_MAX, conflict};
+use super::plan::{UNMOUNT_WAIT_MAX, Volume, conflict};
 use crate::testing::{context, typed};
 use api_client::Key;
 use api_client::testing::Server;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -70,4 +70,33 @@ fn a_multi_attach_error_names_the_users_in_the_same_namespace() {
         conflict(&waiting, &users),
         "Volume is already used by pod(s) x, y and 1 pod(s) in different namespaces"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_exclusive_volumes_find_their_attachments_in_linear_time() {
+    let server = Server::default();
+    let context = context(&server.client());
+    let informers = &context.informers;
+    let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+    informers.nodes.apply(typed(json!({"metadata": {"name": "d", "annotations": annotations}})));
+    let mut mounts = Vec::new();
+    for name in (0..4000).map(|number| format!("v{number}")) {
+        let spec = json!({"csi": {"driver": "b", "volumeHandle": name}, "claimRef": {"namespace": "n", "name": name}});
+        let volume: PersistentVolume = typed(json!({"metadata": {"name": name}, "spec": spec}));
+        let mut attachment = Volume::of(&volume).unwrap().attachment("c");
+        if name == "v0" {
+            // The disk is also exclusive if it was attached through a PersistentVolume that is gone.
+            attachment.spec.source.persistent_volume_name = Some("gone".to_owned());
+        }
+        informers.attachments.apply(attachment);
+        informers.volumes.apply(volume);
+        let metadata =
+            json!({"name": name, "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        informers.claims.apply(typed(json!({"metadata": metadata, "spec": {"volumeName": name}})));
+        mounts.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    }
+    let spec = json!({"nodeName": "d", "volumes": mounts});
+    informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})));
+    Controller::new(&context).reconcile(&Key::new("", "d")).await.unwrap();
+    assert!(server.writes().is_empty());
 }
