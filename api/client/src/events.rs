@@ -159,6 +159,7 @@ fn cut(mut message: String, bytes_max: usize) -> String {
     if message.len() > bytes_max {
         message.truncate(message.floor_char_boundary(bytes_max - DOTS.len()));
         message.push_str(DOTS);
+        message.shrink_to_fit();
     }
     message
 }
@@ -357,6 +358,11 @@ mod tests {
         assert_eq!(cut("x".repeat(1024), 1024), "x".repeat(1024));
         assert_eq!(cut("x".repeat(1025), 1024), format!("{} ...", "x".repeat(1020)));
         assert_eq!(cut("ä".repeat(1025), 1024), format!("{} ...", "ä".repeat(510)));
+    }
+
+    #[test]
+    fn a_truncated_message_releases_its_memory() {
+        assert!(cut("x".repeat(1 << 20), 1024).capacity() < 2048);
     }
 
     #[test]
