@@ -301,7 +301,6 @@ impl Flags {
         for (name, effect) in [
             ("service-account-issuer", "only the tokens of the first issuer stay valid"),
             ("service-account-key-file", "only the tokens that sa.key has signed stay valid"),
-            ("service-cluster-ip-range", "Services with addresses of both IP families are not supported"),
         ] {
             if self.values(name).count() > 1 {
                 warnings.push(format!("--{name} of kube-apiserver has several values; {effect}"));
