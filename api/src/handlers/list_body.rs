@@ -10,6 +10,7 @@ use api_storage::{ListPage, Stored};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use rand::Rng;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -122,10 +123,12 @@ impl Kept for Items {
     }
 }
 
-/// Estimated memory that references to these objects keep.
+/// Estimated memory that references to these objects keep. The samples are random, because a client could put small objects at
+/// known positions.
 pub(super) fn kept_bytes(items: &[Arc<Stored>]) -> usize {
     let step = items.len().div_ceil(MEASURED_ITEMS_MAX).max(1);
-    step * items.iter().step_by(step).map(Stored::kept_bytes).sum::<usize>()
+    let mut random = rand::rng();
+    items.chunks(step).map(|part| part.len() * part[random.random_range(0..part.len())].kept_bytes()).sum()
 }
 
 struct Frames {
@@ -173,5 +176,30 @@ impl http_body::Body for Frames {
         let mut hint = SizeHint::default();
         hint.set_lower(self.bytes_min as u64);
         hint
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::{ContinueKey, NewObject, Resource, Storage};
+    use serde_json::json;
+    use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn the_order_of_large_and_small_items_does_not_hide_their_memory() {
+        const LARGE_BYTES: usize = 100_000;
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let maps = storage.resource(Resource::new("", "v1", "configmaps", "ConfigMap", true));
+        let mut pair = Vec::new();
+        for (name, bytes) in [("small", 1), ("large", LARGE_BYTES)] {
+            let value = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name, "namespace": "n"},
+                "data": {"k": "x".repeat(bytes)}});
+            let new = NewObject { value: &value, fields: Default::default() };
+            pair.push(maps.create(Some("n"), name, new, None).await.expect("created"));
+        }
+        // Copies that no cache has.
+        let items: Vec<_> = pair.iter().cycle().take(2 * MEASURED_ITEMS_MAX).map(|item| item.at_revision(1)).collect();
+        assert!(kept_bytes(&items) > 2 * LARGE_BYTES);
     }
 }
