@@ -4,6 +4,7 @@ use super::negotiate::{self, Encoding, View};
 use super::pace::Pace;
 use super::reply::CONVERTED_AT_ONCE_BYTES_MAX;
 use super::{Call, list_body, partial, pretty, protobuf, table};
+use crate::http::usage::WorkingBytes;
 use crate::http::{Body, Query, respond};
 use crate::registry::form::Form;
 use ::http::{Response, StatusCode};
@@ -22,6 +23,7 @@ impl Call<'_> {
         let output = self.output()?;
         let options = self.list_options()?;
         let mut page = self.kind.store()?.list(options).await.map_err(|error| self.kind.status(&error, ""))?;
+        let _counted = WorkingBytes::new(self.cx.connection.as_deref(), page.kept_bytes());
         let selected = self.custom_predicate()?;
         if !matches!(output.view, View::PartialList(_)) || !selected.matches_all() {
             self.registry().show_page(self.kind, &mut page, &selected).await?;

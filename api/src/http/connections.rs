@@ -225,6 +225,7 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
+        self.usage.close();
         let mut table = self.connections.table.lock();
         table.end_handshake(self.address, self.id);
         table.open.remove(&self.id);

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// Maximum input that the HTTP parser keeps while a request is incomplete.
 const INPUT_BYTES_MAX: usize =
@@ -58,7 +58,7 @@ pub(crate) struct Usage {
     queue_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
-    close: Notify,
+    close: CancellationToken,
 }
 
 /// Responses that the client has not read completely, without those of long-running requests.
@@ -96,7 +96,7 @@ impl Default for Usage {
             unread_bodies: Mutex::default(),
             queue_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
-            close: Notify::new(),
+            close: CancellationToken::new(),
         }
     }
 }
@@ -261,14 +261,53 @@ impl Usage {
         self.blocked_since.lock().as_ref().map(Instant::elapsed)
     }
 
-    /// Requests that the connection is closed immediately.
+    /// Requests that the connection is closed immediately, or records that it has ended.
     pub(crate) fn close(&self) {
-        self.close.notify_one();
+        self.close.cancel();
     }
 
     /// Waits for [`Self::close`].
     pub(crate) async fn closed(&self) {
-        self.close.notified().await;
+        self.close.cancelled().await;
+    }
+}
+
+/// Runs `work`, or drops it and returns `None` when the connection is closed. The task of a write outlives its connection, so its
+/// memory is limited only with this.
+pub(crate) async fn unless_closed<T>(connection: Option<&Usage>, work: impl Future<Output = T>) -> Option<T> {
+    let Some(connection) = connection else { return Some(work.await) };
+    tokio::select! {
+        biased;
+        () = connection.closed() => None,
+        result = work => Some(result),
+    }
+}
+
+/// Memory that a request needs until its response is ready. It counts for the connection until this value is dropped.
+pub(crate) struct WorkingBytes(AtomicUsize);
+
+impl WorkingBytes {
+    pub(crate) fn new(connection: Option<&Usage>, bytes: usize) -> Arc<Self> {
+        let working = Arc::new(Self(AtomicUsize::new(bytes)));
+        if let Some(connection) = connection {
+            let kept: Weak<dyn Kept> = Arc::<Self>::downgrade(&working);
+            connection.keep(kept);
+        }
+        working
+    }
+
+    pub(crate) fn set(&self, bytes: usize) {
+        self.0.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes, Relaxed);
+    }
+}
+
+impl Kept for WorkingBytes {
+    fn kept_bytes(&self) -> usize {
+        self.0.load(Relaxed)
     }
 }
 

@@ -4,10 +4,12 @@ use super::Registry;
 use super::kind::Kind;
 use super::options::DeleteOptions;
 use super::strategy::Cx;
+use crate::http::usage::{WorkingBytes, unless_closed};
 use api_machinery::status::{Status, reason};
 use api_storage::{ListOptions, ListPage, ListRevision, Predicate, Stored};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use std::sync::Arc;
 
 /// Objects per page.
 const PAGE_OBJECTS: usize = 500;
@@ -20,6 +22,7 @@ impl Registry {
     ///
     /// # Errors
     /// The first failed deletion; earlier ones are not undone. Objects that are already gone are skipped.
+    /// 500 if the connection of the client is closed before the end, which releases the listed objects.
     pub async fn delete_collection(
         &self,
         kind: &Kind,
@@ -29,39 +32,52 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<ListPage, Status> {
         let store = kind.store()?;
-        let mut deleted = Vec::new();
+        let connection = cx.request.and_then(|request| request.connection.as_deref());
         let is_limited = list.limit > 0;
         let mut list = ListOptions { limit: if is_limited { list.limit } else { PAGE_OBJECTS }, ..list };
-        loop {
-            let mut page = store.list(list.clone()).await.map_err(|error| kind.status(&error, ""))?;
-            self.show_page(kind, &mut page, selected).await?;
-            let mut deletions = FuturesUnordered::new();
-            for item in &page.items {
-                if deletions.len() >= DELETIONS_MAX {
-                    deletions.next().await.unwrap_or(Ok(()))?;
+        let mut deletions = FuturesUnordered::new();
+        let delete_pages = async {
+            let (mut deleted, counted) = (Vec::new(), WorkingBytes::new(connection, 0));
+            loop {
+                let mut page = store.list(list.clone()).await.map_err(|error| kind.status(&error, ""))?;
+                counted.add(page.kept_bytes());
+                self.show_page(kind, &mut page, selected).await?;
+                for item in &page.items {
+                    if deletions.len() >= DELETIONS_MAX {
+                        deletions.next().await.unwrap_or(Ok(()))?;
+                    }
+                    deletions.push(self.delete_one(kind, cx, Arc::clone(item), options));
                 }
-                deletions.push(self.delete_one(kind, cx, item, options));
-            }
-            while let Some(outcome) = deletions.next().await {
-                outcome?;
-            }
-            drop(deletions);
-            if is_limited {
-                return Ok(page);
-            }
-            deleted.extend(page.items);
-            match page.continue_token {
-                // The token determines the revision of the next page.
-                Some(token) => (list.continue_token, list.revision) = (Some(token), ListRevision::Consistent),
-                None => {
-                    let resource_version = page.resource_version;
-                    return Ok(ListPage { items: deleted, resource_version, ..ListPage::default() });
+                while let Some(outcome) = deletions.next().await {
+                    outcome?;
+                }
+                if is_limited {
+                    return Ok::<_, Status>(page);
+                }
+                deleted.extend(page.items);
+                match page.continue_token {
+                    // The token determines the revision of the next page.
+                    Some(token) => (list.continue_token, list.revision) = (Some(token), ListRevision::Consistent),
+                    None => {
+                        let resource_version = page.resource_version;
+                        return Ok(ListPage { items: deleted, resource_version, ..ListPage::default() });
+                    }
                 }
             }
-        }
+        };
+        let outcome = unless_closed(connection, Box::pin(delete_pages)).await;
+        // No deletion stops half way.
+        while deletions.next().await.is_some() {}
+        outcome.unwrap_or_else(|| Err(Status::internal_error("the connection of the client was closed")))
     }
 
-    async fn delete_one(&self, kind: &Kind, cx: &Cx<'_>, item: &Stored, options: &DeleteOptions) -> Result<(), Status> {
+    async fn delete_one(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        item: Arc<Stored>,
+        options: &DeleteOptions,
+    ) -> Result<(), Status> {
         let here = Cx { namespace: item.namespace().unwrap_or_default(), ..*cx };
         match self.delete(kind, &here, item.name(), options).await {
             Err(status) if status.reason != reason::NOT_FOUND => Err(status),

@@ -79,6 +79,13 @@ pub struct ListPage {
     pub remaining_item_count: Option<i64>,
 }
 
+impl ListPage {
+    /// Memory of the objects that no watch cache has; see [`Stored::kept_bytes`].
+    pub fn kept_bytes(&self) -> usize {
+        self.items.iter().map(Stored::kept_bytes).sum()
+    }
+}
+
 /// Start of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum WatchStart {

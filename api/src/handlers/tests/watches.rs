@@ -360,3 +360,40 @@ async fn a_long_list_of_metadata_is_converted_to_protobuf_in_the_slow_lane() {
     drop(slots);
     assert_eq!(server.get_as(MAPS, ACCEPT).await.code, 200);
 }
+
+#[tokio::test]
+async fn objects_from_the_store_count_as_memory_while_their_table_is_built() {
+    let server = Server::start().await;
+    create_large(&server, MAPS, map("")).await;
+    let old = server.get(MAPS).await.expect(200);
+    let revision = old["metadata"]["resourceVersion"].as_str().expect("a revision");
+    server.post(MAPS, &map("later")).await.expect(201);
+    // Waits until the cache has left the old revision.
+    server.get(MAPS).await.expect(200);
+    let path = format!("{MAPS}?resourceVersion={revision}&resourceVersionMatch=Exact&includeObject=None");
+    let seen = memory_at_yields(&server, &path, "application/json;as=Table;v=v1;g=meta.k8s.io").await;
+    assert!(seen.iter().any(|bytes| *bytes > 1_000_000), "{seen:?}");
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_collection_ends_with_its_connection() {
+    let server = Server::start().await;
+    create_large(&server, MAPS, map("")).await;
+    for closes_at_bytes in [0, 100_000] {
+        let request = Request::delete(format!("{MAPS}?dryRun=All&pretty=true"));
+        let request = request.body(RequestBody::boxed(Full::new(Bytes::new()))).expect("a request");
+        let info = RequestInfo::new(request.method(), request.uri()).expect("a path");
+        let (mut cx, usage) = (RequestContext::new(info, Arc::clone(&server.user)), Arc::new(Usage::default()));
+        cx.connection = Some(Arc::clone(&usage));
+        let mut serving = Box::pin(server.handlers.serve(&cx, request));
+        let response = std::future::poll_fn(|task| {
+            if usage.memory_bytes() >= closes_at_bytes {
+                usage.close();
+            }
+            serving.as_mut().poll(task)
+        })
+        .await;
+        let body = response.into_body().collect().await.expect("a body").to_bytes();
+        assert!(body.len() < 1_000, "closed at {closes_at_bytes} bytes, the response has {}", body.len());
+    }
+}
