@@ -68,31 +68,32 @@ impl http_body::Body for Gzip {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
-        while let Some(encoder) = &mut this.encoder {
-            if this.piece.is_empty() {
-                match Pin::new(&mut this.inner).poll_frame(cx) {
-                    Poll::Pending => return Poll::Pending,
-                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                    Poll::Ready(Some(Ok(frame))) => this.piece = frame.into_data().unwrap_or_default(),
-                    Poll::Ready(None) => {
-                        let encoder = this.encoder.take().expect("the loop condition has found it");
-                        return Poll::Ready(Some(match encoder.finish() {
-                            Ok(rest) => Ok(Frame::data(Bytes::from(rest))),
-                            Err(error) => Err(error.into()),
-                        }));
-                    }
+        let Some(encoder) = &mut this.encoder else { return Poll::Ready(None) };
+        if this.piece.is_empty() {
+            match Pin::new(&mut this.inner).poll_frame(cx) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
+                Poll::Ready(Some(Ok(frame))) => this.piece = frame.into_data().unwrap_or_default(),
+                Poll::Ready(None) => {
+                    let encoder = this.encoder.take().expect("checked above");
+                    return Poll::Ready(Some(match encoder.finish() {
+                        Ok(rest) => Ok(Frame::data(Bytes::from(rest))),
+                        Err(error) => Err(error.into()),
+                    }));
                 }
             }
-            let step = this.piece.split_to(this.piece.len().min(STEP_BYTES));
-            if let Err(error) = encoder.write_all(&step) {
-                return Poll::Ready(Some(Err(error.into())));
-            }
-            let out = encoder.get_mut();
-            if !out.is_empty() {
-                return Poll::Ready(Some(Ok(Frame::data(Bytes::from(std::mem::take(out))))));
-            }
         }
-        Poll::Ready(None)
+        let step = this.piece.split_to(this.piece.len().min(STEP_BYTES));
+        if let Err(error) = encoder.write_all(&step) {
+            return Poll::Ready(Some(Err(error.into())));
+        }
+        let out = encoder.get_mut();
+        if out.is_empty() {
+            // Megabytes of repetitive input give no output, so a full socket would not interrupt the task.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from(std::mem::take(out))))))
     }
 }
 
@@ -153,5 +154,16 @@ mod tests {
         assert!(!small.headers().contains_key(CONTENT_ENCODING));
         let written = apply(true, Verb::Create, Response::new(Body::full(vec![b'x'; 200_000])));
         assert!(!written.headers().contains_key(CONTENT_ENCODING));
+    }
+
+    #[test]
+    fn a_response_that_compresses_well_lets_others_run() {
+        const STEPS: usize = 64;
+        let mut body = apply(true, Verb::List, Response::new(Body::full(vec![b'x'; STEPS * STEP_BYTES]))).into_body();
+        let (mut cx, mut polls) = (Context::from_waker(std::task::Waker::noop()), 0);
+        while !matches!(http_body::Body::poll_frame(Pin::new(&mut body), &mut cx), Poll::Ready(None)) {
+            polls += 1;
+        }
+        assert!(polls >= STEPS, "{polls}");
     }
 }
