@@ -78,6 +78,8 @@ pub struct Registry {
     pub(crate) large_table_turns: WatchTurns,
     /// Requests for logs and streams that decode a large object: one per user waits for the slow lane.
     pub(crate) stream_turns: WatchTurns,
+    /// See [`Self::wait_for_turn`].
+    parse_turns: WatchTurns,
 }
 
 impl Registry {
@@ -105,6 +107,7 @@ impl Registry {
             table_turns: WatchTurns::default(),
             large_table_turns: WatchTurns::default(),
             stream_turns: WatchTurns::default(),
+            parse_turns: WatchTurns::default(),
             lane: Lane::default(),
         }
     }

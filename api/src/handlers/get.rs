@@ -2,6 +2,7 @@
 
 use super::Call;
 use super::list::parse_revision;
+use super::negotiate::{Encoding, View};
 use super::watch::of_watch;
 use crate::http::Body;
 use crate::registry::{Object, subresource};
@@ -22,7 +23,12 @@ impl Call<'_> {
         let read = self.kind.store()?.get(self.scope(), self.name(), revision).await;
         let stored = read.map_err(|error| self.kind.status(&error, self.name()))?;
         let stored = self.registry().show(self.kind, stored).await?;
-        if self.cx.info.subresource() == "scale" {
+        let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
+        let is_converted = output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty();
+        if is_scale || is_converted || self.form.is_some() {
+            self.registry().wait_to_parse(&self.cx.user, &stored).await;
+        }
+        if is_scale {
             let object = stored.decode().map_err(|error| self.kind.status(&error, self.name()))?;
             return self.object(StatusCode::OK, &Object::Unstored(subresource::scale_of(self.kind, &object)));
         }

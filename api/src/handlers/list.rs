@@ -62,7 +62,7 @@ impl Call<'_> {
 
     /// One page in the media type and view that the client accepts.
     pub(super) async fn page(&self, output: negotiate::Output, page: ListPage) -> Result<Response<Body>, Status> {
-        let mut pace = Pace::new(self.shown, self.cx.connection.as_deref());
+        let mut pace = Pace::new(self.shown, Some(self));
         let json = match output.view {
             View::Object => {
                 if output.encoding == Encoding::Protobuf {

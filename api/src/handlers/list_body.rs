@@ -52,8 +52,8 @@ pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
 pub(super) async fn whole(kind: &Kind, page: &ListPage, pace: &mut Pace) -> BytesMut {
     let mut out = begin_whole(kind, page);
     for (at, item) in page.items.iter().enumerate() {
+        pace.before(item, out.len()).await;
         append(kind, at, item, &mut out);
-        pace.after(item, out.len()).await;
     }
     list::write_tail(&mut out);
     out

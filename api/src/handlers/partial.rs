@@ -58,8 +58,8 @@ pub(super) async fn list(version: MetaVersion, page: &ListPage, pace: &mut Pace)
         if at > 0 {
             out.put_u8(b',');
         }
+        pace.before(item, out.len()).await;
         out.put_slice(&stored(version, item));
-        pace.after(item, out.len()).await;
     }
     list::write_tail(&mut out);
     out

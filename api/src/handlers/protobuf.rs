@@ -95,9 +95,9 @@ pub(super) async fn list(
 ) -> Result<Response<Body>, Status> {
     let mut items = Vec::with_capacity(page.items.len());
     for item in &page.items {
-        items.push(message(shown, item)?);
         // The messages belong to the objects, not to this list.
-        pace.after(item, 0).await;
+        pace.before(item, 0).await;
+        items.push(message(shown, item)?);
     }
     let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &meta, &items);
     let bytes = head.len() + items.iter().map(|item| protobuf::item_bytes(item)).sum::<usize>();

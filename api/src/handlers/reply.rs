@@ -88,7 +88,8 @@ impl Call<'_> {
         let (json_bytes, json) = (json.len(), json.freeze());
         let bytes_min = json_bytes / JSON_PER_TEXT_MAX;
         let body = if encoding == Encoding::Yaml {
-            pieces::body(codec::YamlList::new(json, items).map_err(Status::internal_error)?, bytes_min)
+            let pieces = codec::YamlList::new(json, items).map_err(Status::internal_error)?;
+            pieces::in_turns(pieces, bytes_min, &self.handlers.registry, &self.cx.user)
         } else {
             pieces::body(pretty::Pieces::new(json), bytes_min)
         };
@@ -97,7 +98,7 @@ impl Call<'_> {
         Ok(response)
     }
 
-    fn is_pretty(&self) -> bool {
+    pub(super) fn is_pretty(&self) -> bool {
         pretty::wanted(self.query(), &self.head.headers)
     }
 

@@ -80,8 +80,8 @@ impl Rows<'_> {
             if at > 0 {
                 out.put_u8(b',');
             }
+            pace.before(item, out.len()).await;
             self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out)?;
-            pace.after(item, out.len()).await;
         }
         table::write_tail(&mut out);
         Ok(out)

@@ -29,7 +29,9 @@ impl Registry {
     pub async fn evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str, options: &DeleteOptions) -> Result<Status, Status> {
         for attempt in 1.. {
             let stored = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;
-            let pod = Pod::admit(kind, cx, stored.map_err(|error| kind.status(&error, name))?)?;
+            let stored = stored.map_err(|error| kind.status(&error, name))?;
+            self.wait_to_parse(cx.user, &stored).await;
+            let pod = Pod::admit(kind, cx, stored)?;
             if pod.state == State::Running {
                 return self.evict_guarded(kind, cx, name, &pod, options).await;
             }

@@ -4,12 +4,16 @@
 //! health checks. So a computation is first tried with a small budget, and repeated in the lane if that is not enough.
 
 use super::{Kind, Registry};
+use crate::auth::UserInfo;
 use api_machinery::field::ErrorList;
+use api_storage::Stored;
 use serde_json::Value;
+use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
-/// Longer stored objects take too long to decode for each request on the threads of the runtime. Callers use the lane or a cache.
+/// Longer stored objects take too long to decode for each request on the threads of the runtime. Callers use the lane, a cache or
+/// [`Registry::wait_to_parse`].
 pub(crate) const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 /// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
 const CORES_PER_COMPUTATION: usize = 2;
@@ -52,6 +56,24 @@ impl Lane {
 }
 
 impl Registry {
+    /// Lets the requests of a user continue one by one, and other tasks and the network run between them. Call it before work of
+    /// some milliseconds on a thread of the runtime.
+    ///
+    /// Seats do not limit such work: a request that never waits frees its seat before the next one asks for it, while thousands
+    /// are ahead of other users in the queue of the runtime. Unlike in the lane, a user waits only for their own requests.
+    pub(crate) async fn wait_for_turn(&self, user: &UserInfo) {
+        let _turn = self.parse_turns.take(user, Duration::MAX).await;
+        tokio::task::yield_now().await;
+    }
+
+    /// As [`Self::wait_for_turn`], if the object is large.
+    pub(crate) async fn wait_to_parse(&self, user: &UserInfo, stored: &Stored) {
+        if stored.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX {
+            // Boxed, because it would enlarge the futures of all requests.
+            Box::pin(self.wait_for_turn(user)).await;
+        }
+    }
+
     /// The result of `validate`, which validates `new`. The schema of a custom kind or CEL in the object can make this take long.
     pub(super) async fn validated(
         &self,

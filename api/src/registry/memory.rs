@@ -2,6 +2,7 @@
 //! occupy more than ten times its length, so a request of a few bytes can make the server decode tens of megabytes.
 
 use super::{Kind, Registry};
+use crate::auth::UserInfo;
 use api_machinery::codec::DECODED_BYTES_MAX;
 use api_machinery::status::Status;
 use api_storage::Stored;
@@ -20,7 +21,7 @@ const LITTLE_BYTES_MAX: usize = SPARE_BYTES / 4;
 /// Smaller objects are not counted: the limit on requests in flight bounds them.
 const COUNTED_BYTES_MIN: usize = 256 * 1024;
 
-/// Counts the memory of decoded objects by their owner; see [`crate::auth::UserInfo::owner`].
+/// Counts the memory of decoded objects by their owner; see [`UserInfo::owner`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory(Arc<Mutex<HashMap<String, usize>>>);
 
@@ -54,11 +55,17 @@ impl Registry {
     ///
     /// # Errors
     /// 429 if the objects of other requests use all of the memory.
-    pub(crate) fn decode(&self, owner: &str, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
-        self.decode_measured(owner, kind, stored).map(|(object, _, memory)| (object, memory))
+    pub(crate) async fn decode(
+        &self,
+        user: &UserInfo,
+        kind: &Kind,
+        stored: &Stored,
+    ) -> Result<(Value, Reserved), Status> {
+        self.wait_to_parse(user, stored).await;
+        self.decode_measured(user.owner(), kind, stored).map(|(object, _, memory)| (object, memory))
     }
 
-    /// As [`Self::decode`]. Also returns the approximate memory in bytes that the object uses.
+    /// As [`Self::decode`], without waiting for a turn. Also returns the approximate memory in bytes that the object uses.
     pub(crate) fn decode_measured(
         &self,
         owner: &str,

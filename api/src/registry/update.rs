@@ -61,7 +61,7 @@ impl Registry {
         let mut has_owners = true;
         loop {
             let current = self.show(kind, Arc::clone(edit.current())).await?;
-            let (old, memory) = self.decode(cx.user.owner(), kind, &current)?;
+            let (old, memory) = self.decode(cx.user, kind, &current).await?;
             let wanted = admission::touch(kind, cx, Operation::Update, &old).and_then(|()| change(&old));
             let next = match wanted {
                 Ok(wanted) => self.next(kind, cx, name, part, wanted, &old).await,

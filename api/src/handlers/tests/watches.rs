@@ -397,3 +397,31 @@ async fn the_deletion_of_a_collection_ends_with_its_connection() {
         assert!(body.len() < 1_000, "closed at {closes_at_bytes} bytes, the response has {}", body.len());
     }
 }
+
+#[tokio::test]
+async fn the_requests_of_a_user_parse_large_objects_in_turns() {
+    const REQUESTS: usize = 25;
+    const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
+    let server = Server::start().await;
+    server.post(MAPS, &json!({"metadata": {"name": "a"}, "data": {"k": "x".repeat(40_000)}})).await.expect(201);
+    for (method, path, accept, body, takes_turns) in [
+        (Method::GET, "/a", "application/json", "", false),
+        (Method::GET, "/a", "application/yaml", "", true),
+        (Method::GET, "/a", TABLE, "", true),
+        (Method::GET, "", TABLE, "", true),
+        (Method::PATCH, "/a?dryRun=All", "application/json", "{}", true),
+        (Method::DELETE, "/a?dryRun=All", "application/json", "", true),
+    ] {
+        let path = format!("{MAPS}{path}");
+        let headers = [("accept", accept), ("content-type", "application/merge-patch+json")];
+        let requests = (0..REQUESTS).map(|_| server.send(method.clone(), &path, &headers, body));
+        let (mut all, mut polls) = (Box::pin(futures::future::join_all(requests)), 0);
+        let replies = std::future::poll_fn(|task| {
+            polls += 1;
+            all.as_mut().poll(task)
+        })
+        .await;
+        assert!(replies.iter().all(|reply| reply.code == 200), "{method} {path} {accept}");
+        assert_eq!(polls >= REQUESTS, takes_turns, "{method} {path} {accept}: {polls} polls");
+    }
+}
