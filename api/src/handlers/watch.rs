@@ -65,12 +65,8 @@ impl Call<'_> {
             selected,
             !matches!(output.view, View::Partial(_)),
         );
-        let parses = match view {
-            EncodedView::Table { .. } => true,
-            EncodedView::Form(form) => form.parses(),
-            EncodedView::Object | EncodedView::Partial(_) => false,
-        };
-        let tables = parses.then(|| TableFrames::new(&self.handlers.registry, &self.cx.user));
+        let may_parse = view.parses() || output.encoding == Encoding::Protobuf;
+        let tables = may_parse.then(|| TableFrames::new(&self.handlers.registry, &self.cx.user));
         let is_wire = custom.is_none() && output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
         let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;

@@ -10,6 +10,7 @@ use crate::http::BoxError;
 use crate::http::body::Kept;
 use crate::registry::Kind;
 use crate::registry::form::Form;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use api_machinery::partial::MetaVersion;
 use api_machinery::schema;
 use api_machinery::status::Status;
@@ -56,6 +57,17 @@ pub(super) enum EncodedView {
         /// True until the columns have been sent.
         first: bool,
     },
+}
+
+impl EncodedView {
+    /// True if each object is parsed, whatever the media type.
+    pub(super) fn parses(self) -> bool {
+        match self {
+            Self::Table { .. } => true,
+            Self::Form(form) => form.parses(),
+            Self::Object | Self::Partial(_) => false,
+        }
+    }
 }
 
 /// The body of a watch's response.
@@ -160,6 +172,10 @@ impl http_body::Body for WatchBody {
                 return Poll::Ready(None);
             }
             let (Some(tables), Some(encoder)) = (&mut this.tables, &mut this.encoder) else { break };
+            let is_unshared = this.watch.unshared_bytes() > 0;
+            if !this.rest.as_slice().first().is_some_and(|item| encoder.needs_turn(item, is_unshared)) {
+                break;
+            }
             tables.begin(encoder.clone(), &mut this.rest);
             if let EncodedView::Table { first, .. } = &mut encoder.view {
                 *first = false;
@@ -189,6 +205,23 @@ impl http_body::Body for WatchBody {
 }
 
 impl Encoder {
+    /// True if the event is left to [`TableFrames`]. `is_unshared` is true if no other watch has its object, so that no message
+    /// is cached with it.
+    fn needs_turn(&self, item: &WatchItem, is_unshared: bool) -> bool {
+        if self.view.parses() {
+            return true;
+        }
+        if self.encoding != Encoding::Protobuf || item.wire_bytes_max() <= BRIEF_OBJECT_BYTES_MAX {
+            return false;
+        }
+        match (self.view, item.object()) {
+            (EncodedView::Partial(version), Some(object)) => {
+                partial::stored(version, object).len() > BRIEF_OBJECT_BYTES_MAX
+            }
+            _ => is_unshared,
+        }
+    }
+
     pub(super) fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {
         let encoding = self.encoding;
         let kind = &*self.kind;

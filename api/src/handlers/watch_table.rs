@@ -1,5 +1,6 @@
 //! Encodes the events of a watch as tables, or in a version whose conversion parses objects. An open watch has no seat. So the
-//! watches of a user take turns, and large objects are parsed in the slow lane.
+//! watches of a user take turns, and large objects are parsed in the slow lane. The same holds for large events that a watch
+//! converts to protobuf only for itself.
 
 use super::table::row_budget_bytes;
 use super::watch_body::Encoder;

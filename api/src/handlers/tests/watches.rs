@@ -425,3 +425,26 @@ async fn the_requests_of_a_user_parse_large_objects_in_turns() {
         assert_eq!(polls >= REQUESTS, takes_turns, "{method} {path} {accept}: {polls} polls");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_converts_large_events_of_its_own_to_protobuf_in_the_slow_lane() {
+    const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+    let store = Arc::new(MemoryStore::new());
+    let writer = Server::on(Arc::clone(&store), |registry| registry).await;
+    let first = writer.post(MAPS, &map("small")).await.expect(201);
+    create_large(&writer, MAPS, map("")).await;
+    // The cache of this server begins after the writes.
+    let server = Server::on(store, |registry| registry).await;
+    let revision = first["metadata"]["resourceVersion"].as_str().expect("a revision");
+    let metadata = format!("{PROTOBUF};as=PartialObjectMetadata;v=v1;g=meta.k8s.io");
+    for (revision, accept, waits) in
+        [("0", PROTOBUF, false), ("0", metadata.as_str(), true), (revision, PROTOBUF, true)]
+    {
+        let mut events = Events::open(&server, &format!("{MAPS}?watch=1&resourceVersion={revision}"), accept).await;
+        let slots = server.handlers.registry().lane().fill();
+        let frame = tokio::time::timeout(Duration::from_secs(1), events.body.frame()).await;
+        assert_eq!(frame.is_err(), waits, "{accept} from {revision}");
+        drop(slots);
+        assert!(events.body.frame().await.is_some());
+    }
+}
