@@ -29,6 +29,8 @@ pub use val::Val;
 const CHARACTERS_MAX: usize = 100_000;
 /// Regular expressions that a program keeps compiled if it shares no [`Allowance`].
 const PATTERNS_MAX: usize = 32;
+/// Longer messages of failed evaluations are cut. They can quote a computed value, and the scheduler writes them to pods.
+const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// A checked expression.
 #[derive(Debug)]
@@ -147,7 +149,8 @@ struct Error {
 type Outcome<T> = Result<T, EvalError>;
 
 fn failed(message: impl ToString) -> EvalError {
-    EvalError::Failed(message.to_string())
+    let message = message.to_string();
+    EvalError::Failed(message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned())
 }
 
 fn no_overload() -> EvalError {

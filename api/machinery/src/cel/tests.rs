@@ -154,3 +154,12 @@ fn a_search_costs_as_much_as_its_expanded_pattern() {
         assert_eq!(found, [is_usual, is_strict], "{call}");
     }
 }
+
+#[test]
+fn the_message_of_an_error_does_not_grow_with_its_value() {
+    let long = format!("'é'{}", ".replace('é', 'éééééééééé')".repeat(5));
+    for expression in [format!("{{'a': 1}}[{long}]"), format!("ip({long})"), format!("timestamp(0).getHours({long})")] {
+        let message = evaluate(&expression).unwrap_err();
+        assert!(message.contains("ééé") && message.len() < 2_000, "{expression}: {} bytes", message.len());
+    }
+}
