@@ -74,7 +74,8 @@ async fn the_newest_kubectl_prints_the_same_as_with_kube_apiserver() -> Result<(
 async fn helm_installs_tests_upgrades_rolls_back_and_uninstalls_a_chart() -> Result<()> {
     let home = tempfile::tempdir()?;
     let shell = shell("newest", home.path(), "helm")?;
-    std::os::unix::fs::symlink(binary::helm()?, home.path().join("bin/helm"))?;
+    std::os::unix::fs::symlink(binary::helm()?, home.path().join("bin/real-helm"))?;
+    std::os::unix::fs::symlink(shell.folder.join("helm"), home.path().join("bin/helm"))?;
     let server = Server::start(2).await?;
     std::fs::copy(server.kubeconfig(), home.path().join("kubeconfig"))?;
     tokio::task::spawn_blocking(move || transcript::run(&shell.folder.join("release.txt"), &shell)).await??;
