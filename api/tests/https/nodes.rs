@@ -281,6 +281,23 @@ async fn a_kubelet_can_create_only_mirror_pods_without_references() {
     assert_eq!(cluster.attack("POST", &format!("{DEFAULT}/pods"), &mirror).await, (201, String::new()));
 }
 
+/// The pod `own` is no mirror pod, so it does not count.
+#[tokio::test]
+async fn the_number_of_mirror_pods_of_a_node_is_limited() {
+    let mut cluster = Cluster::start().await;
+    let uid = cluster.admin.get("/api/v1/nodes/n1").await.json()["metadata"]["uid"].clone();
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": uid, "controller": true});
+    let mirror = json!({"metadata": {"generateName": "static-", "annotations": {"kubernetes.io/config.mirror": "hash"},
+        "ownerReferences": [owner]}, "spec": {"nodeName": "n1", "containers": container()}});
+    let pods = format!("{DEFAULT}/pods");
+    for _ in 0..500 {
+        assert_eq!(cluster.attack("POST", &pods, &mirror).await, (201, String::new()));
+    }
+    let (code, message) = cluster.attack("POST", &pods, &mirror).await;
+    assert_eq!(code, 403, "{message}");
+    assert!(message.ends_with("node \"n1\" can not have more than 500 mirror pods"), "{message}");
+}
+
 // proves: EX-24
 #[tokio::test]
 async fn a_kubelet_gets_tokens_only_for_its_own_pods_and_their_audiences() {

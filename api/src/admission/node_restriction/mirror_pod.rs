@@ -9,8 +9,11 @@ use api_machinery::gotext::quote;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::value;
-use api_storage::ReadRevision;
+use api_storage::{ReadRevision, ResourceStore, StorageError};
 use serde_json::Value;
+
+/// Maximum number of mirror pods of a node. Further ones get 403; concurrent requests can exceed it. kube-apiserver has no limit.
+const MIRROR_PODS_MAX: usize = 500;
 
 pub(super) async fn check(registry: &Registry, kind: &Kind, node: &str, pod: &Value) -> Result<(), Status> {
     let forbid = |reason: String| Err(Status::forbidden(kind.resource(), super::super::name_of(pod), reason));
@@ -42,10 +45,21 @@ pub(super) async fn check(registry: &Registry, kind: &Kind, node: &str, pod: &Va
     if uid != found.uid() {
         return forbid(format!("node {node} UID mismatch: expected {uid} got {}", found.uid()));
     }
-    match first_reference(pod) {
-        Some(resource) => forbid(format!("node {quoted} can not create pods that reference {resource}")),
-        None => Ok(()),
+    if let Some(resource) = first_reference(pod) {
+        return forbid(format!("node {quoted} can not create pods that reference {resource}"));
     }
+    if count(kind.store()?, node).await.map_err(|error| kind.status(&error, ""))? >= MIRROR_PODS_MAX {
+        return forbid(format!("node {quoted} can not have more than {MIRROR_PODS_MAX} mirror pods"));
+    }
+    Ok(())
+}
+
+/// The number of mirror pods of a node. To avoid decoding, it counts the pods without a service account: the plugin ServiceAccount
+/// gives one to all others.
+async fn count(pods: &ResourceStore, node: &str) -> Result<usize, StorageError> {
+    pods.catch_up().await?;
+    let members = pods.members("spec.nodeName", node).ok_or(StorageError::Initializing)?;
+    Ok(members.objects().filter(|pod| pod.field("spec.serviceAccountName").is_none_or(str::is_empty)).count())
 }
 
 fn is_node(owner: &Value, node: &str) -> bool {
