@@ -240,10 +240,10 @@ pub async fn check(
         }
         (("", "pods"), Some(old), Some("resize")) => {
             if has(Plugin::NodeDeclaredFeatureValidator) {
-                declared_features::check(registry, kind, new, old).await?;
+                declared_features::check(registry, kind, cx, new, old).await?;
             }
             if has(Plugin::PodResizeValidator) {
-                pod_resize::check(registry, kind, new, old).await?;
+                pod_resize::check(registry, kind, cx, new, old).await?;
             }
         }
         _ => {}

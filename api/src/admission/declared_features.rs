@@ -1,12 +1,18 @@
 //! NodeDeclaredFeatureValidator: rejects a change of a pod that needs a feature which its node does not declare.
 
-use crate::registry::{Kind, Registry};
+use crate::registry::{Cx, Kind, Registry};
 use api_machinery::status::{Status, reason};
 use api_machinery::{meta, value};
 use serde_json::Value;
 
 /// Checks a resize. Validation rejects other updates that change resources.
-pub(super) async fn check(registry: &Registry, kind: &Kind, new: &Value, old: &Value) -> Result<(), Status> {
+pub(super) async fn check(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    new: &Value,
+    old: &Value,
+) -> Result<(), Status> {
     let name = value::str_or_empty(new, &["spec", "nodeName"]);
     let mut missing = needed(&new["spec"], &old["spec"]);
     if name.is_empty() || missing.is_empty() {
@@ -17,7 +23,7 @@ pub(super) async fn check(registry: &Registry, kind: &Kind, new: &Value, old: &V
         Err(status) if status.reason == reason::NOT_FOUND => return Err(forbidden(format!("node {name:?} not found"))),
         found => found?,
     };
-    let node = node.decode().map_err(Status::internal_error)?;
+    let node = registry.decode_in_turn(cx.user, &node).await.map_err(Status::internal_error)?;
     let declared = value::items_at(&node, &["status", "declaredFeatures"]);
     missing.retain(|feature| declared.iter().all(|own| own.as_str() != Some(*feature)));
     if missing.is_empty() {

@@ -14,8 +14,9 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, volume
     touch(kind, cx, volume)?;
     let [namespace, name] = ["namespace", "name"].map(|key| value::str_or_empty(volume, &["spec", "claimRef", key]));
     let claims = registry.kinds().stored("", "persistentvolumeclaims").ok_or_else(Status::unknown_resource)?;
-    let stored = claims.store()?.get(Some(namespace), name, ReadRevision::Consistent).await;
-    let claim = stored.and_then(|stored| stored.decode()).map_err(|error| claims.status(&error, name))?;
+    let fail = |error| claims.status(&error, name);
+    let stored = claims.store()?.get(Some(namespace), name, ReadRevision::Consistent).await.map_err(fail)?;
+    let claim = registry.decode_in_turn(cx.user, &stored).await.map_err(fail)?;
     require(is_awaited(node, volume, &claim), kind, volume, "can only create volumes for claims that wait on its node")
 }
 

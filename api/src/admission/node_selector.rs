@@ -18,8 +18,8 @@ pub(super) struct Config {
 }
 
 pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, pod: &mut Value) -> Result<(), Status> {
-    let namespace =
-        super::cluster_object(registry, "namespaces", cx.namespace).await?.decode().map_err(Status::internal_error)?;
+    let namespace = super::cluster_object(registry, "namespaces", cx.namespace).await?;
+    let namespace = registry.decode_in_turn(cx.user, &namespace).await.map_err(Status::internal_error)?;
     let configured = |key: &str| registry.plugins().node_selectors.selectors.get(key).map_or("", String::as_str);
     let forbidden = |pod: &Value, why: &str| Err(Status::forbidden(kind.resource(), super::name_of(pod), why));
     for (key, wanted) in

@@ -1,13 +1,19 @@
 //! PodResizeValidator: rejects a resize that the node of the pod can never carry out.
 
-use crate::registry::{Kind, Registry};
+use crate::registry::{Cx, Kind, Registry};
 use api_machinery::pod::{Basis, resources};
 use api_machinery::quantity::Quantity;
 use api_machinery::status::{Cause, Status, reason};
 use api_machinery::{amounts, meta, value};
 use serde_json::Value;
 
-pub(super) async fn check(registry: &Registry, kind: &Kind, new: &Value, old: &Value) -> Result<(), Status> {
+pub(super) async fn check(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    new: &Value,
+    old: &Value,
+) -> Result<(), Status> {
     let name = value::str_or_empty(new, &["spec", "nodeName"]);
     if name.is_empty() || new["spec"] == old["spec"] {
         return Ok(());
@@ -25,7 +31,8 @@ pub(super) async fn check(registry: &Registry, kind: &Kind, new: &Value, old: &V
             format!("pod resize is only supported on linux nodes, node {name:?} is {system:?}"),
         );
     }
-    let allocatable = amounts::read(&node.decode().map_err(Status::internal_error)?, &["status", "allocatable"]);
+    let node = registry.decode_in_turn(cx.user, &node).await.map_err(Status::internal_error)?;
+    let allocatable = amounts::read(&node, &["status", "allocatable"]);
     let mut requests = resources(new, "requests", Basis::Spec);
     amounts::add(&mut requests, &amounts::read(new, &["spec", "overhead"]));
     let lack = |resource: &str, unit: fn(Quantity) -> i64| {

@@ -174,6 +174,17 @@ impl Server {
     }
 }
 
+/// The result of `work`, and the number of times that it was polled.
+async fn count_polls<T>(work: impl Future<Output = T>) -> (T, usize) {
+    let (mut work, mut polls) = (Box::pin(work), 0);
+    let result = std::future::poll_fn(|task| {
+        polls += 1;
+        work.as_mut().poll(task)
+    })
+    .await;
+    (result, polls)
+}
+
 fn map(name: &str) -> Value {
     json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name}, "data": {"k": "v"}})
 }

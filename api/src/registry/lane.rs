@@ -6,7 +6,7 @@
 use super::{Kind, Registry};
 use crate::auth::UserInfo;
 use api_machinery::field::ErrorList;
-use api_storage::Stored;
+use api_storage::{StorageError, Stored};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -72,6 +72,12 @@ impl Registry {
             // Boxed, because it would enlarge the futures of all requests.
             Box::pin(self.wait_for_turn(user)).await;
         }
+    }
+
+    /// Decodes an object that a request only consults, such as the Node of a pod, after [`Self::wait_to_parse`].
+    pub(crate) async fn decode_in_turn(&self, user: &UserInfo, stored: &Stored) -> Result<Value, StorageError> {
+        self.wait_to_parse(user, stored).await;
+        stored.decode()
     }
 
     /// The result of `validate`, which validates `new`. The schema of a custom kind or CEL in the object can make this take long.

@@ -58,7 +58,11 @@ impl Scope {
     ) -> Result<(), Status> {
         let attributes = if self.needs.request { view.attributes() } else { Value::Null };
         let namespace = if self.needs.namespace { view.request.namespace().await? } else { None };
-        let namespace = namespace.map_or(Ok(Value::Null), |stored| stored.decode()).map_err(Status::internal_error)?;
+        let (registry, user) = (view.request.registry, view.request.cx.user);
+        let namespace = match namespace {
+            Some(stored) => registry.decode_in_turn(user, &stored).await.map_err(Status::internal_error)?,
+            None => Value::Null,
+        };
         // Returns the first access without a decision, and true if the budget was too small.
         let mut attempt = |decided: &[(Access, Decision)], cost_max: u64| {
             let [object, old, request, namespace, params] =

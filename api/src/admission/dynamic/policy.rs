@@ -192,12 +192,9 @@ impl Param<'_> {
         if !self.is_first {
             tokio::task::yield_now().await;
         }
-        let mut object = request
-            .registry
-            .show(kind, Arc::clone(stored))
-            .await?
-            .decode()
-            .map_err(|error| kind.status(&error, stored.name()))?;
+        let shown = request.registry.show(kind, Arc::clone(stored)).await?;
+        let decoded = request.registry.decode_in_turn(request.cx.user, &shown).await;
+        let mut object = decoded.map_err(|error| kind.status(&error, stored.name()))?;
         if let Some(form) = kind.strategy.form() {
             form.show(&mut object, kind);
         }

@@ -45,7 +45,7 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
         [audience] => audience.as_str().unwrap_or_default(),
         _ => return forbid("node may only request 0 or 1 audiences"),
     };
-    let pod = pod.decode().map_err(|error| pods.status(&error, name))?;
+    let pod = registry.decode_in_turn(cx.user, &pod).await.map_err(|error| pods.status(&error, name))?;
     // An administrator can allow more audiences, for example those of image registries.
     let verb = "request-serviceaccounts-token-audience";
     let more = Attributes::on_object(cx.user, verb, "", audience, account).in_namespace(cx.namespace);

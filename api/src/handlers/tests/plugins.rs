@@ -157,3 +157,21 @@ async fn a_file_sets_the_default_standard_and_its_exemptions() {
         assert!(plugins(enable, disable, settings(level)).is_err(), "{enable} {disable} {level}");
     }
 }
+
+#[tokio::test]
+async fn plugins_decode_other_large_objects_in_turns() {
+    const REQUESTS: usize = 25;
+    let server = Server::start().await;
+    let metadata = json!({"name": "n", "annotations": {"a": "x".repeat(40_000)}});
+    let node = json!({"metadata": metadata, "status": {"allocatable": {"cpu": "2"}}});
+    server.post("/api/v1/nodes", &node).await.expect(201);
+    let spec = |cpu: &str| json!({"nodeName": "n", "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu}}}]});
+    server.post(PODS, &json!({"metadata": {"name": "p"}, "spec": spec("1")})).await.expect(201);
+    let (path, patch) = (format!("{PODS}/p/resize?dryRun=All"), json!({"spec": spec("2")}));
+    // Starts the caches.
+    server.patch(&path, "strategic-merge-patch", &patch).await.expect(200);
+    let requests = (0..REQUESTS).map(|_| server.patch(&path, "strategic-merge-patch", &patch));
+    let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
+    assert!(replies.iter().all(|reply| reply.code == 200));
+    assert!(polls >= REQUESTS, "{polls} polls");
+}

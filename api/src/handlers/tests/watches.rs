@@ -1,6 +1,6 @@
 //! WATCH.
 
-use super::{MAPS, Server, map};
+use super::{MAPS, Server, count_polls, map};
 use crate::filters::request_info::RequestInfo;
 use crate::handlers::pace::Pace;
 use crate::handlers::table::Rows;
@@ -415,12 +415,7 @@ async fn the_requests_of_a_user_parse_large_objects_in_turns() {
         let path = format!("{MAPS}{path}");
         let headers = [("accept", accept), ("content-type", "application/merge-patch+json")];
         let requests = (0..REQUESTS).map(|_| server.send(method.clone(), &path, &headers, body));
-        let (mut all, mut polls) = (Box::pin(futures::future::join_all(requests)), 0);
-        let replies = std::future::poll_fn(|task| {
-            polls += 1;
-            all.as_mut().poll(task)
-        })
-        .await;
+        let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
         assert!(replies.iter().all(|reply| reply.code == 200), "{method} {path} {accept}");
         assert_eq!(polls >= REQUESTS, takes_turns, "{method} {path} {accept}: {polls} polls");
     }

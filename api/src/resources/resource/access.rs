@@ -6,7 +6,6 @@ use crate::registry::strategy::{Cx, Hooks, Reservation};
 use crate::resources::value::{flag, list, name};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gvk::GroupKind;
-use api_machinery::meta;
 use api_machinery::status::Status;
 use api_storage::ReadRevision;
 use async_trait::async_trait;
@@ -66,5 +65,5 @@ async fn is_allowed(registry: &Registry, namespace: &str) -> Result<bool, Status
     let Some(kind) = registry.kinds().stored("", "namespaces") else { return Ok(false) };
     let fail = |error| kind.status(&error, namespace);
     let stored = kind.store()?.get(None, namespace, ReadRevision::Any).await.map_err(fail)?;
-    Ok(meta::label(&stored.decode().map_err(fail)?, LABEL) == Some("true"))
+    Ok(stored.label(LABEL) == Some("true"))
 }
