@@ -1,16 +1,17 @@
-//! Estimates the seats of a request from the number of objects that a list reads, or of watches that a write notifies.
+//! Estimates the seats of a request from the size of the objects that a list reads, or the number of watches that a write notifies.
 
 use super::flow::Flow;
 use super::watches::{NODE_NAME, Watches, selected_node};
 use crate::filters::request_info::{RequestInfo, Verb};
 use crate::registry::Registry;
 use api_machinery::flowcontrol::Work;
+use api_storage::ResourceStore;
 
 pub(super) fn work(info: &RequestInfo, flow: &Flow, registry: &Registry, watches: &Watches) -> Work {
     let seats_max = flow.level().request_seats_max();
     match info.verb() {
-        Verb::List => Work::list(objects(info, registry), seats_max),
-        Verb::Watch if begins_with_list(info) => Work::list(objects(info, registry), seats_max),
+        Verb::List => Work::list(listed_bytes(info, registry), seats_max),
+        Verb::Watch if begins_with_list(info) => Work::list(listed_bytes(info, registry), seats_max),
         // The token of a service account is not stored, so no watch gets an event.
         Verb::Create if info.resource() == "serviceaccounts" && info.subresource() == "token" => Work::default(),
         Verb::Create | Verb::Update | Verb::Patch | Verb::Delete if info.is_resource() => {
@@ -28,14 +29,19 @@ fn begins_with_list(info: &RequestInfo) -> bool {
     query.flag("sendInitialEvents") == Some(true) || matches!(query.text("resourceVersion"), "" | "0")
 }
 
-/// The number of objects that a list processes. 0 if it is not known, as for resources that are not served.
-fn objects(info: &RequestInfo, registry: &Registry) -> u64 {
-    if !info.authorized_name().is_empty() {
-        return 1;
-    }
+/// The total length of the objects that a list processes. 0 if it is not known, as for resources that are not served.
+fn listed_bytes(info: &RequestInfo, registry: &Registry) -> u64 {
     let snapshot = registry.snapshot();
     let kind = snapshot.kinds().stored(info.group(), info.resource());
     let Some(store) = kind.and_then(|kind| kind.store().ok()) else { return 0 };
+    objects(info, store) * store.average_object_bytes().unwrap_or_default()
+}
+
+/// The number of objects that a list processes.
+fn objects(info: &RequestInfo, store: &ResourceStore) -> u64 {
+    if !info.authorized_name().is_empty() {
+        return 1;
+    }
     if let Some(pods) = indexed_node(info).and_then(|node| store.members(NODE_NAME, &node)) {
         return pods.count() as u64;
     }

@@ -149,6 +149,10 @@ impl Cache {
         self.inner.lock().objects.all().len()
     }
 
+    pub(crate) fn average_bytes(&self) -> usize {
+        self.inner.lock().objects.average_bytes()
+    }
+
     pub(crate) async fn wait_ready(&self) -> Result<(), StorageError> {
         self.wait_for(1).await
     }

@@ -53,6 +53,11 @@ impl ResourceStore {
         self.running_cache().map(|cache| cache.len() as u64)
     }
 
+    /// Average length of the objects of all namespaces as JSON, in constant time; `None` if the cache is not filled.
+    pub fn average_object_bytes(&self) -> Option<u64> {
+        self.running_cache().map(|cache| cache.average_bytes() as u64)
+    }
+
     /// True if the configuration of the encryption has a rule for this resource.
     pub fn is_encrypted(&self) -> bool {
         self.hub.encryption.of(&self.resource).is_configured()

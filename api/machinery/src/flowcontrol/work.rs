@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-/// Maximum number of seats of one request.
+/// Maximum number of seats of one request. kube-apiserver gives up to 100 to a list that reads from etcd, to limit its memory. Here
+/// such lists have their own limit.
 pub const SEATS_MAX: u32 = 10;
-/// Objects that a list can process for one seat.
-const OBJECTS_PER_SEAT: u64 = 100;
+/// Length of the objects that a list can process for one seat.
+const BYTES_PER_SEAT: u64 = 100_000;
 /// Watches that a write can notify for one seat.
 const WATCHES_PER_SEAT: u32 = 10;
 /// Time that the notification of [`WATCHES_PER_SEAT`] watches takes.
@@ -34,9 +35,9 @@ impl Work {
         Self { seats, final_seats: 0, final_time: Duration::ZERO }
     }
 
-    /// A list that processes this many objects.
-    pub fn list(objects: u64, seats_max: u32) -> Self {
-        let seats = u32::try_from(objects.div_ceil(OBJECTS_PER_SEAT)).unwrap_or(u32::MAX);
+    /// A list that processes objects of this total length.
+    pub fn list(bytes: u64, seats_max: u32) -> Self {
+        let seats = u32::try_from(bytes.div_ceil(BYTES_PER_SEAT)).unwrap_or(u32::MAX);
         Self::of(seats.clamp(1, seats_max.max(1)))
     }
 
@@ -82,11 +83,11 @@ mod tests {
 
     // proves: OP-01
     #[test]
-    fn a_list_needs_a_seat_per_100_objects() {
-        for (objects, seats_max, seats) in
-            [(0, 10, 1), (100, 10, 1), (101, 10, 2), (5000, 10, 10), (5000, 8, 8), (u64::MAX, 3, 3), (500, 0, 1)]
+    fn a_list_needs_a_seat_per_100_kilobytes() {
+        for (bytes, seats_max, seats) in
+            [(0, 10, 1), (100_000, 10, 1), (100_001, 10, 2), (5_000_000, 10, 10), (u64::MAX, 3, 3), (500_000, 0, 1)]
         {
-            assert_eq!(Work::list(objects, seats_max), Work::of(seats), "{objects} objects");
+            assert_eq!(Work::list(bytes, seats_max), Work::of(seats), "{bytes} bytes");
         }
     }
 

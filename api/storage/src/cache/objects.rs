@@ -11,6 +11,8 @@ type Map = OrdMap<Bytes, Arc<Stored>>;
 /// Objects in persistent maps, which are cheap to clone as snapshots.
 pub(crate) struct Objects {
     all: Map,
+    /// Total length of the objects as JSON.
+    bytes: usize,
     indexed_fields: &'static [&'static str],
     by_field: Vec<HashMap<Box<str>, Members>>,
     /// Number of times that an object joined or left the members of any value.
@@ -28,6 +30,7 @@ impl Objects {
     pub(crate) fn new(indexed_fields: &'static [&'static str]) -> Self {
         Self {
             all: Map::new(),
+            bytes: 0,
             indexed_fields,
             by_field: indexed_fields.iter().map(|_| HashMap::new()).collect(),
             changes: 0,
@@ -36,6 +39,11 @@ impl Objects {
 
     pub(crate) fn all(&self) -> &Map {
         &self.all
+    }
+
+    /// Average length of an object as JSON; 0 if there are none.
+    pub(crate) fn average_bytes(&self) -> usize {
+        self.bytes / self.all.len().max(1)
     }
 
     /// The objects with one value of the indexed field at position `index`.
@@ -53,6 +61,8 @@ impl Objects {
         object.set_cached(true);
         let previous = self.all.insert(object.key().clone(), Arc::clone(&object));
         previous.iter().for_each(|previous| previous.set_cached(false));
+        self.bytes += object.json_bytes_max();
+        self.bytes -= previous.as_deref().map_or(0, Stored::json_bytes_max);
         let is_new = previous.as_deref().is_none_or(|previous| previous.uid() != object.uid());
         for (field, values) in self.indexed_fields.iter().zip(&mut self.by_field) {
             let value = object.field(field).unwrap_or_default();
@@ -77,6 +87,7 @@ impl Objects {
     pub(crate) fn delete(&mut self, key: &[u8]) -> Option<Arc<Stored>> {
         let previous = self.all.remove(key)?;
         previous.set_cached(false);
+        self.bytes -= previous.json_bytes_max();
         for (field, values) in self.indexed_fields.iter().zip(&mut self.by_field) {
             self.changes += 1;
             take_out(values, previous.field(field).unwrap_or_default(), key, self.changes);

@@ -97,3 +97,24 @@ fn a_cache_runs_on_the_runtime_of_the_storage_and_not_on_that_of_its_first_reque
         requests.block_on(store.list(ListOptions::default())).expect("listed");
     }
 }
+
+#[tokio::test]
+async fn the_average_size_follows_the_cached_objects() {
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let nodes = storage.resource(Resource::new("", "v1", "nodes", "Node", false));
+    let (mut objects, mut created) = (crate::cache::objects::Objects::new(&[]), Vec::new());
+    for (name, length) in [("a", 1), ("b", 10_000)] {
+        let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "spec": "x".repeat(length)});
+        let object = NewObject { value: &value, fields: Fields::new() };
+        created.push(nodes.create(None, name, object, None).await.expect("created"));
+    }
+    let [small, large] = [&created[0], &created[1]];
+    for object in [small, large, large] {
+        objects.put(Arc::clone(object));
+    }
+    assert_eq!(objects.average_bytes(), (small.json_bytes_max() + large.json_bytes_max()) / 2);
+    objects.delete(large.key());
+    assert_eq!(objects.average_bytes(), small.json_bytes_max());
+    objects.delete(small.key());
+    assert_eq!(objects.average_bytes(), 0);
+}
