@@ -18,6 +18,8 @@ pub(super) fn equal(a: &Val<'_>, b: &Val<'_>, meter: &Meter) -> Outcome<bool> {
         (Val::List(a), Val::List(b)) => a.len() == b.len() && equal_items(a, b, meter)?,
         (Val::Map(a), Val::Map(b)) if a.len() == b.len() => {
             for entry in a.iter(meter) {
+                // The search for a key takes far longer than the comparison of two scalars.
+                meter.units(1)?;
                 let (key, value) = entry?;
                 if !b.get(&key, meter)?.map_or(Ok(false), |other| equal(&value, &other, meter))? {
                     return Ok(false);

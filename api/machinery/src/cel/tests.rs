@@ -137,6 +137,21 @@ fn evaluations_share_a_budget() {
 }
 
 #[test]
+fn entries_of_compared_maps_and_digits_of_formatted_numbers_have_their_cost() {
+    let map = |length: usize| (0..length).map(|key| (key.to_string(), 0)).collect::<Value>();
+    for (expression, x, is_affordable) in [
+        ("x == x", map(100), true),
+        ("x == x", map(1000), false),
+        ("'%.2f %e'.format([x, x])", json!(1.5), true),
+        ("'%.255e'.format([x])", json!(1e-300), false),
+        ("'%f'.format([x])", json!(1e300), false),
+    ] {
+        let program = Program::compile(expression, &[("x", Type::Dyn)]).unwrap();
+        assert_eq!(program.eval(&[Val::json(&x)], &Budget::new(200)).is_ok(), is_affordable, "{expression}");
+    }
+}
+
+#[test]
 fn a_search_costs_as_much_as_its_expanded_pattern() {
     let is_affordable = |call: &str, length, budget: fn(u64) -> Budget| {
         let program = Program::compile(&format!("text.{call}"), &[("text", Type::String)]).unwrap();

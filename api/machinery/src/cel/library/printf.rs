@@ -27,7 +27,12 @@ fn format<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
         }
         let value = values.get(next).ok_or_else(|| failed(format!("index {next} out of range")))?;
         let formatted = clause_text(verb, precision.into(), value, a.meter)?;
-        a.meter.bytes(formatted.len())?;
+        // The exact digits of a double need arithmetic with long numbers.
+        if matches!(verb, 'e' | 'f') {
+            a.meter.units(formatted.len())?;
+        } else {
+            a.meter.bytes(formatted.len())?;
+        }
         out.push_str(&formatted);
         next += 1;
     }
