@@ -22,7 +22,7 @@ impl Registry {
     ///
     /// # Errors
     /// The first failed deletion; earlier ones are not undone. Objects that are already gone are skipped.
-    /// 500 if the connection of the client is closed before the end, which releases the listed objects.
+    /// 504, as in kube-apiserver, if the connection of the client is closed before the end, which releases the listed objects.
     pub async fn delete_collection(
         &self,
         kind: &Kind,
@@ -68,7 +68,8 @@ impl Registry {
         let outcome = unless_closed(connection, Box::pin(delete_pages)).await;
         // No deletion stops half way.
         while deletions.next().await.is_some() {}
-        outcome.unwrap_or_else(|| Err(Status::internal_error("the connection of the client was closed")))
+        let cancelled = "request did not complete within requested timeout - context canceled";
+        outcome.unwrap_or_else(|| Err(Status::timeout(cancelled, 0)))
     }
 
     async fn delete_one(

@@ -393,6 +393,9 @@ async fn the_deletion_of_a_collection_ends_with_its_connection() {
             serving.as_mut().poll(task)
         })
         .await;
+        if closes_at_bytes == 0 {
+            assert_eq!(response.status(), 504, "the code in the audit log of kube-apiserver");
+        }
         let body = response.into_body().collect().await.expect("a body").to_bytes();
         assert!(body.len() < 1_000, "closed at {closes_at_bytes} bytes, the response has {}", body.len());
     }
