@@ -37,7 +37,12 @@ impl Members {
 
     /// Uses the present certificate files for further requests to the other members. Without this, a connection keeps the old
     /// certificate, and the first request after its end fails if the others do not trust that any more.
+    ///
+    /// Also ends the connections from members whose certificate is no longer trusted. Blocks while it reads the files.
     pub fn use_replaced_certificates(&self) {
+        if let Some(tls) = &self.peers.tls {
+            tls.reload();
+        }
         self.replica.reconnect();
     }
 

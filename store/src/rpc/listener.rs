@@ -221,7 +221,7 @@ async fn begin(
         return connection::serve(AuthorityShim::new(stream), protocols, limits, service, stop).await;
     };
     let mut stream = tokio::select! {
-        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)) => shaken??,
+        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, Arc::clone(&tls).accept(stream)) => shaken??,
         _ = &mut handshake => return Err("ended the oldest handshake because there are too many".into()),
         () = stop.cancelled() => return Ok(()),
     };
@@ -231,7 +231,12 @@ async fn begin(
     };
     spawn_connection(&destination, async move {
         move_to_this_runtime(stream.get_mut().0)?;
-        connection::serve(stream, protocols, limits, service, stop).await
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        tokio::select! {
+            biased;
+            () = tls.until_untrusted(&chain) => Err("the certificate of the member is no longer trusted".into()),
+            served = connection::serve(stream, protocols, limits, service, stop) => served,
+        }
     });
     Ok(())
 }

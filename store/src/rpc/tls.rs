@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use store_client::RemoteTls;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::aws_lc_rs;
@@ -34,6 +35,8 @@ const FORBIDDEN_KEY_MODE: u32 = 0o077;
 pub(crate) struct ServerTls {
     files: Tls,
     loaded: Mutex<Loaded>,
+    /// The verifier of `loaded`, for open connections.
+    verifier: watch::Sender<Arc<dyn ClientCertVerifier>>,
 }
 
 struct Loaded {
@@ -54,7 +57,8 @@ impl ServerTls {
     pub(crate) fn new(files: &Tls) -> Result<Arc<Self>, StartError> {
         let material = Material::read(files)?;
         let config = material.server_config(files)?;
-        Ok(Arc::new(Self { files: files.clone(), loaded: Mutex::new(Loaded { material, config }) }))
+        let verifier = watch::Sender::new(material.verifier(files)?);
+        Ok(Arc::new(Self { files: files.clone(), loaded: Mutex::new(Loaded { material, config }), verifier }))
     }
 
     /// Performs the handshake with the current content of the files.
@@ -63,24 +67,38 @@ impl ServerTls {
         TlsAcceptor::from(current).accept(connection).await
     }
 
+    /// Reads the files now instead of at the next connection.
+    pub(crate) fn reload(&self) {
+        self.current();
+    }
+
+    /// Waits until files are loaded with which this certificate chain of a client would fail the handshake.
+    pub(super) async fn until_untrusted(&self, chain: &[CertificateDer<'static>]) {
+        let Some((leaf, intermediates)) = chain.split_first() else { return };
+        let mut verifier = self.verifier.subscribe();
+        // Cannot fail, because `self` has the sender.
+        let _ = verifier.wait_for(|now| now.verify_client_cert(leaf, intermediates, UnixTime::now()).is_err()).await;
+    }
+
     fn current(&self) -> Arc<ServerConfig> {
-        let read = Material::read(&self.files);
+        // Locked before the files are read, so that an earlier content cannot replace a later one.
         let mut loaded = self.loaded.lock();
-        let renewed = match read {
-            Ok(material) if material == loaded.material => None,
-            Ok(material) => Some(material.server_config(&self.files).map(|config| Loaded { material, config })),
-            Err(error) => Some(Err(error)),
-        };
-        match renewed {
-            None => {}
-            Some(Ok(renewed)) => {
-                tracing::info!(path = %self.files.cert_file.display(), "using the replaced certificate");
-                *loaded = renewed;
-            }
+        if let Err(error) = self.renew(&mut loaded) {
             // Perhaps only one of the files has been written yet.
-            Some(Err(error)) => tracing::warn!(%error, "failed to load the replaced certificate; using the old one"),
+            tracing::warn!(%error, "failed to load the replaced certificate; using the old one");
         }
         Arc::clone(&loaded.config)
+    }
+
+    fn renew(&self, loaded: &mut Loaded) -> Result<(), StartError> {
+        let material = Material::read(&self.files)?;
+        if material != loaded.material {
+            let config = material.server_config(&self.files)?;
+            self.verifier.send_replace(material.verifier(&self.files)?);
+            *loaded = Loaded { material, config };
+            tracing::info!(path = %self.files.cert_file.display(), "using the replaced certificate");
+        }
+        Ok(())
     }
 }
 
@@ -105,19 +123,20 @@ impl Material {
         })
     }
 
-    fn server_config(&self, files: &Tls) -> Result<Arc<ServerConfig>, StartError> {
-        let failed = |path: &Path, error: &dyn std::fmt::Display| unusable(path, &error.to_string());
-        let certificates = |pem: &[u8], path: &Path| {
-            let certificates: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(pem).collect();
-            certificates.map_err(|error| failed(path, &error))
-        };
+    fn verifier(&self, files: &Tls) -> Result<Arc<dyn ClientCertVerifier>, StartError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&self.authority, &files.trusted_ca_file)?);
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
             .build()
-            .map_err(|error| failed(&files.trusted_ca_file, &error))?;
-        let verifier = Arc::new(ShortChains(verifier));
+            .map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
+        Ok(Arc::new(ShortChains(verifier)))
+    }
+
+    fn server_config(&self, files: &Tls) -> Result<Arc<ServerConfig>, StartError> {
+        let failed = |path: &Path, error: &dyn std::fmt::Display| unusable(path, &error.to_string());
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let verifier = self.verifier(files)?;
         let chain = certificates(&self.certificate, &files.cert_file)?;
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| failed(&files.key_file, &error))?;
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -168,6 +187,11 @@ impl ClientCertVerifier for ShortChains {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
     }
+}
+
+fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, StartError> {
+    let certificates: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    certificates.map_err(|error| unusable(path, &error.to_string()))
 }
 
 fn pem(path: &Path, what: &str) -> Result<Vec<u8>, StartError> {

@@ -24,6 +24,8 @@ impl ServerTls {
     pub(crate) fn new(_files: &Tls) -> Result<Arc<Self>, StartError> {
         Err(StartError::Config(NONE.into()))
     }
+
+    pub(crate) fn reload(&self) {}
 }
 
 pub(crate) async fn bind(urls: &[String]) -> Result<Vec<Listener>, StartError> {

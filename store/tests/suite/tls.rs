@@ -10,6 +10,8 @@ use store::{Member, Tls, start};
 use store_client::Store;
 use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
 use store_types::etcdserverpb as pb;
+use tonic::codegen::Service;
+use tonic::transport::{Channel, Endpoint};
 
 /// An authority with one certificate for the loopback address, in files.
 fn make_tls(directory: &Path) -> Tls {
@@ -124,4 +126,39 @@ async fn three_members_form_a_cluster_over_mutual_tls() {
     for member in members {
         member.shut_down().await;
     }
+}
+
+/// True if a request gets any response.
+async fn is_served(mut channel: Channel) -> bool {
+    std::future::poll_fn(|context| channel.poll_ready(context)).await.is_ok()
+        && channel.call(http::Request::new(tonic::body::Body::empty())).await.is_ok()
+}
+
+// proves: SE-19
+#[tokio::test]
+async fn the_connection_of_a_member_ends_when_its_authority_is_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let pki = directory.path().join("pki");
+    let tls = make_tls(&pki);
+    let mut config = single(&directory.path().join("data"));
+    config.peer_tls = Some(tls.clone());
+    let member = start(config, &daemon::Supervisor::new()).await.unwrap();
+    let url = format!("https://127.0.0.1:{}", free_port());
+    member.members().serve_others(std::slice::from_ref(&url)).await.unwrap();
+    let read = |path: &Path| fs::read(path).unwrap();
+    let identity_pem = Some((read(&tls.cert_file), read(&tls.key_file)));
+    let old = RemoteTls { trusted_ca_pem: read(&tls.trusted_ca_file), identity_pem };
+    let channel = old.secure(Endpoint::from_shared(url).unwrap()).unwrap().connect().await.unwrap();
+    assert!(is_served(channel.clone()).await);
+
+    // From here on the client cannot connect again, because it does not trust the new certificate of the member.
+    make_tls(&pki);
+    let new_ca = read(&tls.trusted_ca_file);
+    fs::write(&tls.trusted_ca_file, [old.trusted_ca_pem.clone(), new_ca.clone()].concat()).unwrap();
+    member.members().use_replaced_certificates();
+    assert!(is_served(channel.clone()).await, "both authorities are trusted");
+    fs::write(&tls.trusted_ca_file, new_ca).unwrap();
+    member.members().use_replaced_certificates();
+    eventually("the connection ends", || async { (!is_served(channel.clone()).await).then_some(()) }).await;
+    member.shut_down().await;
 }
