@@ -97,6 +97,7 @@ pub enum StartError {
 pub struct Handle {
     app: Arc<App>,
     tls: Arc<ServerTls>,
+    connections: Arc<Connections>,
     client_ca: Arc<ClientCa>,
     front_proxy: watch::Sender<Option<FrontProxy>>,
     front_proxy_ca: Arc<ClientCa>,
@@ -219,7 +220,9 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
 
     let client_ca = Arc::new(ClientCa::new(client_ca));
     let (tasks, delay) = (TaskTracker::new(), config.shutdown_delay);
-    let handle = Handle { app, tls, client_ca, front_proxy, front_proxy_ca, kubelets, addresses, tasks, delay };
+    let connections = Arc::new(Connections::default());
+    let handle =
+        Handle { app, tls, connections, client_ca, front_proxy, front_proxy_ca, kubelets, addresses, tasks, delay };
     let stop = handle.app.stop.clone();
     supervisor.spawn(POLICY, async move { policy.run(stop).await });
     supervisor.spawn(BLOCKED, blocked.run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
@@ -242,14 +245,13 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         flow_control_changed,
     };
     supervisor.spawn(SYSTEM_OBJECTS, keeper.run(supervisor.token().clone()));
-    let connections = Arc::new(Connections::default());
     for listener in listeners {
         let acceptor = Acceptor {
             listener,
             tls: Arc::clone(&handle.tls),
             service: Arc::clone(&handle.app),
             stop: handle.app.stop.clone(),
-            connections: Arc::clone(&connections),
+            connections: Arc::clone(&handle.connections),
             tasks: handle.tasks.clone(),
         };
         supervisor.spawn(ACCEPT, acceptor.run());
@@ -282,7 +284,8 @@ impl Handle {
         self.addresses.first().copied()
     }
 
-    /// Replaces the certificates of the [`Config`]. Open connections stay open, but their clients are verified again.
+    /// Replaces the certificates of the [`Config`]. The clients of open connections are verified again. If one is no longer
+    /// trusted, its connection is closed, because watches, exec sessions and tunnels are authenticated only when they begin.
     ///
     /// # Errors
     /// One of them cannot be used. All old ones stay in use.
@@ -300,6 +303,7 @@ impl Handle {
         self.app.authenticator.certificates.replace(verifier);
         self.kubelets.replace(&kubelets);
         self.client_ca.replace(client_ca);
+        self.connections.close_peers(|peer| self.app.authenticator.certificates.has_lost_trust(peer));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use x509_parser::prelude::*;
 
 /// The subject attribute with the uid of the user, as in kube-apiserver (KEP-4633).
@@ -35,7 +36,11 @@ pub enum X509Error {
 
 /// The result of verifying the certificate of a connection.
 #[derive(Debug, Default)]
-pub struct CachedIdentity(Mutex<Option<Verified>>);
+pub struct CachedIdentity {
+    verified: Mutex<Option<Verified>>,
+    /// True once the certificate has authenticated a request.
+    was_accepted: AtomicBool,
+}
 
 #[derive(Debug)]
 struct Verified {
@@ -93,7 +98,7 @@ impl Verifier {
         }
         let now = UnixTime::now();
         let client_ca = self.0.read();
-        let mut cached = peer.identity.0.lock();
+        let mut cached = peer.identity.verified.lock();
         let verified = match cached.take().filter(|verified| verified.generation == client_ca.generation) {
             Some(verified) => verified,
             None => Verified { generation: client_ca.generation, outcome: client_ca.verify(&peer.chain, now) },
@@ -101,9 +106,17 @@ impl Verifier {
         match &cached.insert(verified).outcome {
             Ok(None) => Ok(None),
             Ok(Some(identity)) if (now.as_secs() as i64) > identity.not_after_seconds => Err(X509Error::Expired),
-            Ok(Some(identity)) => Ok(Some(Arc::clone(&identity.user))),
+            Ok(Some(identity)) => {
+                peer.identity.was_accepted.store(true, Ordering::Relaxed);
+                Ok(Some(Arc::clone(&identity.user)))
+            }
             Err(error) => Err(error.clone()),
         }
+    }
+
+    /// True if the certificate of a connection has authenticated a request, and is rejected now.
+    pub(crate) fn has_lost_trust(&self, peer: &Peer) -> bool {
+        peer.identity.was_accepted.load(Ordering::Relaxed) && self.authenticate(peer).is_err()
     }
 }
 

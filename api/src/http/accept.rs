@@ -81,8 +81,9 @@ impl<S: Service> Acceptor<S> {
                         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec).unwrap_or_default();
                         // TLS keeps them too. The memory is released with the connection.
                         entry.usage().hold(2 * chain.iter().map(|certificate| certificate.len()).sum::<usize>());
-                        let peer = Peer::accepted(address, chain, Arc::clone(entry.usage()));
-                        connection::serve(stream, Arc::new(peer), service, stop).await;
+                        let peer = Arc::new(Peer::accepted(address, chain, Arc::clone(entry.usage())));
+                        entry.set_peer(&peer);
+                        connection::serve(stream, peer, service, stop).await;
                     }
                     Ok(Err(error)) => {
                         metrics::tls_handshake_error();

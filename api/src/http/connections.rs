@@ -3,13 +3,14 @@
 //! The server never stops accepting. Above a limit, connections of the client that has the most are closed. A client is a
 //! user, all service accounts of a namespace, or an IP address until a request on the connection has been authenticated.
 
+use crate::http::peer::Peer;
 use crate::http::usage::Usage;
 use crate::metrics;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Open connections.
@@ -65,6 +66,8 @@ struct Table {
 struct Open {
     address: IpAddr,
     usage: Arc<Usage>,
+    /// Set after the handshake.
+    peer: Weak<Peer>,
 }
 
 /// The client that a connection is counted for.
@@ -113,7 +116,7 @@ impl Connections {
         let (id, usage) = (table.next_id, Arc::new(Usage::default()));
         table.next_id += 1;
         handshakes.push_back(id);
-        table.open.insert(id, Open { address, usage: Arc::clone(&usage) });
+        table.open.insert(id, Open { address, usage: Arc::clone(&usage), peer: Weak::new() });
         Entry { connections: Arc::clone(self), id, address, usage }
     }
 
@@ -131,6 +134,16 @@ impl Connections {
         let sum = |measure: fn(&Usage) -> usize| open().map(|open| measure(&open.usage)).sum();
         close_largest(open(), excess(sum(Usage::running), self.limits.requests), Usage::running);
         close_largest(open(), excess(sum(Usage::memory_bytes), self.limits.memory_bytes), Usage::memory_bytes);
+    }
+
+    /// Closes the connections of the selected clients, with their running requests. `is_selected` runs without the lock of the table.
+    pub(crate) fn close_peers(&self, is_selected: impl Fn(&Peer) -> bool) {
+        let peers: Vec<Arc<Peer>> = self.table.lock().open.values().filter_map(|open| open.peer.upgrade()).collect();
+        for peer in peers {
+            if is_selected(&peer) {
+                peer.usage.close();
+            }
+        }
     }
 
     /// Closes some connections because the system has no file descriptor for another one.
@@ -215,6 +228,13 @@ impl Entry {
     /// The counters of the connection.
     pub(crate) fn usage(&self) -> &Arc<Usage> {
         &self.usage
+    }
+
+    /// Records the client for [`Connections::close_peers`].
+    pub(crate) fn set_peer(&self, peer: &Arc<Peer>) {
+        if let Some(open) = self.connections.table.lock().open.get_mut(&self.id) {
+            open.peer = Arc::downgrade(peer);
+        }
     }
 
     /// Marks the end of the handshake.
