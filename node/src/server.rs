@@ -193,10 +193,12 @@ fn first_of_largest_group<K: Eq + Hash>(items: impl Iterator<Item = (usize, K)>)
 /// Serves one connection.
 async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, caller: Arc<Caller>) {
     let Ok(()) = api_streams::configure(&stream) else { return };
+    let reloading = Arc::clone(&certificates);
     // Reads files.
-    let Ok(acceptor) = tokio::task::spawn_blocking(move || certificates.acceptor()).await else { return };
+    let Ok(acceptor) = tokio::task::spawn_blocking(move || reloading.acceptor()).await else { return };
     let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
-    if let Ok(subject) = acceptor.subject(stream.get_ref().1) {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    if let Ok(subject) = acceptor.subject(&chain) {
         caller.is_allowed.store(caller.subject.get_or_init(|| subject).is_administrator(), Ordering::Relaxed);
     }
     let service = TowerToHyperService::new(router.layer(Extension(Arc::clone(&caller))));
@@ -209,7 +211,10 @@ async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, 
     });
     let outcome = match tokio::time::timeout(UNAUTHORIZED_MAX, &mut served).await {
         Ok(outcome) => outcome,
-        Err(_) if caller.is_allowed.load(Ordering::Relaxed) => served.await,
+        Err(_) if caller.is_allowed.load(Ordering::Relaxed) => tokio::select! {
+            outcome = served => outcome,
+            () = certificates.until_untrusted(&chain), if caller.subject.get().is_some() => return,
+        },
         // Clients without access must not occupy the limited number of connections.
         Err(_) => return,
     };
@@ -339,6 +344,33 @@ mod tests {
         };
         tokio::select! {
             () = clients => {}
+            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+        }
+    }
+
+    // proves: SE-19
+    #[tokio::test]
+    async fn a_connection_ends_when_the_ca_of_its_client_is_removed() {
+        const WAIT: Duration = Duration::from_secs(120);
+        let old = Authority::new();
+        let present = Arc::new(Mutex::new(tls::tests::certificates(&old)));
+        let read = Arc::clone(&present);
+        let source = crate::options::CertificateSource::new(move || Ok(read.lock().clone()));
+        let certificates = Arc::new(Reloading::new(source).unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = async {
+            let mut stream = connect(&old, Some(old.leaf("system:masters")), address).await;
+            stream.write_all(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n").await.unwrap();
+            assert_eq!(stream.read_u8().await.unwrap(), b'H');
+            tokio::time::pause();
+            let mut rest = Vec::new();
+            assert!(tokio::time::timeout(WAIT, stream.read_to_end(&mut rest)).await.is_err(), "it is still trusted");
+            *present.lock() = tls::tests::certificates(&Authority::new());
+            assert!(tokio::time::timeout(WAIT, stream.read_to_end(&mut rest)).await.is_ok(), "it is still open");
+        };
+        tokio::select! {
+            () = client => {}
             () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
         }
     }

@@ -8,15 +8,17 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// Interval at which the certificate of an open connection is verified again.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +70,18 @@ impl Reloading {
             Err(error) => tracing::warn!(%error, "failed to load the replaced certificate; using the old one"),
         }
         loaded.1.clone()
+    }
+
+    /// Waits until the certificate chain of a client is rejected: its CA was removed, or it has expired.
+    pub(super) async fn until_untrusted(self: Arc<Self>, chain: &[CertificateDer<'static>]) {
+        loop {
+            let (certificates, chain) = (Arc::clone(&self), chain.to_vec());
+            let verified = tokio::task::spawn_blocking(move || certificates.acceptor().subject(&chain).is_ok());
+            if !verified.await.unwrap_or(false) {
+                return;
+            }
+            tokio::time::sleep(VERIFY_INTERVAL).await;
+        }
     }
 }
 
@@ -163,8 +177,8 @@ impl Acceptor {
     ///
     /// # Errors
     /// The client has no certificate of the cluster's CA.
-    pub fn subject(&self, connection: &ServerConnection) -> Result<Subject, Unauthenticated> {
-        let (first, others) = connection.peer_certificates().and_then(<[_]>::split_first).ok_or(Unauthenticated)?;
+    pub fn subject(&self, chain: &[CertificateDer<'static>]) -> Result<Subject, Unauthenticated> {
+        let (first, others) = chain.split_first().ok_or(Unauthenticated)?;
         self.client_verifier
             .verify_client_cert(first, usable_intermediates(others), UnixTime::now())
             .map_err(|_| Unauthenticated)?;
@@ -283,7 +297,8 @@ pub(crate) mod tests {
         };
         let serve = async {
             let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
-            acceptor.subject(stream.get_ref().1).map(|subject| subject.is_administrator())
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            acceptor.subject(chain).map(|subject| subject.is_administrator())
         };
         futures::future::join(connection, serve).await.1
     }
