@@ -102,6 +102,7 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
     servers.until_ready(down).await?;
     // Continues the exchange instead of beginning another one.
     servers.run(other, &["certificate", "rotate-ca"])?;
+    let token = servers.run(other, &["token", "create"])?;
     create(&old[0], "with-the-old-authority").await?;
     stop_old.store(true, Ordering::Relaxed);
     let count = old_clients.join_next().await.context("it runs")??.context("a client with the old authority")?;
@@ -110,6 +111,8 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
     servers.run(leader, &["certificate", "rotate-ca", "--remove-old"])?;
     let after = until_published(&current[0], 1).await?;
     ensure!(before != after, "the old authority is still published");
+    let later = servers.run(other, &["token", "create"])?;
+    ensure!(token.rsplit('.').next() == later.rsplit('.').next(), "a token has the hash of the old authority");
     ensure!(create(&old[0], "too-late").await.is_err(), "the old authority is still trusted");
     stop.store(true, Ordering::Relaxed);
     clients.join_next().await.context("it runs")??.context("a client with the current kubeconfig")?;

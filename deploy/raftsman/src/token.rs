@@ -1,9 +1,13 @@
 //! `raftsman token`: the tokens with which agents join. They are bootstrap tokens of Kubernetes, stored as Secrets.
 
 use crate::join::{hash, hex, unhex};
+use crate::pki::Facts;
 use crate::{config, data_dir, https, kubeconfig, runtimes};
 use anyhow::{Context, Result};
+use api::auth::authority::pem as to_pem;
 use api_machinery::machines::TOKEN_GROUP;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
@@ -79,7 +83,7 @@ async fn execute(arguments: &Arguments) -> Result<()> {
     let cluster = kubeconfig::read(&kubeconfig::path(&data_dir)).await?;
     let client = https::client(cluster.clone())?;
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    let ca_hash = cluster.root_cert.iter().flatten().next().map(|ca| hash(ca)).context("the kubeconfig has no CA");
+    let ca_hash = signer_hash(&cluster);
     match &arguments.command {
         Command::Create { ttl, description, print_join_command } => {
             let (id, secret, ca_hash) = (random(ID_CHARACTERS), random(SECRET_CHARACTERS), ca_hash?);
@@ -117,6 +121,16 @@ async fn execute(arguments: &Arguments) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The hash of the CA that signs certificates now. While the CA is replaced, the kubeconfig has both, and the administrator's certificate
+/// shows which one signs. If that is from elsewhere, the first one counts.
+fn signer_hash(cluster: &kube::Config) -> Result<[u8; 32]> {
+    let admin = STANDARD.decode(cluster.auth_info.client_certificate_data.as_deref().unwrap_or_default())?;
+    let issuer = Facts::of(&String::from_utf8_lossy(&admin)).ok().map(|facts| facts.issuer);
+    let trusted = cluster.root_cert.as_deref().unwrap_or_default();
+    let signer = trusted.iter().find(|ca| Facts::of(&to_pem(ca)).is_ok_and(|facts| Some(facts.subject) == issuer));
+    signer.or(trusted.first()).map(|ca| hash(ca)).context("the kubeconfig has no CA")
 }
 
 fn id_of(token: &str) -> Result<&str> {
