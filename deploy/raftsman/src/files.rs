@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// Readable and writable by the owner alone.
@@ -80,12 +80,17 @@ pub(crate) fn lock(path: &Path, in_use: impl Fn() -> String) -> Result<File> {
 
 /// Writes a secret: complete or not at all, mode 0600, durable.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<()> {
-    write(path, content, PRIVATE_FILE_MODE)
+    write(path, content, PRIVATE_FILE_MODE, None)
+}
+
+/// Like [`write_private`], but keeps the owner, group and mode that an operator has given to an existing file.
+pub(crate) fn rewrite_private(path: &Path, content: &[u8]) -> Result<()> {
+    write(path, content, PRIVATE_FILE_MODE, fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file))
 }
 
 /// Writes a file that all users may read: complete or not at all, durable.
 pub(crate) fn write_public(path: &Path, content: &[u8]) -> Result<()> {
-    write(path, content, PUBLIC_FILE_MODE)
+    write(path, content, PUBLIC_FILE_MODE, None)
 }
 
 /// Replaces `to` by `from`, durably. Both are in the same folder.
@@ -108,7 +113,7 @@ pub(crate) fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
-fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+fn write(path: &Path, content: &[u8], mode: u32, replaced: Option<fs::Metadata>) -> Result<()> {
     let folder = path.parent().context("a file lies in a folder")?;
     let part = path.with_extension("part");
     let written = (|| -> std::io::Result<()> {
@@ -116,6 +121,12 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
         // The file may exist already, with another mode.
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.write_all(content)?;
+        // Without the right to set the owner and group, the old mode could give access to other users than before.
+        if let Some(replaced) = &replaced
+            && fchown(&file, Some(replaced.uid()), Some(replaced.gid())).is_ok()
+        {
+            file.set_permissions(replaced.permissions())?;
+        }
         file.sync_all()?;
         fs::rename(&part, path)?;
         File::open(folder)?.sync_all()

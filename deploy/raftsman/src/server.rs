@@ -237,5 +237,5 @@ fn write_kubeconfig(config: &Config, pki: &Pki, api: &Handle) -> Result<()> {
     let host = if config.bind_address.is_unspecified() { config.advertise_address } else { config.bind_address };
     let host = if host.is_unspecified() { std::net::Ipv4Addr::LOCALHOST.into() } else { host };
     let server = format!("https://{}", SocketAddr::new(config.virtual_address.map_or(host, IpAddr::V4), port));
-    files::write_private(&kubeconfig::path(&config.data_dir), kubeconfig::render(pki, &server)?.as_bytes())
+    files::rewrite_private(&kubeconfig::path(&config.data_dir), kubeconfig::render(pki, &server)?.as_bytes())
 }

@@ -212,4 +212,30 @@ mod tests {
         assert_eq!(shown_certificate(&api, &pki).await, after);
         stages.shut_down(&api, &member).await.expect("a clean stop");
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_renewal_keeps_the_owner_and_mode_of_the_kubeconfig() {
+        use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+        let folder = tempfile::tempdir().expect("a folder");
+        let config = config(&folder.path().join("data"));
+        let stages = Stages::default();
+        let ControlPlane { pki, mut certificates, member, api, .. } =
+            start_control_plane(&config, &stages).await.expect("a control plane");
+        let path = crate::kubeconfig::path(&config.data_dir);
+        let access =
+            || std::fs::metadata(&path).map(|file| (file.uid(), file.gid(), file.mode() & 0o777)).expect("a file");
+        assert_eq!(access().2, 0o600);
+        if rustix::process::geteuid().is_root() {
+            chown(&path, Some(54_321), Some(54_322)).expect("an owner");
+        }
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).expect("a mode");
+        let (given, content) = (access(), crate::files::read(&path).expect("a kubeconfig"));
+
+        pki.renew(&["admin".to_owned()], None).expect("renewed");
+        let running = Running { api: api.clone(), members: Some(member.members()) };
+        assert!(certificates.refresh(None, &running).expect("good files"));
+        assert!(content != crate::files::read(&path).expect("a kubeconfig"));
+        assert_eq!(access(), given);
+        stages.shut_down(&api, &member).await.expect("a clean stop");
+    }
 }
