@@ -6,10 +6,11 @@
 use crate::http::peer::Peer;
 use crate::http::usage::Usage;
 use crate::metrics;
+use daemon::addresses::network;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -200,16 +201,6 @@ fn measured<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usi
         *totals.entry(*client).or_default() += used;
     }
     all.into_iter().map(|(open, client, used)| Measured { open, used, of_client: totals[&client] }).collect()
-}
-
-/// The part of an address that a client cannot choose freely: for IPv6, the first 64 bits.
-pub(crate) fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) if !address.is_loopback() => {
-            Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into()
-        }
-        address => address,
-    }
 }
 
 impl Open {

@@ -3,6 +3,7 @@
 //!
 //! All tasks are started through the [`Supervisor`]: each kind of task declares the effect of its failure.
 
+pub mod addresses;
 pub mod certificates;
 pub mod gather;
 pub mod logs;

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -39,11 +39,7 @@ struct Used<K> {
 impl Quota {
     /// A quota for clients outside of the cluster, each of which can have all addresses of an IPv6 /64. The pods of a node share one.
     pub fn per_network(total_max: usize, per_client_max: usize) -> Self {
-        let group = |client: IpAddr| match client.to_canonical() {
-            IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64))),
-            address @ IpAddr::V4(_) => address,
-        };
-        Self { group, ..Self::new(total_max, per_client_max) }
+        Self { group: daemon::addresses::network, ..Self::new(total_max, per_client_max) }
     }
 }
 

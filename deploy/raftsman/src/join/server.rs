@@ -321,8 +321,9 @@ impl Admission {
 }
 
 /// Selects the connection that ends when there are too many: the oldest one of the address with the most. The argument has the
-/// addresses of all connections, oldest first.
+/// addresses of all connections, oldest first. Those of an IPv6 /64 count as one.
 fn expendable(clients: impl Iterator<Item = IpAddr> + Clone) -> usize {
+    let clients = clients.map(daemon::addresses::network);
     let mut counts = BTreeMap::<IpAddr, usize>::new();
     clients.clone().for_each(|client| *counts.entry(client).or_default() += 1);
     let most = counts.values().max().copied();
@@ -347,6 +348,12 @@ mod tests {
         let [server, stranger] = ["192.0.2.1", "192.0.2.9"].map(|address| address.parse::<IpAddr>().unwrap());
         assert_eq!(expendable([server, stranger, stranger].into_iter()), 1);
         assert_eq!(expendable([stranger, server].into_iter()), 0);
+    }
+
+    #[test]
+    fn the_addresses_of_an_ipv6_network_count_as_one() {
+        let clients = ["2001:db8:0:1::1", "2001:db8::1", "2001:db8::2"];
+        assert_eq!(expendable(clients.map(|address| address.parse::<IpAddr>().unwrap()).into_iter()), 1);
     }
 
     #[tokio::test]
