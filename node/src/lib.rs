@@ -31,12 +31,12 @@ pub mod real;
 mod rpc;
 pub mod server;
 mod shutdown;
+mod slots;
 mod static_pods;
 pub mod stats;
 mod tasks;
 #[cfg(test)]
 mod testing;
-mod threads;
 mod user_namespaces;
 pub mod volumes;
 

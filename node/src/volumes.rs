@@ -14,13 +14,14 @@ pub mod payload;
 pub mod sub_path;
 pub mod tokens;
 
-use crate::threads::Threads;
+use crate::slots::Slots;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Concurrent work in volumes whose contents a pod controls. It can take hours, and never ends if an NFS server does not respond.
 const THREADS_MAX: usize = 256;
 
-pub(crate) static THREADS: Threads = Threads::new(THREADS_MAX);
+pub(crate) static THREADS: LazyLock<Slots> = LazyLock::new(|| Slots::new(THREADS_MAX));
 
 /// The kubelet's folder, which the manifests of CSI drivers name.
 pub(crate) const KUBELET_ROOT: &str = "/var/lib/kubelet";

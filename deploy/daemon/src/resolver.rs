@@ -24,11 +24,21 @@ impl Resolver {
     /// # Errors
     /// The name cannot be resolved.
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        self.resolve_by(host, port, |host| Ok((host, 0).to_socket_addrs()?.map(|found| found.ip()).collect())).await
+        Self::resolve_in(Arc::clone(&self.slots).acquire_owned(), host, port).await
     }
 
-    async fn resolve_by(
-        &self,
+    /// As [`Self::resolve`], with the caller's own limit: a lookup waits for `slot` and holds it until it ends.
+    pub async fn resolve_in<S: Send + 'static>(
+        slot: impl Future<Output = S>,
+        host: &str,
+        port: u16,
+    ) -> io::Result<Vec<SocketAddr>> {
+        Self::resolve_by(slot, host, port, |host| Ok((host, 0).to_socket_addrs()?.map(|found| found.ip()).collect()))
+            .await
+    }
+
+    async fn resolve_by<S: Send + 'static>(
+        slot: impl Future<Output = S>,
         host: &str,
         port: u16,
         look_up: impl FnOnce(&str) -> io::Result<Vec<IpAddr>> + Send + 'static,
@@ -36,7 +46,7 @@ impl Resolver {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(io::Error::other)?;
+        let slot = slot.await;
         let host = host.to_owned();
         let found = tokio::task::spawn_blocking(move || {
             let _slot = slot;
@@ -68,6 +78,7 @@ mod tests {
     #[tokio::test]
     async fn slow_name_servers_block_a_limited_number_of_threads() {
         let resolver = Resolver::new(2);
+        let slot = || Arc::clone(&resolver.slots).acquire_owned();
         let begun = Arc::new(AtomicUsize::new(0));
         let (release, released) = mpsc::sync_channel::<()>(0);
         let released = Arc::new(parking_lot::Mutex::new(released));
@@ -78,13 +89,13 @@ mod tests {
                 let _ = released.lock().recv();
                 Ok(Vec::new())
             };
-            tokio::time::timeout(Duration::from_millis(10), resolver.resolve_by("slow.test", 80, look_up))
+            tokio::time::timeout(Duration::from_millis(10), Resolver::resolve_by(slot(), "slow.test", 80, look_up))
         };
         for _ in 0..10 {
             assert!(ask().await.is_err(), "the caller's own time limit is over");
         }
         assert!(begun.load(Ordering::SeqCst) <= 2);
-        let address = resolver.resolve_by("192.0.2.1", 80, |_| Err(io::Error::other("not asked"))).await;
+        let address = Resolver::resolve_by(slot(), "192.0.2.1", 80, |_| Err(io::Error::other("not asked"))).await;
         assert_eq!(address.unwrap(), ["192.0.2.1:80".parse().unwrap()], "an address needs no thread");
         drop(release);
     }

@@ -1,15 +1,13 @@
 //! Fetches the ConfigMaps and secrets that a pod refers to, and returns their data by name.
 
-use crate::locks::Locks;
+use crate::slots::{Slot, Slots};
 use api_client::key::escape;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of the objects that a pod's volumes, or the environment of one container, refer to.
 const BYTES_MAX: usize = 64 << 20;
@@ -78,14 +76,6 @@ pub struct Fetcher {
     lists: Slots,
 }
 
-/// [`SLOTS`] slots. A namespace gets at most one, since its users control how long a pod holds it.
-struct Slots {
-    all: Arc<Semaphore>,
-    namespaces: Locks,
-}
-
-type Slot = (OwnedMutexGuard<()>, OwnedSemaphorePermit);
-
 /// The fetched objects; `None` for those that do not exist.
 #[derive(Debug, Default)]
 pub struct Sources {
@@ -95,20 +85,9 @@ pub struct Sources {
     _slot: Option<Slot>,
 }
 
-impl Slots {
-    fn new() -> Self {
-        Self { all: Arc::new(Semaphore::new(SLOTS)), namespaces: Locks::default() }
-    }
-
-    async fn acquire(&self, namespace: &str) -> Slot {
-        let of_namespace = self.namespaces.lock(namespace.to_owned()).await;
-        (of_namespace, Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed"))
-    }
-}
-
 impl Fetcher {
     pub fn new(client: Client) -> Self {
-        Self { client, slots: Slots::new(), lists: Slots::new() }
+        Self { client, slots: Slots::new(SLOTS), lists: Slots::new(SLOTS) }
     }
 
     /// Fetches the `wanted` objects of a namespace.

@@ -5,14 +5,14 @@ mod http;
 mod url;
 
 use crate::container_setup::environment;
-use crate::threads::Threads;
+use crate::slots::Slots;
+use daemon::Resolver;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use node_cri::{ErrorKind, Runtime};
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -23,7 +23,7 @@ const USER_AGENT: &str = "kube-probe/1.37";
 /// Concurrent lookups of host names by all probes and hooks.
 const LOOKUPS_MAX: usize = 64;
 
-static LOOKUPS: Threads = Threads::new(LOOKUPS_MAX);
+static LOOKUPS: LazyLock<Slots> = LazyLock::new(|| Slots::new(LOOKUPS_MAX));
 
 /// The container to probe.
 pub struct Target {
@@ -115,7 +115,10 @@ pub async fn http_get(
 
 async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
     let dial = format!("dial tcp {}:{port}", bracketed(host));
-    let connected = async { TcpStream::connect(resolve(&target.namespace, host, port).await?.as_slice()).await };
+    let connected = async {
+        let addresses = Resolver::resolve_in(LOOKUPS.acquire(&target.namespace), host, port).await?;
+        TcpStream::connect(addresses.as_slice()).await
+    };
     match tokio::time::timeout(timeout, connected).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -124,14 +127,6 @@ async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> R
         Ok(Err(error)) => Err(format!("{dial}: connect: {error}")),
         Err(_) => Err(format!("{dial}: i/o timeout")),
     }
-}
-
-async fn resolve(namespace: &str, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(ip) = host.parse::<IpAddr>() {
-        return Ok(vec![SocketAddr::new(ip, port)]);
-    }
-    let address = (host.to_owned(), port);
-    LOOKUPS.run(namespace, move || address.to_socket_addrs().map(Vec::from_iter)).await
 }
 
 /// Truncates the output of a server or command for an event.
