@@ -15,13 +15,17 @@ pub mod sub_path;
 pub mod tokens;
 
 use crate::slots::Slots;
+use crate::tasks::blocking;
+use k8s_openapi::api::core::v1::Pod;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use tokio_util::sync::CancellationToken;
 
 /// Concurrent work in volumes whose contents a pod controls. It can take hours, and never ends if an NFS server does not respond.
 const THREADS_MAX: usize = 256;
 
-pub(crate) static THREADS: LazyLock<Slots> = LazyLock::new(|| Slots::new(THREADS_MAX));
+static THREADS: LazyLock<Slots> = LazyLock::new(|| Slots::new(THREADS_MAX));
 
 /// The kubelet's folder, which the manifests of CSI drivers name.
 pub(crate) const KUBELET_ROOT: &str = "/var/lib/kubelet";
@@ -47,4 +51,24 @@ pub const SUB_PATHS: &str = "volume-subpaths";
 
 pub fn volume_folder(root: &Path, uid: &str, kind: &str, name: &str) -> PathBuf {
     pod_folder(root, uid).join(VOLUMES).join(format!("kubernetes.io~{kind}")).join(name)
+}
+
+/// Runs blocking work in the volumes of a pod. Only work that may hang waits for other work of the namespace that does.
+///
+/// The token is cancelled when the future is dropped. The work must then create nothing more: its pod may be gone.
+pub(crate) async fn in_volumes<T: Send + 'static>(
+    pod: &Pod,
+    may_hang: bool,
+    work: impl FnOnce(CancellationToken) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let abandoned = CancellationToken::new();
+    let _guard = abandoned.clone().drop_guard();
+    let work = move || work(abandoned);
+    if may_hang { THREADS.run(namespace, work).await } else { blocking(work).await }
+}
+
+/// Fails if the caller of [`in_volumes`] no longer waits for the work.
+pub(crate) fn check_awaited(abandoned: &CancellationToken) -> io::Result<()> {
+    if abandoned.is_cancelled() { Err(io::Error::other("the pod has ended")) } else { Ok(()) }
 }

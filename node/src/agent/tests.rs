@@ -421,6 +421,21 @@ async fn a_pod_is_stopped_without_an_update_of_its_volumes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deletion_interrupts_work_in_volumes_that_hangs() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    api.hang_at("/token");
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.path.ends_with("/token"))).await;
+    delete(&mut pod);
+    api.change("pods", pod);
+    assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_that_cannot_be_decoded_does_not_keep_others_from_running() {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
     let [mut broken, mut managed] = ["broken", "managed"].map(pod);

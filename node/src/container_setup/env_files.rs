@@ -3,7 +3,7 @@
 use super::storage::empty_dir_folder;
 use crate::files;
 use crate::pods::observed::uid;
-use crate::volumes::THREADS;
+use crate::volumes::in_volumes;
 use k8s_openapi::api::core::v1::{Container, FileKeySelector, Pod};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -43,8 +43,7 @@ pub(super) async fn read(root: &Path, pod: &Pod, container: &Container) -> Resul
     if references.is_empty() {
         return Ok(FileValues::default());
     }
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    THREADS.run(namespace, move || Ok(read_all(&references))).await.map_err(|error| error.to_string())?
+    in_volumes(pod, true, move |_| Ok(read_all(&references))).await.map_err(|error| error.to_string())?
 }
 
 fn read_all(references: &References) -> Result<FileValues, String> {

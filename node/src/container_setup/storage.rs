@@ -13,17 +13,15 @@ use crate::memory::huge_pages;
 use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
-use crate::tasks::blocking;
 use crate::volumes::claims::Bound;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
-use crate::volumes::{THREADS, claims, on_node, payload, volume_folder};
+use crate::volumes::{claims, in_volumes, on_node, payload, volume_folder};
 use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -155,14 +153,15 @@ impl ContainerSetup {
         }
         let (root, in_memory, uid) =
             (self.settings().root.clone(), self.settings().secrets_in_memory, uid(pod).to_owned());
-        let outcomes = in_volumes(pod, has_claims, move || {
+        let outcomes = in_volumes(pod, has_claims, move |abandoned| {
             // Thousands of volumes can name the same claim.
             let mut changed = BTreeSet::new();
-            let outcomes = jobs.into_iter().map(|(volume, files, bytes, source)| {
+            let jobs = jobs.into_iter().take_while(|_| !abandoned.is_cancelled());
+            let outcomes = jobs.map(|(volume, files, bytes, source)| {
                 let made = match source {
                     Some(source) => {
                         let ownership = ownership.filter(|_| !is_read_only(&volume) && changed.insert(source.clone()));
-                        claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership)
+                        claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership, &abandoned)
                     }
                     None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
                     None => local::make(&root, &uid, &volume, files.as_ref(), in_memory, group),
@@ -186,16 +185,6 @@ impl ContainerSetup {
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         Ok(())
     }
-}
-
-/// Runs blocking work in the volumes of a pod. Only work that may hang waits for other work of the namespace that does.
-async fn in_volumes<T: Send + 'static>(
-    pod: &Pod,
-    may_hang: bool,
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    if may_hang { THREADS.run(namespace, work).await } else { blocking(work).await }
 }
 
 /// Returns the pod without the volumes that no container mounts. The kubelet ignores those, even if their sources are

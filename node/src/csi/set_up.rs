@@ -9,7 +9,7 @@ use crate::container_setup::API_MAX;
 use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
-use crate::volumes::{THREADS, tokens};
+use crate::volumes::{in_volumes, tokens};
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use kube::Api;
@@ -66,9 +66,7 @@ impl Csi {
         }
         if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
             let target = self.root.join(record.target());
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            THREADS
-                .run(namespace, move || ownership.apply(&target))
+            in_volumes(pod, true, move |abandoned| ownership.apply(&target, &abandoned))
                 .await
                 .map_err(|error| format!("failed to apply fsGroup: {error}"))?;
         }

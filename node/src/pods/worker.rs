@@ -270,7 +270,8 @@ impl Worker {
         // A pod that an earlier run of the agent has started needs new tokens and ConfigMaps, too.
         let keeps_running = plan.actions.is_empty() && observed.sandbox().is_some();
         // An update can wait for the API server or for a CSI driver, which must not delay the end of the pod.
-        let is_ending = plan.actions.iter().any(|action| matches!(action, Action::StopPod | Action::Finish));
+        let is_ending = self.health.termination.is_some()
+            || plan.actions.iter().any(|action| matches!(action, Action::StopPod | Action::Finish));
         if !is_ending && (plan.actions.iter().any(creates) || self.volumes.is_made() || keeps_running) {
             self.ensure_volumes(pod, &observed, &plan, now).await?;
         }

@@ -1,7 +1,7 @@
 //! Finds the PersistentVolumes of a pod's claims, and mounts those that are on the node: `local` and `hostPath`.
 
 use super::ownership::Ownership;
-use super::{host_path, mounts, sub_path};
+use super::{check_awaited, host_path, mounts, sub_path};
 use crate::csi;
 use api_client::key::escape;
 use api_client::selector::matches_term;
@@ -15,6 +15,7 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use tokio_util::sync::CancellationToken;
 
 /// The volume that a claim is bound to.
 #[derive(Clone, Debug, PartialEq)]
@@ -113,7 +114,12 @@ fn only_conditions(status: PersistentVolumeClaimStatus) -> PersistentVolumeClaim
 ///
 /// # Errors
 /// The path does not exist or has another type, or the mount failed.
-pub(crate) fn mount(source: &Source, target: &Path, group: Option<Ownership>) -> Result<(), String> {
+pub(crate) fn mount(
+    source: &Source,
+    target: &Path,
+    group: Option<Ownership>,
+    abandoned: &CancellationToken,
+) -> Result<(), String> {
     let shown = |error: io::Error| error.to_string();
     if mounts::is_mounted(target).map_err(shown)? {
         return Ok(());
@@ -131,8 +137,9 @@ pub(crate) fn mount(source: &Source, target: &Path, group: Option<Ownership>) ->
     // The mount is made from the open file, which cannot be replaced by another one.
     let open = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|error| shown(error.into()))?;
     if let Some(group) = group {
-        group.apply(path).map_err(shown)?;
+        group.apply(path, abandoned).map_err(shown)?;
     }
+    check_awaited(abandoned).map_err(shown)?;
     // After a restart of the machine, the empty mount point is still there.
     mounts::remove(target).map_err(shown)?;
     sub_path::bind(&open, target).map_err(|error| error.to_string())
@@ -179,7 +186,17 @@ mod tests {
     fn a_missing_local_volume_is_not_created() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("gone");
-        let error = mount(&Source::Local(path.clone()), &folder.path().join("target"), None).unwrap_err();
+        let error = mount(&Source::Local(path.clone()), &folder.path().join("target"), None, &CancellationToken::new())
+            .unwrap_err();
         assert_eq!((error, path.exists()), (format!("path {path:?} does not exist"), false));
+    }
+
+    #[test]
+    fn a_volume_is_not_mounted_after_its_pod_has_ended() {
+        let (folder, abandoned) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        abandoned.cancel();
+        let target = folder.path().join("pod/target");
+        let error = mount(&Source::Local(folder.path().to_owned()), &target, None, &abandoned).unwrap_err();
+        assert_eq!((error.as_str(), folder.path().join("pod").exists()), ("the pod has ended", false));
     }
 }

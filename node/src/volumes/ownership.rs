@@ -9,6 +9,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 /// Added to the modes: the group may write, and new files belong to it.
 const FILE_MODE: u32 = 0o660;
@@ -33,14 +34,14 @@ impl Ownership {
 
     /// Changes all files, and the top folder last, so that an interrupted change is repeated. As in the kubelet, a file that
     /// cannot be changed does not keep the pod from starting.
-    pub(crate) fn apply(self, volume: &Path) -> io::Result<()> {
+    pub(crate) fn apply(self, volume: &Path, abandoned: &CancellationToken) -> io::Result<()> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let top = open(volume, flags, Mode::empty())?;
         if self.trusts_root && self.new_mode(&fstat(&top)?).is_none() {
             return Ok(());
         }
         let (began, mut failure) = (Instant::now(), None);
-        let is_over = || began.elapsed() > CHANGE_MAX;
+        let is_over = || abandoned.is_cancelled() || began.elapsed() > CHANGE_MAX;
         tree::walk(&Path::new(&by_descriptor(&top)).join("."), is_over, |folder, name| {
             let file = openat(folder, name, flags | OFlags::NOFOLLOW, Mode::empty()).map_err(io::Error::from);
             failure = file.and_then(|file| self.change(&file)).err().or(failure.take());
@@ -86,7 +87,8 @@ mod tests {
             for file in [&inner, &outside] {
                 fs::File::create(file).unwrap().set_permissions(Permissions::from_mode(0o600)).unwrap();
             }
-            Ownership { group: inner.metadata().unwrap().gid(), trusts_root }.apply(&volume).unwrap();
+            let ownership = Ownership { group: inner.metadata().unwrap().gid(), trusts_root };
+            ownership.apply(&volume, &CancellationToken::new()).unwrap();
             [&volume, &inner, &outside].map(|path| path.metadata().unwrap().mode() & FOLDER_MODE)
         };
         assert_eq!(modes_after(true), [0o2770, 0o660, 0o600]);

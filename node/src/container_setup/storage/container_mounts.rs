@@ -1,10 +1,10 @@
 //! Computes the volume mounts of a container, and prepares their subPaths.
 
-use super::{CLAIM, NFS, has_generated_files, in_volumes, kind, nested, volume_path, volumes_by_name};
+use super::{CLAIM, NFS, has_generated_files, kind, nested, volume_path, volumes_by_name};
 use crate::container_setup::environment::expand;
 use crate::pods::config::wants_recursive_read_only;
 use crate::pods::observed::uid;
-use crate::volumes::{SUB_PATHS, mounts, pod_folder, sub_path};
+use crate::volumes::{SUB_PATHS, check_awaited, in_volumes, mounts, pod_folder, sub_path};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use node_cri::{Mount, MountedImage, Propagation};
 use std::cell::RefCell;
@@ -53,10 +53,12 @@ pub(crate) async fn mounts(
                 failed
             };
             let (volume, bound) = (host.clone(), target.clone());
-            let prepared = in_volumes(pod, true, move || {
+            let prepared = in_volumes(pod, true, move |abandoned| {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
-                Ok::<_, io::Error>(sub_path::open(&volume, &part).and_then(|part| sub_path::bind(&part, &bound)))
+                let part = sub_path::open(&volume, &part);
+                check_awaited(&abandoned)?;
+                Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))
             });
             let mounted = prepared.await.map_err(|error| failed("prepare subPath", &error))?;
             mounted.map_err(|error| failed(error.step, &error))?;
@@ -80,7 +82,7 @@ pub(crate) async fn mounts(
     }
     let all = list.clone();
     let may_be_remote = volumes.values().any(|volume| matches!(kind(volume), CLAIM | NFS) || volume.csi.is_some());
-    let created = in_volumes(pod, may_be_remote, move || {
+    let created = in_volumes(pod, may_be_remote, move |_| {
         nested::create_mount_points(all, &generated);
         Ok(())
     });

@@ -1,7 +1,8 @@
 //! Passes volumes with `volumeMode: Block` to containers.
 
-use super::{in_volumes, volume_path, volumes_by_name};
+use super::{volume_path, volumes_by_name};
 use crate::pods::observed::uid;
+use crate::volumes::in_volumes;
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice};
 use node_cri::Device;
 use std::os::unix::fs::FileTypeExt;
@@ -15,7 +16,7 @@ pub(crate) async fn devices(root: &Path, pod: &Pod, container: &Container) -> Re
             volume_path(root, uid(pod), volume.ok_or_else(|| format!("volume {name:?} is not in the pod"))?);
         let host_path = path.to_string_lossy().into_owned();
         // For a folder, runtimes grant all devices in it, and a container can create one there for any disk of the host.
-        let found = in_volumes(pod, true, move || path.metadata()).await;
+        let found = in_volumes(pod, true, move |_| path.metadata()).await;
         if !found.is_ok_and(|found| found.file_type().is_block_device()) {
             return Err(format!("volume {name} is not a block device, but is specified in volumeDevices"));
         }

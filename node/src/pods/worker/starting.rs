@@ -60,8 +60,12 @@ impl Worker {
                 let Some(image) = self.usable_image(pod, image).await? else {
                     return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &format!("image {image:?} not found")));
                 };
-                let config = match self.environment(&setup, pod, container, sandbox).await {
-                    Ok(envs) => setup.container(pod, container, sandbox, &image, attempt, envs).await,
+                let envs = self.environment(&setup, pod, container, sandbox).await;
+                let config = match envs {
+                    Ok(envs) => {
+                        let config = setup.container(pod, container, sandbox, &image, attempt, envs);
+                        self.unless_stuck(Box::pin(config)).await?
+                    }
                     Err(error) => Err(error),
                 };
                 match config {

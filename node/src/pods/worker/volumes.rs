@@ -11,7 +11,19 @@ use node_cri::ContainerState;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Time that work in volumes gets after the deletion or eviction of its pod. Work that does not hang ends within it, and is
+/// therefore not interrupted halfway.
+const LAST_WORK_MAX: Duration = Duration::from_secs(2);
+
 impl Worker {
+    /// As [`Self::unless_ending`], for work in the pod's volumes. It can hang for any time, for example on an NFS server.
+    pub(super) async fn unless_stuck<T>(&self, mut work: impl Future<Output = T> + Unpin) -> Result<T, Failure> {
+        if let Ok(done) = self.unless_ending(&mut work).await {
+            return Ok(done);
+        }
+        tokio::time::timeout(LAST_WORK_MAX, work).await.map_err(|_| Failure::Interrupted)
+    }
+
     /// Creates or updates the pod's volumes. Until they exist, the pod waits with `ContainerCreating`; if a later update
     /// fails, the old files stay.
     pub(super) async fn ensure_volumes(
@@ -23,7 +35,10 @@ impl Worker {
     ) -> Result<(), Failure> {
         let Some(setup) = self.shared.setup.clone() else { return Ok(()) };
         let ips = observed.sandbox().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-        let Err(error) = setup.ensure_volumes(pod, &ips, &mut self.volumes).await else {
+        let mut state = std::mem::take(&mut self.volumes);
+        let outcome = self.unless_stuck(Box::pin(setup.ensure_volumes(pod, &ips, &mut state))).await;
+        self.volumes = state;
+        let Err(error) = outcome? else {
             self.volume_error = None;
             return Ok(());
         };
