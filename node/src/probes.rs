@@ -219,10 +219,16 @@ impl ProbeTask {
         let mut streak = (true, 0);
         let key = (self.target.container_id.clone(), self.kind);
         let began = Instant::now();
+        // The first probe runs at once, the kubelet's up to a period later. So its failure does not count: the container would
+        // otherwise be restarted earlier than by the kubelet.
+        let mut is_early = self.kind != ProbeKind::Readiness;
         loop {
             ticks.tick().await;
             let outcome = handler::probe(&self.target, &self.container, &self.probe, timeout).await;
             let is_success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
+            if std::mem::take(&mut is_early) && !is_success {
+                continue;
+            }
             let problem = match &outcome {
                 Outcome::Success => None,
                 Outcome::Warning(text) => Some(("ProbeWarning", format!("warning: {text}"))),
@@ -244,7 +250,8 @@ impl ProbeTask {
             if self.results.lock().insert(key.clone(), Some(result)) != Some(Some(result)) {
                 self.wake.notify_one();
             }
-            if self.kind == ProbeKind::Startup {
+            // A failed liveness probe is final: the container is restarted even if it recovers.
+            if self.kind == ProbeKind::Startup || (self.kind == ProbeKind::Liveness && !result) {
                 return;
             }
         }
@@ -415,5 +422,32 @@ mod tests {
             pod
         });
         assert_eq!(Arc::strong_count(&versions[1]), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_has_one_period_for_each_allowed_failure_and_is_not_probed_afterwards() {
+        let (runtime, _) = running_containers(0).await;
+        let container_id = runtime.list_containers(None).await.unwrap().remove(0).id;
+        for kind in [ProbeKind::Startup, ProbeKind::Liveness] {
+            let task = ProbeTask {
+                started_at: Timestamp::now(),
+                probe: serde_json::from_value(json!({"exec": {"command": ["false"]}})).unwrap(),
+                pod: running_pod(""),
+                container: Container::default(),
+                target: Target {
+                    namespace: "n".into(),
+                    container_id: container_id.clone(),
+                    pod_ip: String::new(),
+                    runtime: Arc::clone(&runtime),
+                },
+                kind,
+                results: Results::default(),
+                recorder: Recorder::disconnected(),
+                wake: Arc::default(),
+            };
+            let began = Instant::now();
+            tokio::time::timeout(Duration::from_secs(600), task.run()).await.expect("the probe ends");
+            assert_eq!(began.elapsed().as_secs(), 30, "{kind:?}");
+        }
     }
 }

@@ -11,7 +11,6 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use node_cri::{ErrorKind, Runtime};
 use std::collections::HashMap;
-use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -20,6 +19,8 @@ use tokio::net::TcpStream;
 const TEXT_BYTES_MAX: usize = 10 << 10;
 /// The kubelet's user agent, by which servers recognize probes.
 const USER_AGENT: &str = "kube-probe/1.37";
+/// Attempts to run a probe (kubelet: `maxProbeRetries`).
+const ATTEMPTS_MAX: u32 = 3;
 /// Concurrent lookups of host names by all probes and hooks.
 const LOOKUPS_MAX: usize = 64;
 
@@ -46,8 +47,18 @@ pub enum Outcome {
     Unknown(String),
 }
 
-/// Runs a probe once.
+/// Runs a probe, and repeats it at once if it could not be run.
 pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt(target, container, probe, timeout).await {
+            Outcome::Unknown(_) => {}
+            outcome => return outcome,
+        }
+    }
+    attempt(target, container, probe, timeout).await
+}
+
+async fn attempt(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
     if let Some(action) = &probe.exec {
         return match expanded(action.command.clone().unwrap_or_default(), container) {
             Ok(command) => exec(target, &command, timeout).await,
@@ -55,10 +66,14 @@ pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeou
         };
     }
     if let Some(get) = &probe.http_get {
-        return match http::status(target, container, get, timeout).await {
-            Ok(200..=299) => Outcome::Success,
-            Ok(300..=399) => Outcome::Warning("Probe terminated redirects".to_owned()),
-            Ok(code) => Outcome::Failure(format!("HTTP probe failed with statuscode: {code}")),
+        let port = match port(&get.port, container) {
+            Ok(port) => port,
+            Err(error) => return Outcome::Unknown(error),
+        };
+        return match http::fetch(target, get, port, timeout).await {
+            Ok((200..=299, _)) => Outcome::Success,
+            Ok((300..=399, body)) => Outcome::Warning(format!("Probe terminated redirects, Response body: {body}")),
+            Ok((code, _)) => Outcome::Failure(format!("HTTP probe failed with statuscode: {code}")),
             Err(error) => Outcome::Failure(error),
         };
     }
@@ -70,7 +85,10 @@ pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeou
     }
     if let Some(socket) = &probe.tcp_socket {
         let host = socket.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip);
-        let Some(port) = port(&socket.port, container) else { return Outcome::Unknown(unknown_port(&socket.port)) };
+        let port = match port(&socket.port, container) {
+            Ok(port) => port,
+            Err(error) => return Outcome::Unknown(error),
+        };
         return match connect(target, host, port, timeout).await {
             Ok(_) => Outcome::Success,
             Err(error) => Outcome::Failure(error),
@@ -110,7 +128,7 @@ pub async fn http_get(
     get: &HTTPGetAction,
     timeout: Duration,
 ) -> Result<(), String> {
-    http::status(target, container, get, timeout).await.map(drop)
+    http::fetch(target, get, port(&get.port, container)?, timeout).await.map(drop)
 }
 
 async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
@@ -121,10 +139,11 @@ async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> R
     };
     match tokio::time::timeout(timeout, connected).await {
         Ok(Ok(stream)) => Ok(stream),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            Err(format!("{dial}: connect: connection refused"))
+        Ok(Err(error)) => {
+            // Go's messages for error numbers are those of the C library in lower case.
+            let message = error.to_string().to_lowercase();
+            Err(format!("{dial}: connect: {}", message.split(" (os error").next().unwrap_or_default()))
         }
-        Ok(Err(error)) => Err(format!("{dial}: connect: {error}")),
         Err(_) => Err(format!("{dial}: i/o timeout")),
     }
 }
@@ -138,30 +157,23 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-fn unknown_port(port: &IntOrString) -> String {
-    match port {
-        IntOrString::Int(port) => format!("invalid port number: {port}"),
-        IntOrString::String(name) => format!("port {name:?} not found"),
-    }
-}
-
-fn port(port: &IntOrString, container: &Container) -> Option<u16> {
+/// The number of a port. The kubelet parses an unknown name as a number, which explains the error message.
+fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(port) => *port,
         IntOrString::String(name) => {
-            let mut ports = container.ports.iter().flatten();
-            ports
-                .find(|port| port.name.as_deref() == Some(name))
-                .map(|port| port.container_port)
-                .or_else(|| name.parse().ok())?
+            let named = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name));
+            let number = named.map(|port| port.container_port).or_else(|| name.parse().ok());
+            number.ok_or_else(|| format!("strconv.Atoi: parsing {name:?}: invalid syntax"))?
         }
     };
-    u16::try_from(number).ok().filter(|port| *port > 0)
+    u16::try_from(number).ok().filter(|port| *port > 0).ok_or_else(|| format!("invalid port number: {number}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::runtime::{Fault, FaultyRuntime};
     use node_cri::fake::{self, FakeRuntime};
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -192,7 +204,7 @@ mod tests {
     async fn http_codes_from_200_to_399_succeed_and_refused_connections_fail() {
         for (code, want) in [
             (204, Outcome::Success),
-            (302, Outcome::Warning("Probe terminated redirects".into())),
+            (302, Outcome::Warning("Probe terminated redirects, Response body: ".into())),
             (500, Outcome::Failure("HTTP probe failed with statuscode: 500".into())),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -237,7 +249,7 @@ mod tests {
         for (path, wanted) in [
             ("/to/to/good", Ok(Outcome::Success)),
             ("/to/bad", Err("HTTP probe failed with statuscode: 500".to_owned())),
-            ("/tohttp://192.0.2.1/good", Ok(Outcome::Warning("Probe terminated redirects".into()))),
+            ("/tohttp://192.0.2.1/good", Ok(Outcome::Warning("Probe terminated redirects, Response body: ".into()))),
             ("/to", late),
         ] {
             let outcome = tokio::select! {
@@ -332,8 +344,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_unknown_port_name_counts_neither_as_success_nor_as_failure() {
-        let outcome = run(json!({"tcpSocket": {"port": "web"}})).await;
-        assert_eq!(outcome, Outcome::Unknown("port \"web\" not found".into()));
+        for kind in ["tcpSocket", "httpGet"] {
+            let outcome = run(json!({kind: {"port": "web"}})).await;
+            assert_eq!(outcome, Outcome::Unknown("strconv.Atoi: parsing \"web\": invalid syntax".into()));
+        }
     }
 
     #[tokio::test]
@@ -367,5 +381,54 @@ mod tests {
         let (target, container) = (target(), Container::default());
         let (outcome, ()) = tokio::join!(http_get(&target, &container, &get, limit), serve);
         assert_eq!(outcome, Ok(()));
+    }
+
+    /// Returns the outcome of an HTTP probe and its request. The server does not close the connection.
+    async fn probe_server(mut get: serde_json::Value, response: &str) -> (Outcome, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        get["port"] = json!(listener.local_addr().unwrap().port());
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = vec![0; 1024];
+            let read = stream.read(&mut request).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
+            (stream, String::from_utf8_lossy(&request[..read]).into_owned())
+        };
+        let (outcome, (_stream, request)) = tokio::join!(run(json!({ "httpGet": get })), serve);
+        (outcome, request)
+    }
+
+    #[tokio::test]
+    async fn the_final_response_of_a_probe_is_read_with_its_body() {
+        for response in [
+            "HTTP/1.1 302 Found\r\nContent-Length: 5\r\n\r\nmoved",
+            "HTTP/1.1 302 Found\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nmo\r\n3;x\r\nved\r\n0\r\n\r\n",
+            "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 302 Found\r\ncontent-length: 5\r\n\r\nmoved",
+        ] {
+            let wanted = Outcome::Warning("Probe terminated redirects, Response body: moved".into());
+            assert_eq!(probe_server(json!({}), response).await.0, wanted, "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_request_has_a_host_and_empty_headers_but_no_fragment() {
+        let headers = json!([{"name": "Host", "value": ""}, {"name": "X", "value": ""}]);
+        for path in ["a?b#c", "http://web/a?b"] {
+            let get = json!({"path": path, "httpHeaders": headers});
+            let (_, request) = probe_server(get, "HTTP/1.1 204 No Content\r\n\r\n").await;
+            assert!(request.starts_with("GET /a?b HTTP/1.1\r\nX: \r\nHost: 127.0.0.1:"), "{request}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_probe_is_repeated_at_once_after_an_error_of_the_runtime() {
+        let (runtime, sandbox) = (FaultyRuntime::new(), Default::default());
+        let sandbox_id = runtime.run_pod_sandbox(&sandbox).await.unwrap();
+        let container_id = runtime.create_container(&sandbox_id, &Default::default(), &sandbox).await.unwrap();
+        runtime.start_container(&container_id).await.unwrap();
+        runtime.inject("exec_sync", Fault::Fails);
+        let target = Target { container_id, runtime: Arc::new(runtime), ..target() };
+        let settings = serde_json::from_value(json!({"exec": {"command": ["true"]}})).unwrap();
+        assert_eq!(probe(&target, &Container::default(), &settings, Duration::from_secs(5)).await, Outcome::Success);
     }
 }

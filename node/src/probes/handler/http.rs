@@ -3,13 +3,14 @@
 //! Certificates are not verified, as by the kubelet: the pod is addressed by its IP address, which certificates rarely
 //! contain.
 
-use super::url::{Url, encoded};
-use super::{Target, connect, port, unknown_port};
-use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
+use super::url::Url;
+use super::{TEXT_BYTES_MAX, Target, connect, text};
+use k8s_openapi::api::core::v1::HTTPGetAction;
 use rustls::pki_types::ServerName;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Take};
 use tokio::time::Instant;
 
 /// Longest status line and headers that are read.
@@ -19,37 +20,42 @@ const REQUESTS_MAX: usize = 10;
 /// Status codes of redirects, which Go's HTTP client follows if the response has a `Location` header.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
 
-/// Sends the request and returns the status code of the response. Redirects are followed on the same host only, as by the
-/// kubelet.
+/// Sends the request and returns the status code of the response and the beginning of its body. Redirects are followed on the
+/// same host only, as by the kubelet.
 ///
 /// # Errors
 /// The request failed. The message is that of Go's HTTP client.
-pub(super) async fn status(
+pub(super) async fn fetch(
     target: &Target,
-    container: &Container,
     get: &HTTPGetAction,
+    port: u16,
     timeout: Duration,
-) -> Result<u16, String> {
+) -> Result<(u16, String), String> {
     let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip);
-    let port = port(&get.port, container).ok_or_else(|| unknown_port(&get.port))?;
-    let path = get.path.as_deref().unwrap_or("/");
-    let path = encoded(&if path.starts_with('/') { path.to_owned() } else { format!("/{path}") });
     let is_secure = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
-    let mut url = Url { is_secure, host: host.to_owned(), port, path };
+    let mut url = Url { is_secure, host: host.to_owned(), port, path: "/".to_owned() };
+    // The kubelet parses the path as a URL, and replaces its scheme and host.
+    if let Some(parsed) = url.join(get.path.as_deref().unwrap_or_default()) {
+        url.path = parsed.path;
+    }
     let deadline = Instant::now() + timeout;
     for _ in 0..REQUESTS_MAX {
         let failed = |error: &str| format!("Get \"{url}\": {error}");
-        let response = match tokio::time::timeout_at(deadline, send(target, get, &url, timeout)).await {
+        let mut response = match tokio::time::timeout_at(deadline, send(target, get, &url, timeout)).await {
             Ok(response) => response.map_err(|error| failed(&error))?,
             Err(_) => {
                 let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
                 return Err(failed(late));
             }
         };
-        match response.location.and_then(|location| url.join(&location)).filter(|next| next.host == url.host) {
-            Some(next) => url = next,
-            None => return Ok(response.code),
-        }
+        let location = response.headers.get("location").filter(|_| REDIRECTS.contains(&response.code));
+        let Some(next) = location.and_then(|location| url.join(location)).filter(|next| next.host == url.host) else {
+            // Servers log an error if the connection is closed before they have sent the body. An incomplete body is no failure.
+            let mut body = Vec::new();
+            let _ = tokio::time::timeout_at(deadline, response.read_body(&mut body)).await;
+            return Ok((response.code, text(&body)));
+        };
+        url = next;
     }
     Err(format!("Get \"{url}\": stopped after {REQUESTS_MAX} redirects"))
 }
@@ -65,10 +71,35 @@ async fn send(target: &Target, get: &HTTPGetAction, url: &Url, timeout: Duration
     exchange(stream, &request).await
 }
 
+type Reader = Take<BufReader<Box<dyn AsyncRead + Send + Unpin>>>;
+
 struct Response {
     code: u16,
-    /// Target of a redirect.
-    location: Option<String>,
+    /// By name in lower case.
+    headers: BTreeMap<String, String>,
+    body: Reader,
+}
+
+impl Response {
+    async fn read_body(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
+        self.body.set_limit(TEXT_BYTES_MAX as u64);
+        if matches!(self.code, 101 | 204 | 304) {
+            return Ok(());
+        }
+        if !self.headers.contains_key("transfer-encoding") {
+            let length = self.headers.get("content-length").and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
+            return (&mut self.body).take(length).read_to_end(out).await.map(drop);
+        }
+        loop {
+            let line = read_line(&mut self.body).await?;
+            let length = u64::from_str_radix(line.split(';').next().unwrap_or_default(), 16).unwrap_or(0);
+            (&mut self.body).take(length).read_to_end(out).await?;
+            read_line(&mut self.body).await?;
+            if length == 0 {
+                return Ok(());
+            }
+        }
+    }
 }
 
 /// The text of the request. A line break in a header would begin another header or request: with it, a pod could send anything
@@ -87,11 +118,14 @@ fn request(get: &HTTPGetAction, url: &Url) -> Result<String, String> {
         Ok(())
     };
     for header in get.http_headers.iter().flatten() {
-        own.insert(header.name.to_ascii_lowercase());
-        // The kubelet omits a default header that the probe sets to an empty value.
-        if !header.value.is_empty() {
-            add(&header.name, &header.value)?;
+        let name = header.name.to_ascii_lowercase();
+        match (name.as_str(), header.value.as_str()) {
+            // As in the kubelet, an empty value keeps the default of `Host` and removes the other default headers.
+            ("host", "") => continue,
+            ("accept" | "user-agent", "") => {}
+            (_, value) => add(&header.name, value)?,
         }
+        own.insert(name);
     }
     for (name, value) in [("Host", url.authority().as_str()), ("User-Agent", super::USER_AGENT), ("Accept", "*/*")] {
         if !own.contains(&name.to_ascii_lowercase()) {
@@ -107,32 +141,43 @@ fn is_header_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }
 
-async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> Result<Response, String> {
+/// Sends the request and reads the headers of the final response.
+async fn exchange(
+    mut stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: &str,
+) -> Result<Response, String> {
     stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
-    let mut head = Vec::new();
-    let mut limited = stream.take(HEAD_BYTES_MAX);
-    // Only redirects need the headers.
-    let is_redirect = |head: &[u8]| status_code(head).is_some_and(|code| REDIRECTS.contains(&code));
-    while !head.contains(&b'\n') || (is_redirect(&head) && !head.windows(4).any(|end| end == b"\r\n\r\n")) {
-        if limited.read_buf(&mut head).await.map_err(|error| error.to_string())? == 0 {
-            break;
+    let stream: Box<dyn AsyncRead + Send + Unpin> = Box::new(stream);
+    let mut reader = BufReader::new(stream).take(HEAD_BYTES_MAX);
+    loop {
+        let first = read_line(&mut reader).await.map_err(|error| error.to_string())?;
+        if first.is_empty() {
+            return Err("EOF".to_owned());
         }
-    }
-    match head.is_empty() {
-        true => Err("EOF".to_owned()),
-        false => {
-            let code = status_code(&head).ok_or_else(|| malformed(&head))?;
-            Ok(Response { code, location: location(&head).filter(|_| is_redirect(&head)) })
+        let code = status_code(first.as_bytes()).ok_or_else(|| malformed(first.as_bytes()))?;
+        let headers = read_headers(&mut reader).await.map_err(|error| error.to_string())?;
+        if !matches!(code, 100 | 102..=199) {
+            return Ok(Response { code, headers, body: reader });
         }
     }
 }
 
-/// The value of the `Location` header.
-fn location(head: &[u8]) -> Option<String> {
-    let head = String::from_utf8_lossy(head);
-    let headers = head.lines().skip(1).take_while(|line| !line.is_empty());
-    let mut pairs = headers.filter_map(|line| line.split_once(':'));
-    pairs.find(|(name, _)| name.eq_ignore_ascii_case("location")).map(|(_, value)| value.trim().to_owned())
+async fn read_headers(reader: &mut Reader) -> io::Result<BTreeMap<String, String>> {
+    let mut headers = BTreeMap::new();
+    loop {
+        let line = read_line(reader).await?;
+        if line.is_empty() {
+            return Ok(headers);
+        }
+        headers.extend(line.split_once(':').map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned())));
+    }
+}
+
+/// Returns a line without white space at its end. It is empty at the end of the stream.
+async fn read_line(reader: &mut Reader) -> io::Result<String> {
+    let mut line = Vec::new();
+    reader.read_until(b'\n', &mut line).await?;
+    Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
 }
 
 fn status_code(head: &[u8]) -> Option<u16> {
@@ -152,7 +197,7 @@ fn malformed(head: &[u8]) -> String {
 }
 
 /// Returns the message of Go's HTTP client for a failed TLS handshake. A server without TLS responds in plain HTTP.
-fn tls_error_message(error: &std::io::Error) -> String {
+fn tls_error_message(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidMessage(_)) => "http: server gave HTTP response to HTTPS client".to_owned(),

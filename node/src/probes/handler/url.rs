@@ -15,7 +15,7 @@ pub(super) struct Url {
 }
 
 /// Encodes the bytes that a request line cannot contain, such as spaces and line breaks.
-pub(super) fn encoded(path: &str) -> String {
+fn encoded(path: &str) -> String {
     let mut out = String::with_capacity(path.len());
     for byte in path.bytes() {
         match byte {
