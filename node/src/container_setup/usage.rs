@@ -3,6 +3,7 @@
 mod monitor;
 
 use crate::pods::observed::is_sidecar;
+use crate::pods::resources::is_critical;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use std::collections::BTreeMap;
@@ -39,9 +40,9 @@ impl Usage {
     }
 }
 
-/// True if any storage of the pod is limited.
+/// True if any storage of the pod is limited. Critical pods are never evicted, so their limits have no effect.
 pub fn is_limited(pod: &Pod) -> bool {
-    let Some(spec) = &pod.spec else { return false };
+    let Some(spec) = pod.spec.as_ref().filter(|_| !is_critical(pod)) else { return false };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     spec.volumes.iter().flatten().any(|volume| size_limit(volume).is_some())
         || containers.into_iter().any(|container| limit(container).is_some())
@@ -133,5 +134,12 @@ mod tests {
         assert_eq!(eviction_message(&pages, &used(9, 1)), None, "huge pages are not storage");
         let files = Usage { files: 6 << 20, ..Usage::default() };
         assert!(eviction_message(&both, &files).is_some(), "a termination message takes storage");
+    }
+
+    #[test]
+    fn a_critical_pod_is_not_evicted_for_its_limits() {
+        let mut pod = pod([json!({}), json!({})], json!({"sizeLimit": "3Mi"}));
+        pod.spec.as_mut().unwrap().priority = Some(2_000_000_000);
+        assert!(!is_limited(&pod));
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Memory has two levels: that of the machine and that of the cgroup of all pods.
+/// Memory has two levels: first that of the machine, then that of the cgroup of all pods. Soft thresholds apply only to the first.
 pub(super) type Levels = Vec<(Signal, Level)>;
 
 #[derive(Default)]
@@ -39,11 +39,13 @@ impl Tracker {
         let mut shortages = Vec::new();
         for (index, one) in policy.thresholds.iter().enumerate() {
             let since = self.met_since.remove(&index);
-            let needed = |all| one.amount.of(all).saturating_add(since.map_or(0, |_| one.reclaim.of(all)));
+            let is_reclaiming = since.is_some_and(|since| now - since >= one.grace);
+            let needed = |all| one.amount.of(all).saturating_add(if is_reclaiming { one.reclaim.of(all) } else { 0 });
             // File systems that do not count inodes report a capacity of 0.
             let is_short = |level: &Level| level.capacity > 0 && level.available < needed(level.capacity);
-            let Some(&(signal, level)) = levels.iter().find(|(signal, level)| *signal == one.signal && is_short(level))
-            else {
+            let count = if one.grace.is_zero() { levels.len() } else { 1 };
+            let mut own = levels.iter().filter(|(signal, _)| *signal == one.signal).take(count);
+            let Some(&(signal, level)) = own.find(|(_, level)| is_short(level)) else {
                 continue;
             };
             let since = since.unwrap_or(now);
@@ -155,5 +157,33 @@ mod tests {
             tracker.observe(&policy, &levels, Instant::now()).1.is_some() && !tracker.postpones_eviction(true)
         };
         assert_eq!([0, 0, 0, 9, 0, 0].map(evicts), [false, true, false, false, false, true]);
+    }
+
+    #[test]
+    fn the_minimum_reclaim_of_a_soft_threshold_applies_only_after_its_grace_period() {
+        check(
+            "evictionSoft: {nodefs.available: 5Gi}\nevictionSoftGracePeriod: {nodefs.available: 1m}\n\
+            evictionMinimumReclaim: {nodefs.available: 2Gi}",
+            &[
+                (0, 4, true, false),
+                (30, 6, true, false),
+                (60, 6, true, false),
+                (70, 4, true, false),
+                (130, 4, true, true),
+                (140, 6, true, true),
+            ],
+        );
+    }
+
+    #[test]
+    fn only_a_hard_threshold_applies_to_the_memory_of_all_pods() {
+        let levels: Levels =
+            [8, 0].map(|gib: u64| (Signal::Memory, Level { available: gib << 30, capacity: 16 << 30 })).into();
+        let soft =
+            "evictionHard: {}\nevictionSoft: {memory.available: 1Gi}\nevictionSoftGracePeriod: {memory.available: 1m}";
+        for (config, has_pressure) in [("", true), (soft, false)] {
+            let policy = kubelet_config(config).unwrap().eviction;
+            assert_eq!(Tracker::default().observe(&policy, &levels, Instant::now()).0.memory, has_pressure, "{config}");
+        }
     }
 }
