@@ -12,16 +12,16 @@ mod policy;
 use crate::cgroups::{Cgroups, Usage};
 use crate::image_gc::Collector;
 use crate::node::state::Pressure;
-use crate::pods::observed::uid;
+use crate::pods::observed::{reported, uid};
 use crate::pods::resources::is_critical;
 use crate::pods::worker::Shared;
 use crate::stats::machine::{self, FileSystem, Level};
 use crate::tasks::blocking;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
-use plan::{Levels, Shortage, Tracker};
+use plan::{Files, Levels, Shortage, Tracker, Used};
 use policy::Resource;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Checker<'_> {
                 // Their workers remove their containers, which may free enough space until the next check.
                 self.shared.roster.wake_ended();
             } else if let Some(shortage) = shortage {
-                self.reclaim(shortage.signal.resource()).await;
+                self.reclaim(&shortage).await;
             }
             tokio::time::sleep(PERIOD).await;
         }
@@ -94,25 +94,28 @@ impl Checker<'_> {
     }
 
     /// Removes unused images, or evicts one pod.
-    async fn reclaim(&mut self, resource: Resource) {
-        let (shared, evicting) = (self.shared, self.evicting);
+    async fn reclaim(&mut self, first: &Shortage) {
+        let (shared, evicting, resource) = (self.shared, self.evicting, first.signal.resource());
         shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
         let mut measured = None;
         if resource.is_disk() {
-            let has_removed_images = self.images.free(u64::MAX).await > 0;
+            let has_removed_images = first.files != Files::Others && self.images.free(u64::MAX).await > 0;
             if self.tracker.postpones_eviction(has_removed_images) {
                 return;
             }
             // This can take minutes, so the lock is not held yet.
-            measured = Some(measure(shared, resource).await);
+            measured = Some(measure(shared, first).await);
         }
         let _evicting = evicting.lock().await;
         // The shortage may have ended during the measurement, or through an eviction by the other checker.
         let (_, shortage) = self.observe().await;
-        let Some(shortage) = shortage.filter(|one| one.signal.resource() == resource) else { return };
+        let Some(shortage) = shortage.filter(|one| one.signal.resource() == resource && one.files == first.files)
+        else {
+            return;
+        };
         let candidates = match measured {
             Some(candidates) => candidates,
-            None => measure(shared, resource).await,
+            None => measure(shared, first).await,
         };
         evict(shared, self.policy, &shortage, candidates).await;
     }
@@ -147,32 +150,43 @@ fn evictable(shared: &Shared) -> Vec<Arc<Pod>> {
 }
 
 /// The pods that may be evicted, each with its usage of a resource.
-async fn measure(shared: &Shared, resource: Resource) -> Vec<(u64, Arc<Pod>)> {
+async fn measure(shared: &Shared, shortage: &Shortage) -> Vec<(Used, Arc<Pod>)> {
     let pods = evictable(shared);
     // `ContainerSetup` limits the number of pods whose files are measured at the same time.
-    let usages = join_all(pods.iter().map(|pod| used(shared, pod, resource))).await;
+    let usages = join_all(pods.iter().map(|pod| used(shared, pod, shortage))).await;
     usages.into_iter().zip(pods).collect()
 }
 
-async fn evict(shared: &Shared, policy: &Policy, shortage: &Shortage, mut candidates: Vec<(u64, Arc<Pod>)>) {
+async fn evict(shared: &Arc<Shared>, policy: &Policy, shortage: &Shortage, mut candidates: Vec<(Used, Arc<Pod>)>) {
     // Pods can have ended since they were measured.
     let remaining: BTreeSet<String> = evictable(shared).iter().map(|pod| uid(pod).to_owned()).collect();
     candidates.retain(|(_, pod)| remaining.contains(uid(pod)));
-    let Some(pod) = plan::victim(&candidates, shortage.signal.resource()) else { return };
-    let failure = shortage.failure(policy, pod);
+    let Some((mut used, pod)) = plan::victim(candidates, shortage.signal.resource()) else { return };
+    if shortage.signal == Signal::Memory {
+        let (node, pod) = (Arc::clone(shared), Arc::clone(&pod));
+        used.containers = blocking(move || Ok(memory_of_containers(&node, &pod))).await.unwrap_or_default();
+    }
+    let failure = shortage.failure(policy, &pod, &used);
     tracing::warn!(pod = pod.metadata.name, namespace = pod.metadata.namespace, "evicting a pod: {}", failure.message);
     let limit = CLEAN_UP_MAX + Duration::from_secs(failure.grace_seconds.unwrap_or(0).unsigned_abs());
-    if tokio::time::timeout(limit, shared.roster.terminate(uid(pod), failure)).await.is_err() {
+    if tokio::time::timeout(limit, shared.roster.terminate(uid(&pod), failure)).await.is_err() {
         tracing::warn!(pod = pod.metadata.name, "an evicted pod did not stop in time");
     }
 }
 
-/// The pod's usage of a resource.
-async fn used(shared: &Shared, pod: &Pod, resource: Resource) -> u64 {
+/// The pod's usage of the resource that is short.
+async fn used(shared: &Shared, pod: &Pod, shortage: &Shortage) -> Used {
+    let resource = shortage.signal.resource();
     if let Some(setup) = shared.setup.as_ref().filter(|_| resource.is_disk()) {
-        let usage = setup.measure_pod(pod, &shared.runtime).await;
-        return if resource == Resource::Inodes { usage.inodes } else { usage.disk_bytes(pod) };
+        return shortage.files.used(pod, setup.measure_pod(pod, &shared.runtime).await, resource);
     }
     let usage = shared.cgroups.as_ref().and_then(|cgroups| cgroups.usage_of(pod, None)).unwrap_or_default();
-    if resource == Resource::Pids { usage.threads } else { usage.working_set_bytes }
+    Used { total: if resource == Resource::Pids { usage.threads } else { usage.working_set_bytes }, ..Used::default() }
+}
+
+fn memory_of_containers(shared: &Shared, pod: &Pod) -> BTreeMap<String, u64> {
+    let used = reported(pod).filter_map(|(id, status)| {
+        Some((status.name.clone(), shared.cgroups.as_ref()?.usage_of(pod, Some(id))?.working_set_bytes))
+    });
+    used.collect()
 }

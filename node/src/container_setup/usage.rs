@@ -26,6 +26,8 @@ pub struct Usage {
     pub layers: BTreeMap<String, u64>,
     /// Number of files and folders in the writable layers and the emptyDir volumes.
     pub inodes: u64,
+    /// Those in the writable layers alone.
+    pub layer_inodes: u64,
 }
 
 impl Usage {

@@ -1,17 +1,22 @@
 //! Decides if the node is under pressure, and which pod to evict. Pure.
 
 use super::policy::{Policy, Resource, Signal};
+use crate::container_setup::usage::Usage;
 use crate::node::state::Pressure;
+use crate::pods::observed::containers;
 use crate::pods::plan::{EVICTED, EVICTION_GRACE_SECONDS, PodFailure};
 use crate::pods::resources::{priority, request};
 use crate::pods::worker::grace;
 use crate::stats::machine::Level;
 use api_machinery::quantity::{Format, Quantity};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
+
+/// Maximum number of containers in the message of an eviction. A pod can have thousands.
+const NAMED_CONTAINERS_MAX: usize = 32;
 
 /// Memory has two levels: first that of the machine, then that of the cgroup of all pods. Soft thresholds apply only to the first.
 pub(super) type Levels = Vec<(Signal, Level)>;
@@ -28,9 +33,56 @@ pub(super) struct Tracker {
 /// A threshold that requires an eviction.
 pub(super) struct Shortage {
     pub(super) signal: Signal,
+    /// Matters only for the signals of disks.
+    pub(super) files: Files,
     is_soft: bool,
     threshold: u64,
     available: u64,
+}
+
+/// The files of pods that are on the full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Files {
+    /// Images have no file system of their own.
+    All,
+    /// Writable layers: the file system of images is full.
+    Layers,
+    /// Logs and volumes: the node's file system is full, and images are on another one.
+    Others,
+}
+
+/// A pod's usage of the resource that is short.
+#[derive(Default)]
+pub(super) struct Used {
+    pub(super) total: u64,
+    /// By name. Empty for inodes and process IDs.
+    pub(super) containers: BTreeMap<String, u64>,
+}
+
+impl Files {
+    /// File systems are distinguished by their size. Device numbers also differ between the subvolumes of one Btrfs.
+    fn of(signal: Signal, levels: &Levels) -> Self {
+        let size = |wanted: Signal| levels.iter().find(|one| one.0 == wanted).map(|one| one.1.capacity);
+        match signal {
+            _ if size(Signal::ImageBytes).is_none_or(|bytes| Some(bytes) == size(Signal::NodeBytes)) => Self::All,
+            Signal::ImageBytes | Signal::ImageInodes => Self::Layers,
+            _ => Self::Others,
+        }
+    }
+
+    /// The bytes or inodes of these files of a pod.
+    pub(super) fn used(self, pod: &Pod, usage: Usage, resource: Resource) -> Used {
+        let (all, of_layers, containers) = match resource {
+            Resource::Inodes => (usage.inodes, usage.layer_inodes, BTreeMap::new()),
+            _ => (usage.disk_bytes(pod), usage.layers.values().sum::<u64>(), usage.containers),
+        };
+        let total = match self {
+            Self::All => all,
+            Self::Layers => of_layers,
+            Self::Others => all.saturating_sub(of_layers),
+        };
+        Used { total, containers }
+    }
 }
 
 impl Tracker {
@@ -55,6 +107,7 @@ impl Tracker {
                 let threshold = one.amount.of(level.capacity);
                 shortages.push(Shortage {
                     signal,
+                    files: Files::of(signal, levels),
                     is_soft: !one.grace.is_zero(),
                     threshold,
                     available: level.available,
@@ -78,12 +131,13 @@ impl Tracker {
 
 impl Shortage {
     /// The status of the evicted pod, with the kubelet's message.
-    pub(super) fn failure(&self, policy: &Policy, pod: &Pod) -> PodFailure {
+    pub(super) fn failure(&self, policy: &Policy, pod: &Pod, used: &Used) -> PodFailure {
         let [threshold, available] =
             [self.threshold, self.available].map(|units| Quantity::from_units(units.cast_signed(), Format::BinarySi));
         let resource = self.signal.resource().name();
         let message = format!(
-            "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
+            "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. {}",
+            consumers(pod, used, resource)
         );
         let seconds = match self.is_soft {
             true => grace(pod, None).as_secs().cast_signed().min(policy.pod_grace_seconds_max),
@@ -93,13 +147,32 @@ impl Shortage {
     }
 }
 
-/// Selects among pods with their usage: first those that use more than they request, then by lowest priority, then by excess.
-pub(super) fn victim(candidates: &[(u64, Arc<Pod>)], resource: Resource) -> Option<&Pod> {
-    let rank = |(used, pod): &&(u64, Arc<Pod>)| {
-        let excess = i128::from(*used) - i128::from(request(pod, resource.name()));
-        (excess > 0, Reverse(priority(pod)), excess)
+/// The sentences about the pod's own request, and about the containers that use more than they request.
+fn consumers(pod: &Pod, used: &Used, resource: &str) -> String {
+    let requested = |resources: Option<&ResourceRequirements>| -> Option<Quantity> {
+        resources?.requests.as_ref()?.get(resource)?.0.parse().ok()
     };
-    candidates.iter().max_by_key(rank).map(|(_, pod)| &**pod)
+    let bytes = |bytes: u64| Quantity::from_units(bytes.cast_signed(), Format::BinarySi);
+    let sentence = |kind: &str, name: &str, used: Quantity, request: Quantity| {
+        format!("{kind} {name} was using {used}, request is {request}, has larger consumption of {resource}. ")
+    };
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let of_pod = requested(pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()));
+    let of_pod = of_pod.map(|request| sentence("Pod", name, bytes(used.total), request));
+    let of_containers = containers(pod).filter_map(|one| {
+        let own = bytes(*used.containers.get(&one.name)?);
+        let request = requested(one.resources.as_ref()).unwrap_or(Quantity::ZERO);
+        (own > request).then(|| sentence("Container", &one.name, own, request))
+    });
+    of_pod.into_iter().chain(of_containers.take(NAMED_CONTAINERS_MAX)).collect()
+}
+
+/// Selects among pods with their usage: first those that use more than they request, then by lowest priority, then by excess.
+pub(super) fn victim(candidates: Vec<(Used, Arc<Pod>)>, resource: Resource) -> Option<(Used, Arc<Pod>)> {
+    candidates.into_iter().max_by_key(|(used, pod)| {
+        let excess = i128::from(used.total) - i128::from(request(pod, resource.name()));
+        (excess > 0, Reverse(priority(pod)), excess)
+    })
 }
 
 #[cfg(test)]
@@ -144,7 +217,10 @@ mod tests {
             (used, Arc::new(serde_json::from_value::<Pod>(json!({ "spec": spec })).unwrap()))
         });
         for (first, (_, pod)) in in_order.iter().enumerate() {
-            assert_eq!(victim(&in_order[first..], Resource::Memory), Some(&**pod));
+            let candidates = in_order[first..]
+                .iter()
+                .map(|(total, pod)| (Used { total: *total, ..Used::default() }, Arc::clone(pod)));
+            assert_eq!(victim(candidates.collect(), Resource::Memory).unwrap().1, *pod);
         }
     }
 
@@ -185,5 +261,36 @@ mod tests {
             let policy = kubelet_config(config).unwrap().eviction;
             assert_eq!(Tracker::default().observe(&policy, &levels, Instant::now()).0.memory, has_pressure, "{config}");
         }
+    }
+
+    #[test]
+    fn only_the_files_on_the_full_disk_count() {
+        let usage = Usage {
+            containers: [("c".to_owned(), 7)].into(),
+            layers: [("c".to_owned(), 5)].into(),
+            ..Usage::default()
+        };
+        for (signal, image_capacity, wanted) in
+            [(Signal::NodeBytes, 9, 7), (Signal::NodeBytes, 8, 2), (Signal::ImageBytes, 8, 5)]
+        {
+            let level = |capacity| Level { available: 0, capacity };
+            let files =
+                Files::of(signal, &vec![(Signal::NodeBytes, level(9)), (Signal::ImageBytes, level(image_capacity))]);
+            assert_eq!(files.used(&Pod::default(), usage.clone(), Resource::Storage).total, wanted, "{files:?}");
+        }
+    }
+
+    #[test]
+    fn the_message_names_the_containers_above_their_request() {
+        let resources = json!({"requests": {"memory": "2Mi"}});
+        let spec =
+            json!({"resources": resources, "containers": [{"name": "a", "resources": resources}, {"name": "b"}]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+        let used = Used { total: 3 << 20, containers: [("a".to_owned(), 2 << 20), ("b".to_owned(), 1 << 20)].into() };
+        assert_eq!(
+            consumers(&pod, &used, "memory"),
+            "Pod p was using 3Mi, request is 2Mi, has larger consumption of memory. \
+            Container b was using 1Mi, request is 0, has larger consumption of memory. "
+        );
     }
 }

@@ -137,6 +137,7 @@ impl ContainerSetup {
             let is_over = || abandoned.is_cancelled() || Instant::now() > deadline;
             let used = |folder: &PathBuf| disk_usage(folder, is_over);
             usage.layers.clone_from(&usage.containers);
+            usage.layer_inodes = usage.inodes;
             usage.files = folders.files.iter().map(used).sum();
             for (name, folder) in &folders.volumes {
                 let bytes = walk(folder, is_over, |_, _| usage.inodes += 1);
