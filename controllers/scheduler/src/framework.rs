@@ -11,7 +11,7 @@ pub mod points;
 pub mod profile;
 pub mod rejection;
 
-pub use binding::{Failure, Permission, Permit, Step};
+pub use binding::{Failure, Permit, Step};
 pub use cycle::{Cycle, CycleState};
 pub use hint::{ClusterEvent, Hint};
 pub use profile::{DEFAULT_PROFILE, ExtensionPoint, Profile};

@@ -219,6 +219,11 @@ impl SchedulingQueue {
         self.pods.get(uid).is_some_and(|(_, stage)| matches!(stage, Stage::InFlight))
     }
 
+    /// The last state of a pod that [`Self::put`] received.
+    pub fn newest(&self, uid: &str) -> Option<&Arc<PodInfo>> {
+        self.pods.get(uid).map(|(queued, _)| &queued.pod)
+    }
+
     /// Stops keeping events for a pod in flight. A binding can wait minutes for volumes, and events hold old states of pods and
     /// nodes. If the pod is rejected later, it is retried after a delay.
     pub fn start_binding(&mut self, uid: &str) {

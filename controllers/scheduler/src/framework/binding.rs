@@ -1,24 +1,18 @@
 //! Results of the plugins that run after a node was selected: permission, and the steps of binding.
 
-use super::Rejection;
+use super::ExtensionPoint;
 use std::future::Future;
 use std::pin::Pin;
-use std::time::Duration;
 
 /// A step that may wait. It runs outside of the scheduling cycle.
 pub type Step<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>;
 
-/// Resolves when a plugin allows or rejects the binding of a waiting pod.
-pub type Permission = Pin<Box<dyn Future<Output = Result<(), Rejection>> + Send>>;
-
 /// Result of `Permit`.
 pub enum Permit {
     Allow,
-    /// Bind the pod when the permission is given. After the timeout the pod is rejected.
-    Wait {
-        permission: Permission,
-        timeout: Duration,
-    },
+    /// Bind the pod after this step, which must have a timeout. Its failure is reported as one of `PreBind`. Unlike in `PreBind`, the
+    /// pod does not count towards the limit of concurrent bindings while it waits.
+    Wait(Step<'static>),
 }
 
 /// Error of a pod that was not bound.
@@ -42,5 +36,10 @@ impl Failure {
     /// Creates the error of a pod that still exists.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), pod_is_gone: false }
+    }
+
+    /// Puts the extension point and the plugin before the message.
+    pub(crate) fn at(self, point: ExtensionPoint, plugin: &str) -> Self {
+        Self { message: format!("running {point:?} plugin {plugin:?}: {}", self.message), ..self }
     }
 }

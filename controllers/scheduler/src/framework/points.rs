@@ -1,19 +1,15 @@
 //! Runs the plugins of a profile at each extension point and measures the duration of each point.
 
 use super::ExtensionPoint::{self, Bind, PostBind, PostFilter, PreBind, PreEnqueue, PreFilter, Reserve};
-use super::{
-    Cycle, CycleState, Failure, Permission, Permit, PluginRejection, Profile, Rejection, Remedy, Unschedulable,
-};
+use super::{Cycle, CycleState, Failure, Permit, PluginRejection, Profile, Rejection, Remedy, Step, Unschedulable};
 use crate::metrics::Point;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
-use std::time::Duration;
 
 /// Permission that a plugin has not given yet.
 pub struct Waiting {
     plugin: &'static str,
-    permission: Permission,
-    timeout: Duration,
+    step: Step<'static>,
 }
 
 impl Profile {
@@ -90,9 +86,7 @@ impl Profile {
         for plugin in self.plugins(ExtensionPoint::Permit) {
             match plugin.permit(pod, node) {
                 Ok(Permit::Allow) => {}
-                Ok(Permit::Wait { permission, timeout }) => {
-                    waiting.push(Waiting { plugin: plugin.name(), permission, timeout });
-                }
+                Ok(Permit::Wait(step)) => waiting.push(Waiting { plugin: plugin.name(), step }),
                 Err(rejection) => return point.end_with(Err((plugin.name(), rejection))),
             }
         }
@@ -103,14 +97,10 @@ impl Profile {
     /// Waits for the remaining permissions.
     ///
     /// # Errors
-    /// The first rejection or timeout.
-    pub async fn permitted(&self, waiting: Vec<Waiting>) -> Result<(), PluginRejection> {
-        for Waiting { plugin, permission, timeout } in waiting {
-            let permission = tokio::time::timeout(timeout, permission).await.unwrap_or_else(|_| {
-                let text = format!("rejected due to timeout after waiting {timeout:?} at plugin {plugin}");
-                Err(Rejection::resolvable(text))
-            });
-            permission.map_err(|rejection| (plugin, rejection))?;
+    /// The first failure.
+    pub async fn permitted(&self, waiting: Vec<Waiting>) -> Result<(), Failure> {
+        for Waiting { plugin, step } in waiting {
+            step.await.map_err(|failure| failure.at(PreBind, plugin))?;
         }
         Ok(())
     }
@@ -120,15 +110,11 @@ impl Profile {
     /// # Errors
     /// The first failure. The pod may still have been bound.
     pub async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), Failure> {
-        let at = |what: &str, plugin: &str, failure: Failure| Failure {
-            message: format!("running {what} plugin {plugin:?}: {}", failure.message),
-            ..failure
-        };
         let point = Point::start(self, PreBind);
         for plugin in self.plugins(PreBind) {
             if let Err(failure) = plugin.pre_bind(pod, node).await {
                 point.end("Error");
-                return Err(at("PreBind", plugin.name(), failure));
+                return Err(failure.at(PreBind, plugin.name()));
             }
         }
         point.end("Success");
@@ -140,7 +126,7 @@ impl Profile {
         };
         if let Err(failure) = step.await {
             point.end("Error");
-            return Err(at("Bind", plugin, failure));
+            return Err(failure.at(Bind, plugin));
         }
         point.end("Success");
         let point = Point::start(self, PostBind);

@@ -4,7 +4,7 @@ mod choice;
 
 pub use choice::PodClaims;
 
-use crate::framework::{ClusterEvent, CycleState, Hint, Permit, Plugin, Rejection};
+use crate::framework::{ClusterEvent, CycleState, Failure, Hint, Permit, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
@@ -156,11 +156,11 @@ impl Plugin for VolumeBinding {
     fn permit(&self, pod: &PodInfo, node: &str) -> Result<Permit, Rejection> {
         let Some(choices) = self.shared.choices.lock().get(pod.uid()).cloned() else { return Ok(Permit::Allow) };
         let (shared, pod, node) = (Arc::clone(&self.shared), Arc::clone(&pod.pod), node.to_owned());
-        let permission = Box::pin(async move {
-            let bound = shared.bind(&pod, &node, choices).await;
-            bound.map_err(|error| Rejection::resolvable(format!("binding volumes: {error}")))
-        });
-        Ok(Permit::Wait { permission, timeout: Duration::from_secs(self.args.bind_timeout_seconds.into()) })
+        let timeout = Duration::from_secs(self.args.bind_timeout_seconds.into());
+        Ok(Permit::Wait(Box::pin(async move {
+            let bound = tokio::time::timeout(timeout, shared.bind(&pod, &node, choices)).await;
+            bound.unwrap_or_else(|_| Err("binding volumes: context deadline exceeded".to_owned())).map_err(Failure::new)
+        })))
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
@@ -186,9 +186,14 @@ impl Shared {
                 error => error.to_string(),
             })?);
         }
+        self.wait(pod, node, &waiting).await.map_err(|error| format!("binding volumes: {error}"))
+    }
+
+    /// Waits until the claims that [`Self::request`] returned are bound.
+    async fn wait(&self, pod: &Pod, node: &str, waiting: &[(Key, u64, bool)]) -> Result<(), String> {
         loop {
             let mut is_complete = true;
-            for (key, version, selected) in &waiting {
+            for (key, version, selected) in waiting {
                 let claim = self.listers.claims.index().get(key).ok_or_else(|| format!("claim {key} was deleted"))?;
                 if version_of(&claim) < *version {
                     is_complete = false;

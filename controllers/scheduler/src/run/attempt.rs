@@ -113,9 +113,9 @@ impl Attempt {
     async fn bind(&self, node: &str, waiting: Vec<Waiting>) {
         let pod = &self.pod;
         self.scheduler.state.lock().queue.start_binding(pod.uid());
-        if let Err(rejection) = self.profile.permitted(waiting).await {
+        if let Err(failure) = self.profile.permitted(waiting).await {
             self.unreserve(node);
-            return self.reject(self.rejected_on_node(&rejection)).await;
+            return self.fail(failure).await;
         }
         if let Err(failure) = self.profile.bind(pod, node).await {
             self.unreserve(node);
@@ -150,7 +150,7 @@ impl Attempt {
 
     async fn reject(&self, outcome: Unschedulable) {
         metrics().attempt(self.profile.name, "unschedulable", self.since);
-        Box::pin(self.requeue("Unschedulable", outcome.message(), outcome.plugins)).await;
+        Box::pin(self.requeue(&self.pod, "Unschedulable", outcome.message(), outcome.plugins)).await;
     }
 
     async fn fail(&self, failure: Failure) {
@@ -159,12 +159,14 @@ impl Attempt {
             return self.scheduler.state.lock().queue.remove(self.pod.uid());
         }
         tracing::warn!(pod = self.pod.name(), error = failure.message, "failed to schedule a pod; retrying");
-        Box::pin(self.requeue("SchedulerError", failure.message, BTreeSet::new())).await;
+        // The condition is written only if the resourceVersion matches, and the pod may have changed during a long wait.
+        let pod = Arc::clone(self.scheduler.state.lock().queue.newest(self.pod.uid()).unwrap_or(&self.pod));
+        Box::pin(self.requeue(&pod, "SchedulerError", failure.message, BTreeSet::new())).await;
     }
 
     /// Writes the status before the pod returns to the queue, so that the write cannot overtake the next attempt.
-    async fn requeue(&self, reason: &str, message: String, rejected_by: BTreeSet<&'static str>) {
-        let Self { scheduler, pod, .. } = self;
+    async fn requeue(&self, pod: &PodInfo, reason: &str, message: String, rejected_by: BTreeSet<&'static str>) {
+        let scheduler = &self.scheduler;
         let nominated = scheduler.state.lock().cache.nomination(pod.uid()).map(str::to_owned);
         if let Err(error) = bind::mark(&scheduler.client, pod, reason, &message, nominated.as_deref()).await {
             tracing::debug!(pod = pod.name(), %error, "failed to set the condition PodScheduled");

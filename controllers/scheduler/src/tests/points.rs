@@ -12,7 +12,6 @@ use crate::testing::{Bench, pod, queue};
 use parking_lot::Mutex;
 use std::cmp::Ordering;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// Records the points at which it is called, and rejects at the point `rejects_at`.
@@ -89,7 +88,7 @@ impl Plugin for RecordingPlugin {
     fn permit(&self, _: &PodInfo, _: &str) -> Result<Permit, Rejection> {
         self.at("Permit")?;
         if self.rejects_at == "wait" {
-            return Ok(Permit::Wait { permission: Box::pin(std::future::pending()), timeout: Duration::from_secs(3) });
+            return Ok(Permit::Wait(Box::pin(std::future::ready(self.step("wait")))));
         }
         Ok(Permit::Allow)
     }
@@ -135,7 +134,7 @@ async fn schedule_pod(profile: &Profile) -> Result<String, String> {
     let text = |(plugin, rejection): (&str, Rejection)| format!("{plugin}: {}", rejection.reasons.join(" "));
     profile.reserve(&queued.pod, &node).map_err(text)?;
     let waiting = profile.permit(&queued.pod, &node).map_err(text)?;
-    profile.permitted(waiting).await.map_err(text)?;
+    profile.permitted(waiting).await.map_err(|failure| failure.message)?;
     profile.bind(&queued.pod, &node).await.map_err(|failure| failure.message)?;
     Ok(format!("{} on {node}", queued.pod.uid()))
 }
@@ -180,7 +179,7 @@ async fn a_rejection_ends_the_cycle_at_its_extension_point() {
         ("Filter", "0/2 nodes are available: 2 no at Filter. nothing helps, nothing helps"),
         ("Reserve", "2: no at Reserve"),
         ("Permit", "2: no at Permit"),
-        ("wait", "2: rejected due to timeout after waiting 3s at plugin 2"),
+        ("wait", "running PreBind plugin \"2\": no at wait"),
         ("PreBind", "running PreBind plugin \"2\": no at PreBind"),
     ] {
         let (profile, _) = profile(point);

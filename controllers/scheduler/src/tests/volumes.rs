@@ -114,3 +114,14 @@ async fn a_pod_is_not_bound_if_its_claim_gets_a_volume_on_another_node() {
         assert_eq!(profile.permitted(waiting).await.is_ok(), is_permitted, "{volume}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_volume_has_a_timeout() {
+    let (bench, pod) = (with_local_volumes(), pod(&format!("p {}", using("shared"))));
+    bench.listers.pods.apply((*pod.pod).clone());
+    put_shared_claim(&bench, &json!({"volume.kubernetes.io/selected-node": "a"}), "");
+    let profile = &bench.profiles[0];
+    profile.reserve(&pod, "a").unwrap();
+    let failure = profile.permitted(profile.permit(&pod, "a").unwrap()).await.unwrap_err();
+    assert_eq!(failure.message, "running PreBind plugin \"VolumeBinding\": binding volumes: context deadline exceeded");
+}

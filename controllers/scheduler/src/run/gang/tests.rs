@@ -3,11 +3,13 @@
 use crate::testing::{node, object, pod};
 use crate::{Config, start};
 use api_client::leader::Fence;
+use api_client::volumes::SELECTED_NODE;
 use api_client::{Informer, InformerFactory, Key};
 use daemon::Supervisor;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -23,6 +25,7 @@ struct Cluster {
     pods: Arc<Informer<Pod>>,
     groups: Arc<Informer<PodGroup>>,
     claims: Arc<Informer<ResourceClaim>>,
+    volume_claims: Arc<Informer<PersistentVolumeClaim>>,
     /// Method, path and body of each request.
     requests: Arc<Mutex<Vec<String>>>,
 }
@@ -57,8 +60,17 @@ impl Cluster {
         start(client.into(), Fence::open(), &informers, Config::default(), &term).await;
         let nodes = informers.informer::<Node>(&term);
         nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
-        let claims = informers.informer(&term);
-        Self { nodes, pods: informers.informer(&term), groups: informers.informer(&term), claims, requests }
+        let class = json!({"metadata": {"name": "c"}, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer"});
+        informers.informer::<StorageClass>(&term).apply(object(class));
+        let (claims, volume_claims) = (informers.informer(&term), informers.informer(&term));
+        Self {
+            nodes,
+            pods: informers.informer(&term),
+            groups: informers.informer(&term),
+            claims,
+            volume_claims,
+            requests,
+        }
     }
 
     fn gang(&self, name: &str, min_count: u32) {
@@ -75,6 +87,14 @@ impl Cluster {
 
     fn add(&self, text: &str) {
         self.pods.apply((*pod(text).pod).clone());
+    }
+
+    /// Adds a pod with the claim `data`, whose volume is being provisioned on the node `n`.
+    fn add_with_volume(&self, text: &str) {
+        let metadata = json!({"namespace": "a", "name": "data", "annotations": {SELECTED_NODE: "n"}});
+        self.volume_claims.apply(object(json!({"metadata": metadata, "spec": {"storageClassName": "c"}})));
+        let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
+        self.add(&format!("{text} spec={}", json!({"volumes": [volume]})));
     }
 
     /// Adds pods. The group of each is the first letter of its name.
@@ -199,4 +219,24 @@ async fn the_error_of_a_binding_begins_with_its_plugin() {
     cluster.add("forbidden");
     let (_, requests) = cluster.settle().await;
     assert!(requests.contains(r#""message":"running Bind plugin"#), "{requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_binding_of_volumes_is_a_scheduler_error() {
+    let cluster = Cluster::start().await;
+    cluster.add_with_volume("p");
+    assert_eq!(cluster.settle().await.0, "");
+    let mut changed = Arc::unwrap_or_clone(cluster.pods.index().get(&Key::new("a", "p")).unwrap());
+    changed.metadata.resource_version = Some("7".to_owned());
+    cluster.pods.apply(changed);
+    // The provisioner gives up, and removes the selected node.
+    let metadata = json!({"namespace": "a", "name": "data", "resourceVersion": "8"});
+    cluster.volume_claims.apply(object(json!({"metadata": metadata, "spec": {"storageClassName": "c"}})));
+    let (_, requests) = cluster.settle().await;
+    let status = requests.lines().find(|line| line.contains("/pods/p/status")).unwrap();
+    let message =
+        r#""running PreBind plugin \"VolumeBinding\": binding volumes: provisioning failed for PVC \"data\"""#;
+    for part in [r#""reason":"SchedulerError""#, message, r#""resourceVersion":"7""#] {
+        assert!(status.contains(part), "{part} is not in {status}");
+    }
 }
