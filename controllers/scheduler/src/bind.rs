@@ -51,21 +51,6 @@ struct Target<'a> {
     name: &'a str,
 }
 
-/// Sets the condition `PodScheduled` of a pod that has scheduling gates.
-///
-/// # Errors
-/// The server rejected the request or could not be reached.
-pub async fn mark_gated(client: &Client, pod: &PodInfo) -> Result<(), kube::Error> {
-    mark(
-        client,
-        pod,
-        "SchedulingGated",
-        "Scheduling is blocked due to non-empty scheduling gates",
-        nominated_node(&pod.pod),
-    )
-    .await
-}
-
 /// Sets the condition `PodScheduled` to false, and the nominated node, unless the pod already has both.
 pub(crate) async fn mark(
     client: &Client,

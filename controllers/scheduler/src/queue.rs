@@ -1,7 +1,7 @@
 //! Pods that wait to be scheduled (kube-scheduler: `SchedulingQueue`).
 //!
 //! ```text
-//! gated          rejected by PreEnqueue; waits until the pod changes
+//! gated          rejected by PreEnqueue; waits until the pod changes, or until its ResourceClaims exist
 //! active         ready to be scheduled, highest priority first
 //! backoff        failed recently; by default waits 1 s, then twice as long each time, at most 10 s
 //!                an idle scheduler does not let a pod wait here after an event that may help it
@@ -100,6 +100,8 @@ pub struct SchedulingQueue {
     /// The unschedulable pods that a new pod on a node may help.
     awaiting_pods: BTreeSet<(Instant, String)>,
     gated: HashSet<String>,
+    /// The gated pods without scheduling gates. They wait for their ResourceClaims.
+    awaiting_claims: BTreeSet<String>,
     /// The pods in flight for which events are kept: all whose binding has not started.
     in_flight: HashMap<String, InFlight>,
     arrivals: u64,
@@ -133,6 +135,7 @@ impl SchedulingQueue {
             early_retry_at: Instant::now(),
             unschedulable: BTreeSet::new(),
             gated: HashSet::new(),
+            awaiting_claims: BTreeSet::new(),
             in_flight: HashMap::new(),
             arrivals: 0,
             missed: VecDeque::new(),
@@ -275,10 +278,13 @@ impl SchedulingQueue {
         let waiting =
             if matches!(event, ClusterEvent::PodAdded(_)) { &self.awaiting_pods } else { &self.unschedulable };
         let waiting = waiting.iter().map(|(_, uid)| uid);
-        let helped: Vec<String> = waiting
+        let mut helped: Vec<String> = waiting
             .filter(|uid| self.pods.get(*uid).is_some_and(|(queued, _)| self.may_help(queued, event, now)))
             .cloned()
             .collect();
+        if matches!(event, ClusterEvent::Devices) {
+            helped.extend(self.awaiting_claims.iter().filter(|uid| self.may_enqueue(uid, now)).cloned());
+        }
         for uid in helped {
             if let Some(queued) = self.take(&uid) {
                 self.activate_or_back_off(queued, now, event.name());
@@ -302,6 +308,14 @@ impl SchedulingQueue {
     /// Like [`Self::helps`], but always true once [`HINTS_TIME_MAX`] has passed since `start`.
     fn may_help(&self, queued: &Queued, event: &ClusterEvent, start: Instant) -> bool {
         start.elapsed() > HINTS_TIME_MAX || self.helps(queued, event)
+    }
+
+    /// True if a gated pod passes `PreEnqueue` now, or if [`HINTS_TIME_MAX`] has passed since `start`. `PreFilter` checks the
+    /// claims again.
+    fn may_enqueue(&self, uid: &str, start: Instant) -> bool {
+        let Some(pod) = self.newest(uid) else { return false };
+        start.elapsed() > HINTS_TIME_MAX
+            || Profile::of(&self.profiles, pod).is_some_and(|profile| profile.pre_enqueue(pod).is_ok())
     }
 
     fn helps(&self, queued: &Queued, event: &ClusterEvent) -> bool {
@@ -350,6 +364,9 @@ impl SchedulingQueue {
         let queue = match &stage {
             Stage::Gated => {
                 self.gated.insert(uid.clone());
+                if queued.pod.spec().scheduling_gates.as_ref().is_none_or(Vec::is_empty) {
+                    self.awaiting_claims.insert(uid.clone());
+                }
                 "gated"
             }
             Stage::Active(rank) => {
@@ -382,7 +399,10 @@ impl SchedulingQueue {
         let (queued, stage) = self.pods.remove(uid)?;
         self.count_rejections(&queued, &stage, -1);
         match stage {
-            Stage::Gated => drop(self.gated.remove(uid)),
+            Stage::Gated => {
+                self.gated.remove(uid);
+                self.awaiting_claims.remove(uid);
+            }
             Stage::Active(rank) => drop(self.active.remove(&rank)),
             Stage::Backoff(at) => {
                 let entry = (at, uid.to_owned());

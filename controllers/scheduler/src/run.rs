@@ -111,15 +111,12 @@ impl Scheduler {
         result
     }
 
-    fn pod_changed(self: &Arc<Self>, delta: &Delta<Pod>) {
+    fn pod_changed(&self, delta: &Delta<Pod>) {
         if was_finished(delta) {
             return;
         }
         let pod = Arc::new(PodInfo::new(Arc::clone(delta.object())));
-        if self.change(|state| state.pod_changed(delta, &pod)) {
-            let (scheduler, supervisor) = (Arc::clone(self), self.supervisor.clone());
-            supervisor.spawn(BINDER, async move { bind::mark_gated(&scheduler.client, &pod).await });
-        }
+        self.change(|state| state.pod_changed(delta, &pod));
     }
 
     /// Schedules one pod after another.

@@ -34,7 +34,7 @@ pub(super) const PLUGINS: &[Entry] = &[
     entry("InterPodAffinity", 2, &[Filter, Score], |args, shared| {
         Arc::new(inter_pod_affinity::InterPodAffinity { listers: shared.listers(), args: args.pod_affinity.clone() })
     }),
-    entry("DynamicResources", 2, &[Filter, PostFilter, Score, Reserve, PreBind], |_, shared| {
+    entry("DynamicResources", 2, &[PreEnqueue, Filter, PostFilter, Score, Reserve, PreBind], |_, shared| {
         Arc::new(dynamic_resources::DynamicResources(Arc::clone(&shared.devices)))
     }),
     entry("DefaultPreemption", 0, &[PostFilter], |args, shared| {

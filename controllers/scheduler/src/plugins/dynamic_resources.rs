@@ -63,6 +63,13 @@ impl Plugin for DynamicResources {
         "DynamicResources"
     }
 
+    fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection> {
+        if pod.spec().resource_claims.is_none() {
+            return Ok(());
+        }
+        self.claims(pod).map(drop).map_err(Rejection::unresolvable)
+    }
+
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
         state.devices = self.read(pod).map_err(Rejection::unresolvable)?;
         Ok(())
@@ -139,7 +146,11 @@ impl DynamicResources {
         // Before the informer is read, so that an allocation that moves from here to there is not missed.
         let (listers, assumed) = (&self.0.listers, self.0.assumed());
         let mut state = State { rules: listers.taint_rules.index().list(), ..State::default() };
-        for (key, claim) in self.claims(pod)? {
+        let claims = self.claims(pod)?;
+        if claims.len() > CLAIMS_MAX {
+            return Err(format!("the pod has more than {CLAIMS_MAX} ResourceClaims"));
+        }
+        for (key, claim) in claims {
             if consumers(&claim).len() >= CONSUMERS_MAX && !is_reserved_for(&claim, &pod.pod) {
                 return Err("resourceclaim in use".to_owned());
             } else if allocation(&claim).is_some() {
@@ -180,9 +191,6 @@ impl DynamicResources {
                 return Err(format!("ResourceClaim {key} was not created for pod {own} (pod is not owner)"));
             }
             claims.insert(key, claim);
-            if claims.len() > CLAIMS_MAX {
-                return Err(format!("the pod has more than {CLAIMS_MAX} ResourceClaims"));
-            }
         }
         Ok(claims)
     }

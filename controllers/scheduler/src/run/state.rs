@@ -50,12 +50,15 @@ impl State {
         }
     }
 
-    /// Applies the newest state of a pod. Returns true if the pod is gated.
-    pub(super) fn pod_changed(&mut self, delta: &Delta<Pod>, pod: &Arc<PodInfo>) -> bool {
+    /// Applies the newest state of a pod.
+    pub(super) fn pod_changed(&mut self, delta: &Delta<Pod>, pod: &Arc<PodInfo>) {
         let is_gone = matches!(delta, Delta::Deleted(_)) || is_finished(&pod.pod);
         let is_bound = !pod.node_name().is_empty();
         if !is_gone && !is_bound && !pod.is_terminating() {
-            return self.queue.accepts(pod) && self.waiting_pod_changed(delta, pod);
+            if self.queue.accepts(pod) {
+                self.waiting_pod_changed(delta, pod);
+            }
+            return;
         }
         self.queue.remove(pod.uid());
         self.nominate(pod, None);
@@ -66,7 +69,6 @@ impl State {
         } else if is_bound {
             self.bound_pod_changed(pod);
         }
-        false
     }
 
     /// Sets or removes the nominated node of a pod, and retries the pods that its last nomination blocked.
@@ -82,16 +84,16 @@ impl State {
         pending.chain(cache).for_each(|(gauge, length)| gauge.set(length as i64));
     }
 
-    fn waiting_pod_changed(&mut self, delta: &Delta<Pod>, pod: &Arc<PodInfo>) -> bool {
+    fn waiting_pod_changed(&mut self, delta: &Delta<Pod>, pod: &Arc<PodInfo>) {
         if !self.cache.is_assumed(pod.uid()) {
             // The cache is ahead of the status, unless the status has just changed.
             let is_same = matches!(delta, Delta::Applied { old: Some(old), .. } if nominated_node(old) == nominated_node(&pod.pod));
             let node = if is_same { self.cache.nomination(pod.uid()) } else { nominated_node(&pod.pod) };
             self.nominate(pod, node.map(str::to_owned).as_deref());
         } else if !self.queue.is_in_flight(pod.uid()) {
-            return false;
+            return;
         }
-        self.queue.put(Arc::clone(pod), Instant::now()).is_some()
+        self.queue.put(Arc::clone(pod), Instant::now());
     }
 
     /// For waiting pods, a pod with other labels or requests is the end of one pod and the start of another.

@@ -240,3 +240,20 @@ async fn a_failed_binding_of_volumes_is_a_scheduler_error() {
         assert!(status.contains(part), "{part} is not in {status}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_tried_until_its_resource_claims_exist() {
+    let cluster = Cluster::start().await;
+    let entries = ["first", "second"].map(|name| json!({"name": name, "resourceClaimName": name}));
+    let spec = json!({"resourceClaims": entries});
+    cluster.add(&format!("p spec={spec}"));
+    cluster.add(&format!("gated gate=g spec={spec}"));
+    for name in ["first", "second"] {
+        let (_, requests) = cluster.settle().await;
+        assert!(!requests.contains("/pods/p/") && !requests.contains("FailedScheduling"), "{requests}");
+        cluster.claims.apply(object(json!({"metadata": {"namespace": "a", "name": name}, "spec": {}})));
+    }
+    // The binding of `p` begins with a request for its first claim.
+    let (_, requests) = cluster.settle().await;
+    assert!(requests.matches("/resourceclaims/").count() == 1 && !requests.contains("/pods/gated/"), "{requests}");
+}
