@@ -77,6 +77,11 @@ impl Cache {
         old.map(|old| old.node)
     }
 
+    /// The node on which a pod is bound or assumed.
+    pub fn node_of(&self, uid: &str) -> Option<&str> {
+        self.pods.node_of(uid)
+    }
+
     pub fn nomination(&self, uid: &str) -> Option<&str> {
         self.nominations.node_of(uid)
     }

@@ -8,7 +8,7 @@ use crate::snapshot::Snapshot;
 
 /// Permission that a plugin has not given yet.
 pub struct Waiting {
-    plugin: &'static str,
+    pub(crate) plugin: &'static str,
     step: Step<'static>,
 }
 

@@ -4,14 +4,14 @@ use super::Scheduler;
 use crate::bind;
 use crate::decide::Decision;
 use crate::framework::points::Waiting;
-use crate::framework::{ClusterEvent, Failure, PluginRejection, Profile, Remedy, Step, Unschedulable};
+use crate::framework::{ClusterEvent, ExtensionPoint, Failure, PluginRejection, Profile, Remedy, Step, Unschedulable};
 use crate::metrics::metrics;
 use crate::plugins::default_preemption::Candidate;
 use crate::pod_info::PodInfo;
 use api_client::events::Level;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 pub(super) struct Attempt {
@@ -113,7 +113,9 @@ impl Attempt {
     async fn bind(&self, node: &str, waiting: Vec<Waiting>) {
         let pod = &self.pod;
         self.scheduler.state.lock().queue.start_binding(pod.uid());
-        if let Err(failure) = self.profile.permitted(waiting).await {
+        if !waiting.is_empty()
+            && let Err(failure) = Box::pin(self.wait(waiting)).await
+        {
             self.unreserve(node);
             return self.fail(failure).await;
         }
@@ -128,6 +130,20 @@ impl Attempt {
         self.record(pod, Level::Normal, "Scheduled", "Binding", message);
     }
 
+    /// Waits for at least one permission, unless another pod preempts this one.
+    async fn wait(&self, waiting: Vec<Waiting>) -> Result<(), Failure> {
+        let preempted = Failure::new("preempted by DefaultPreemption").at(ExtensionPoint::PreBind, waiting[0].plugin);
+        let (sender, cancelled) = oneshot::channel();
+        self.scheduler.state.lock().waits.insert(self.pod.uid().to_owned(), sender);
+        let outcome = tokio::select! {
+            outcome = self.profile.permitted(waiting) => outcome,
+            _ = cancelled => return Err(preempted),
+        };
+        // The wait may have been cancelled just as it ended.
+        let is_cancelled = self.scheduler.state.lock().waits.remove(self.pod.uid()).is_none();
+        if is_cancelled { Err(preempted) } else { outcome }
+    }
+
     async fn preempt(&self, candidate: &Candidate, displaced: &[Arc<PodInfo>]) -> Result<(), Failure> {
         let client = &self.scheduler.client;
         metrics().preemption_victims.observe(candidate.victims.len() as f64);
@@ -137,12 +153,19 @@ impl Attempt {
             }
         }
         for victim in candidate.victims.iter().filter(|victim| !victim.is_terminating()) {
-            if let Err(error) = bind::preempt(client, victim, self.profile.name).await {
+            let mut message = format!("Preempted by pod {} on node {}", self.pod.uid(), candidate.node);
+            let was_assumed = victim.node_name().is_empty();
+            if was_assumed && self.scheduler.state.lock().cache.node_of(victim.uid()) != Some(candidate.node.as_str()) {
+                // Its binding has failed, or another preemption has cancelled it.
+                continue;
+            }
+            if was_assumed && self.scheduler.state.lock().cancel_wait(victim.uid()) {
+                message += " (in kube-scheduler memory).";
+            } else if let Err(error) = bind::preempt(client, victim, self.profile.name).await {
                 // With its nomination the pod would wait for the first victims and not delete the others.
                 self.scheduler.change(|state| state.nominate(&self.pod, None));
                 return Err(Failure::new(format!("failed to preempt pod {}: {error}", victim.uid())));
             }
-            let message = format!("Preempted by pod {} on node {}", self.pod.uid(), candidate.node);
             self.record(victim, Level::Normal, "Preempted", "Preempting", message);
         }
         Ok(())

@@ -7,7 +7,9 @@ use crate::pod_info::{PodInfo, nominated_node};
 use crate::queue::SchedulingQueue;
 use api_client::Delta;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use std::collections::HashMap;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Number of changed nodes and pods at which the snapshot is refreshed even if no pod waits. This frees their old states.
@@ -16,12 +18,14 @@ const OUTDATED_OBJECTS_MAX: usize = 256;
 pub(super) struct State {
     pub(super) queue: SchedulingQueue,
     pub(super) cache: Cache,
+    /// The assumed pods that wait for a permission, by uid. The removal of an entry cancels the wait.
+    pub(super) waits: HashMap<String, oneshot::Sender<()>>,
     lengths: Lengths,
 }
 
 impl State {
     pub(super) fn new(queue: SchedulingQueue) -> Self {
-        Self { queue, cache: Cache::default(), lengths: Lengths::default() }
+        Self { queue, cache: Cache::default(), waits: HashMap::new(), lengths: Lengths::default() }
     }
 
     /// Applies a change. Also returns true if the scheduling task has work now, or at another time than before.
@@ -76,6 +80,15 @@ impl State {
         if self.cache.nominate(pod, node).is_some_and(|old| Some(&*old) != node) {
             self.handle_event(&ClusterEvent::PodGone(Arc::clone(pod)));
         }
+    }
+
+    /// Cancels the binding of a pod that waits for a permission, and frees its node. False if the pod does not wait.
+    pub(super) fn cancel_wait(&mut self, uid: &str) -> bool {
+        let is_cancelled = self.cache.is_assumed(uid) && self.waits.remove(uid).is_some();
+        if is_cancelled {
+            self.cache.forget(uid);
+        }
+        is_cancelled
     }
 
     pub(super) fn report(&self) {

@@ -257,3 +257,21 @@ async fn a_pod_is_not_tried_until_its_resource_claims_exist() {
     let (_, requests) = cluster.settle().await;
     assert!(requests.matches("/resourceclaims/").count() == 1 && !requests.contains("/pods/gated/"), "{requests}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_victim_that_waits_for_its_volume_is_not_deleted() {
+    let cluster = Cluster::start().await;
+    cluster.add_with_volume("low cpu=4");
+    assert_eq!(cluster.settle().await.0, "");
+    // Both pods select the same victim.
+    cluster.add("p cpu=2 priority=9");
+    cluster.add("q cpu=2 priority=9");
+    let (bound, requests) = cluster.settle().await;
+    assert!(!requests.contains("DELETE ") && !requests.contains("DisruptionTarget"), "{requests}");
+    assert_eq!(bound, "p q");
+    for part in [r#"\"VolumeBinding\": preempted by DefaultPreemption"#, "on node n (in kube-scheduler memory)."] {
+        assert!(requests.contains(part), "{part} is not in {requests}");
+    }
+    // The victim is in the queue again.
+    assert!(requests.lines().any(|line| line.contains("/pods/low/status") && line.contains("Insufficient cpu")));
+}
