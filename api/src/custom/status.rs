@@ -1,6 +1,7 @@
 //! The status of definitions: the names that each may use in its group, and its conditions.
 
 use super::definitions::Definition;
+use crate::outbound::ca_bundle_error;
 use crate::resources::apiextensions::{Approval, Condition, is_true};
 use crate::resources::value::keep;
 use api_machinery::gotext::quote;
@@ -79,6 +80,9 @@ fn status<'a>(definition: &'a Definition, owners: &mut Owners<'a>, now: Timestam
         const ACCEPTED: &str = "the initial names have been accepted";
         let (is_established, reason, message) =
             match [&definition.status, &status].map(|status| is_true(status, "NamesAccepted")) {
+                [true, true] if ca_bundle_error(&spec.conversion["webhook"]["clientConfig"]).is_some() => {
+                    (false, "InvalidCABundle", "The conversion webhook CABundle is invalid")
+                }
                 [true, true] => (true, "InitialNamesAccepted", ACCEPTED),
                 [false, true] => (false, "Installing", ACCEPTED),
                 [_, false] => (false, "NotAccepted", "not all names are accepted"),

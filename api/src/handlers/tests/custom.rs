@@ -230,7 +230,10 @@ async fn a_placeholder_cannot_replace_the_ca_bundle_of_an_established_definition
         "clientConfig": {"url": webhook.url("/"), "caBundle": "Cg=="}}});
     server.define(&definition).await;
     server.redefine("/metadata/labels", json!({"a": "b"})).await.expect(200);
+    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Established"), "InvalidCABundle");
     server.redefine(BUNDLE, webhook.config("/")["caBundle"].clone()).await.expect(200);
+    server.sync_definitions().await;
+    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Established"), "InitialNamesAccepted");
     let rejected = server.redefine(BUNDLE, "Cg==".into()).await.expect(422);
     assert_eq!(rejected["details"]["causes"][0]["field"], "spec.conversion.webhookClientConfig.caBundle");
 }
