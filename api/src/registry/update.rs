@@ -221,6 +221,9 @@ impl Registry {
             }
             Part::Exact => {}
         }
+        if let Some(request) = cx.request {
+            errors.warnings().iter().for_each(|warning| request.warn(warning.to_string()));
+        }
         if !errors.is_empty() {
             return Err(kind.invalid(name, &errors));
         }

@@ -16,6 +16,8 @@ pub const ERRORS_BYTES_MAX: usize = 1024 * 1024;
 pub struct ErrorList {
     errors: Vec<Error>,
     bytes: usize,
+    /// Violations that do not make the object invalid. `extend`, `collect` and [`Self::distinct`] drop them; [`Self::append`] keeps them.
+    warnings: Vec<Error>,
 }
 
 impl ErrorList {
@@ -31,9 +33,19 @@ impl ErrorList {
         }
     }
 
-    /// Adds all errors of another list, up to the limits.
+    /// Adds all errors of another list, up to the limits, and its warnings.
     pub fn append(&mut self, other: ErrorList) {
-        self.extend(other);
+        self.extend(other.errors);
+        self.warnings.extend(other.warnings);
+    }
+
+    /// Adds errors that do not make the object invalid. They do not count as items of this list.
+    pub fn append_as_warnings(&mut self, other: ErrorList) {
+        self.warnings.extend(other.errors);
+    }
+
+    pub fn warnings(&self) -> &[Error] {
+        &self.warnings
     }
 
     /// True if further errors are dropped, so a loop over many items can end.

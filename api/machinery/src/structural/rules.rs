@@ -137,34 +137,41 @@ pub(super) fn budget() -> Budget {
 
 /// Evaluates the rules of a node and of all nodes below it.
 pub(super) fn validate(node: &Node, at: &At<'_>, value: &Value, old: Option<&Value>, budget: &Budget) -> ErrorList {
-    let mut walk = Walk { errors: ErrorList::new(), budget, is_exhausted: false };
+    let mut walk = Walk { errors: ErrorList::new(), ratcheted: ErrorList::new(), budget, is_exhausted: false };
     walk.value(node, at, value, old, false);
+    walk.errors.append_as_warnings(walk.ratcheted);
     walk.errors
 }
 
 struct Walk<'a> {
     errors: ErrorList,
+    /// Violations by unchanged values. They become warnings.
+    ratcheted: ErrorList,
     budget: &'a Budget,
     is_exhausted: bool,
 }
 
 impl Walk<'_> {
-    /// Unchanged values, and those within them, are checked only by transition rules.
+    /// Violations by unchanged values, and by those within them, are only warnings, except for transition rules.
     fn value(&mut self, node: &Node, at: &At<'_>, value: &Value, old: Option<&Value>, is_unchanged: bool) {
         if !node.has_rules || value.is_null() {
             return;
         }
         let old = old.filter(|old| !old.is_null());
         let is_unchanged = is_unchanged || old == Some(value);
-        let applies =
-            |rule: &&Rule| if rule.is_transition { old.is_some() || rule.is_old_optional } else { !is_unchanged };
+        let applies = |rule: &&Rule| !rule.is_transition || old.is_some() || rule.is_old_optional;
         if let Some(rules) = &node.rules {
             for rule in rules.all.iter().filter(applies) {
                 if self.is_exhausted || self.errors.is_full() {
                     return;
                 }
                 match rule.violation(&rules.of, value, old, self.budget) {
-                    Ok(message) => self.errors.extend(message.map(|message| rule.error(node, at, value, message))),
+                    Ok(message) => {
+                        let list =
+                            if is_unchanged && !rule.is_transition { &mut self.ratcheted } else { &mut self.errors };
+                        let message = message.filter(|_| !list.is_full());
+                        list.extend(message.map(|message| rule.error(node, at, value, message)));
+                    }
                     Err(error) => {
                         self.is_exhausted = !matches!(error, EvalError::Failed(_));
                         self.errors.push(Error::invalid(&at.path(), node.type_name, rule.failure(&error)));

@@ -1,4 +1,4 @@
-//! Validation of objects. Values that an update leaves unchanged are not checked again ("ratcheting"), so that a stricter schema
+//! Validation of objects. Values that an update leaves unchanged may violate the schema ("ratcheting"), so that a stricter schema
 //! does not block other changes of existing objects.
 
 use super::constraint::{Constraint, wrong_type};

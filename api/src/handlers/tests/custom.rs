@@ -440,10 +440,28 @@ async fn only_the_compilation_of_a_large_schema_waits_for_the_slow_lane() {
     server.post(HATS, &hat("c", json!({}))).await.expect(201);
 }
 
+#[tokio::test]
+async fn an_unchanged_value_that_violates_a_rule_causes_a_warning() {
+    const RULES: &str =
+        "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/size/x-kubernetes-validations";
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"size": 9}))).await.expect(201);
+    server.redefine(RULES, json!([{"rule": "self < 5"}])).await.expect(200);
+    let change = json!({"spec": {"color": "red"}, "status": {"color": "red"}});
+    for path in [HAT.to_owned(), format!("{HAT}/status")] {
+        let reply = server.patch(&path, "merge-patch", &change).await;
+        assert_eq!(reply.warnings, ["spec.size: Invalid value: 9: failed rule: self < 5"], "{path}");
+        reply.expect(200);
+    }
+    // A rule that cannot be evaluated is an error, as in kube-apiserver.
+    server.redefine(RULES, json!([{"rule": "self / 0 < 5"}])).await.expect(200);
+    server.patch(HAT, "merge-patch", &json!({"spec": {"color": "blue"}})).await.expect(422);
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_long_rules_wait_for_the_slow_lane() {
     let server = Server::with_hats().await;
-    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    server.post(HATS, &hat("a", json!({"size": 1}))).await.expect(201);
     for part in ["spec", "status"] {
         let path = format!("/spec/versions/0/schema/openAPIV3Schema/properties/{part}/x-kubernetes-validations");
         server.redefine(&path, json!([{"rule": "lists.range(self.size).all(n, n >= 0)"}])).await.expect(200);
