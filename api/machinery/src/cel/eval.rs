@@ -181,17 +181,26 @@ impl<'a> Machine<'_, 'a> {
     }
 
     fn map<K>(&mut self, entries: &'a [Entry<K>], key: fn(&mut Self, &'a K) -> Outcome<Val<'a>>) -> Outcome<Val<'a>> {
-        let mut pairs = Vec::with_capacity(entries.len());
+        let mut pairs: Vec<(Val<'a>, Val<'a>)> = Vec::with_capacity(entries.len());
         for entry in entries {
             let key = key(self, &entry.key)?;
             pairs.extend(self.entry(entry)?.map(|value| (key, value)));
         }
-        self.new_map(pairs)
+        self.charge_keys(&pairs)?;
+        // A repeated key has its last value, as in cel-go.
+        pairs.reverse();
+        pairs.sort_by(|a, b| a.0.key().cmp(&b.0.key()));
+        pairs.dedup_by(|a, b| a.0.key() == b.0.key());
+        Val::map(pairs)
     }
 
     fn new_map(&self, pairs: Vec<(Val<'a>, Val<'a>)>) -> Outcome<Val<'a>> {
-        self.meter.bytes(pairs.iter().filter_map(|(key, _)| key.as_str()).map(str::len).sum())?;
+        self.charge_keys(&pairs)?;
         Val::map(pairs)
+    }
+
+    fn charge_keys(&self, pairs: &[(Val<'a>, Val<'a>)]) -> Outcome<()> {
+        self.meter.bytes(pairs.iter().filter_map(|(key, _)| key.as_str()).map(str::len).sum())
     }
 
     /// Evaluates an expression with further local variables.

@@ -2,7 +2,7 @@
 //!
 //! A signature is `name(types) result`, `prefix::name(types) result`, or `type.name(types) result` for a method. `T` is any
 //! type, `[T]` a list, `{T}` a map with such keys, `?T` an optional. Signatures with the same implementation are separated
-//! by `;`, and so share an entry. `|` separates names with the same signature.
+//! by `;`, and so share an entry. `|` separates names with the same signature. `Ord` is each type whose values have an order.
 
 pub(super) mod authorizer;
 mod convert;
@@ -65,8 +65,8 @@ type Table = &'static [(&'static str, Body)];
 static FUNCTIONS: LazyLock<HashMap<String, Vec<Overload>>> = LazyLock::new(|| {
     let mut functions: HashMap<String, Vec<Overload>> = HashMap::new();
     for (signatures, body) in TABLES.into_iter().flatten() {
-        for signature in signatures.split("; ") {
-            let (names, overload) = Overload::parse(signature, *body).expect("the tables have valid signatures");
+        for signature in signatures.split("; ").flat_map(expand) {
+            let (names, overload) = Overload::parse(&signature, *body).expect("the tables have valid signatures");
             for name in names.split('|') {
                 functions.entry(name.replace("::", ".")).or_default().push(overload.clone());
             }
@@ -104,6 +104,13 @@ impl Overload {
         };
         self.parameters.iter().zip(values).all(fits)
     }
+}
+
+/// Replaces `Ord` in a signature with each of its types.
+fn expand(signature: &str) -> Vec<String> {
+    const ORDERED: [&str; 8] = ["int", "uint", "double", "string", "bytes", "bool", "duration", "timestamp"];
+    let types = if signature.contains("Ord") { &ORDERED[..] } else { &ORDERED[..1] };
+    types.iter().map(|of| signature.replace("Ord", of)).collect()
 }
 
 fn parse_type(text: &str) -> Option<Type> {

@@ -3,8 +3,6 @@
 use super::{Args, Opaque, Table};
 use crate::cel::{Outcome, Val, no_overload};
 use crate::names;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 
 pub(super) const TYPE: &str = "kubernetes.NamedFormat";
 
@@ -31,9 +29,9 @@ const FORMATS: &[(&str, Check)] = &[
     ("dns1123SubdomainPrefix", |text| names::name_is_dns_subdomain(text, true)),
     ("dns1035LabelPrefix", |text| names::name_is_dns1035_label(text, true)),
     ("labelValue", names::is_label_value),
-    ("uri", |text| unless(super::url::Url::parse(text).is_some(), "invalid URI for request")),
+    ("uri", |text| super::url::Url::parse_request(text).err().into_iter().collect()),
     ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
-    ("byte", |text| unless(STANDARD.decode(text).is_ok(), "invalid base64")),
+    ("byte", |text| unless(is_base64(text), "invalid base64")),
     ("date", |text| unless(super::time::parse_date(text).is_some(), "invalid date")),
     ("datetime", |text| unless(crate::time::parse_clamped(&text.to_ascii_uppercase()).is_some(), "invalid datetime")),
 ];
@@ -56,6 +54,14 @@ fn validate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 
 fn unless(is_valid: bool, error: &str) -> Vec<String> {
     if is_valid { Vec::new() } else { vec![error.to_owned()] }
+}
+
+/// Unlike a decoder, this rejects the empty string and ignores unused bits.
+fn is_base64(text: &str) -> bool {
+    let digits = text.strip_suffix("==").or_else(|| text.strip_suffix('=')).unwrap_or(text);
+    !text.is_empty()
+        && text.len().is_multiple_of(4)
+        && digits.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
 }
 
 /// Each of the four hyphens is optional.

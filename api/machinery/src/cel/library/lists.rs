@@ -7,7 +7,7 @@ use crate::cel::{Outcome, Val, failed};
 use std::cmp::Ordering;
 
 pub(super) const TABLE: Table = &[
-    ("[T].isSorted() bool", |a| {
+    ("[Ord].isSorted() bool", |a| {
         let is_sorted = |so_far, pair: &[Val<'_>]| Ok(so_far && order(&pair[0], &pair[1], a.meter)?.is_le());
         a.items(0)?.windows(2).try_fold(true, is_sorted).map(Val::Bool)
     }),
@@ -15,8 +15,8 @@ pub(super) const TABLE: Table = &[
     ("[uint].sum() uint", |a| sum(a, Val::Uint(0))),
     ("[double].sum() double", |a| sum(a, Val::Double(0.0))),
     ("[duration].sum() duration", |a| sum(a, Val::Duration(0))),
-    ("[T].min() T", |a| extreme(a, Ordering::Less)),
-    ("[T].max() T", |a| extreme(a, Ordering::Greater)),
+    ("[Ord].min() Ord", |a| extreme(a, Ordering::Less)),
+    ("[Ord].max() Ord", |a| extreme(a, Ordering::Greater)),
     ("[T].indexOf(T) int", |a| Ok(position(a, &a.items(0)?, &a.values[1])?.map_or(Val::Int(-1), Val::from))),
     ("[T].lastIndexOf(T) int", |a| {
         let items: Vec<_> = a.items(0)?.into_iter().rev().collect();
@@ -28,7 +28,7 @@ pub(super) const TABLE: Table = &[
         index.map(|index| list.at(index, a.meter)).transpose().map(Val::optional)
     }),
     ("[T].reverse() [T]", |a| Ok(Val::list(a.items(0)?.into_iter().rev().collect()))),
-    ("[T].sort() [T]", |a| sorted(a.items(0)?.into_iter().map(|item| (item.clone(), item)).collect(), a.meter)),
+    ("[Ord].sort() [Ord]", |a| sorted(a.items(0)?.into_iter().map(|item| (item.clone(), item)).collect(), a.meter)),
     ("[T].slice(int, int) [T]", slice),
     ("[T].distinct() [T]", distinct),
     ("[[T]].flatten() [T]; [dyn].flatten(int) [dyn]", |a| {

@@ -8,7 +8,7 @@ use crate::cel::{Outcome, Val, failed, no_overload};
 pub(super) const TABLE: Table = &[
     ("_==_(T, T) bool", |a| Ok(equal(&a.values[0], &a.values[1], a.meter)?.into())),
     ("_!=_(T, T) bool", |a| Ok((!equal(&a.values[0], &a.values[1], a.meter)?).into())),
-    ("_<_|_<=_|_>_|_>=_(T, T) bool", compare),
+    ("_<_|_<=_|_>_|_>=_(Ord, Ord) bool", compare),
     ("_<_|_<=_|_>_|_>=_(int, double) bool; _<_|_<=_|_>_|_>=_(double, int) bool", compare),
     ("_<_|_<=_|_>_|_>=_(int, uint) bool; _<_|_<=_|_>_|_>=_(uint, int) bool", compare),
     ("_<_|_<=_|_>_|_>=_(uint, double) bool; _<_|_<=_|_>_|_>=_(double, uint) bool", compare),
@@ -121,6 +121,7 @@ fn size<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 fn is_zero(value: &Val<'_>) -> bool {
     match value {
         Val::Null | Val::Bool(false) | Val::Int(0) | Val::Uint(0) | Val::Double(0.0) | Val::Duration(0) => true,
+        Val::Timestamp(at) => at.as_second() == time::SECONDS_MIN && at.subsec_nanosecond() == 0,
         Val::List(list) => list.len() == 0,
         Val::Map(map) => map.len() == 0,
         other => content(other).is_some_and(<[u8]>::is_empty),

@@ -5,7 +5,8 @@ use super::{Args, Table};
 use crate::cel::collections::Key;
 use crate::cel::compare::{content, float};
 use crate::cel::cost::Meter;
-use crate::cel::{Outcome, Val, failed};
+use crate::cel::{EvalError, Outcome, Val, failed};
+use crate::gotext::quote;
 
 pub(super) const TABLE: Table = &[("string.format([dyn]) string", format)];
 
@@ -56,11 +57,11 @@ fn clause_text(verb: char, precision: usize, value: &Val<'_>, meter: &Meter) -> 
             .collect(),
         ('f', _, Some(number), _) => format!("{number:.precision$}"),
         ('e', _, Some(number), _) => with_go_exponent(format!("{number:.precision$e}")),
-        _ => return Err(failed(format!("error during formatting: %{verb} cannot be used on {}", value.type_name()))),
+        _ => return Err(unsupported(verb, value)),
     })
 }
 
-/// The text for `%s`. Strings within a list or map are quoted.
+/// The text for `%s`. Values within a list or map are written as in an expression.
 fn shown(value: &Val<'_>, is_nested: bool, meter: &Meter) -> Outcome<String> {
     meter.units(1)?;
     let nested = |value: Val<'_>| shown(&value, true, meter);
@@ -70,10 +71,28 @@ fn shown(value: &Val<'_>, is_nested: bool, meter: &Meter) -> Outcome<String> {
         }
         Val::Map(map) => {
             let entries =
-                map.iter(meter).map(|entry| entry.and_then(|(key, value)| Ok(nested(key)? + ":" + &nested(value)?)));
-            format!("{{{}}}", entries.collect::<Outcome<Vec<_>>>()?.join(", "))
+                map.iter(meter).map(|entry| entry.and_then(|(key, value)| Ok([nested(key)?, nested(value)?])));
+            let mut entries = entries.collect::<Outcome<Vec<_>>>()?;
+            entries.sort();
+            format!("{{{}}}", entries.iter().map(|entry| entry.join(":")).collect::<Vec<_>>().join(", "))
         }
-        Val::Str(_) | Val::String(_) if is_nested => crate::gotext::quote(&text(value, meter)?),
+        Val::Str(_) | Val::String(_) if is_nested => quote(&text(value, meter)?),
+        Val::Bytes(_) if is_nested => format!("b{}", quote(&text(value, meter)?)),
+        Val::Duration(_) if is_nested => format!("duration({})", quote(&text(value, meter)?)),
+        Val::Timestamp(_) if is_nested => format!("timestamp({})", quote(&text(value, meter)?)),
         _ => text(value, meter)?,
     })
+}
+
+fn unsupported(verb: char, value: &Val<'_>) -> EvalError {
+    let rule = match verb {
+        'd' => "decimal clause can only be used on integers",
+        'o' => "octal clause can only be used on integers",
+        'f' => "fixed-point clause can only be used on doubles",
+        'e' => "scientific clause can only be used on doubles",
+        'b' => "only integers and bools can be formatted as binary",
+        'x' => "only integers, byte buffers, and strings can be formatted as hex",
+        _ => return failed(format!("could not parse formatting clause: unrecognized formatting clause \"{verb}\"")),
+    };
+    failed(format!("error during formatting: {rule}, was given {}", value.type_name()))
 }

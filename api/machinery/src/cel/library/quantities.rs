@@ -41,5 +41,7 @@ fn quantity(a: &Args<'_, '_>, at: usize) -> Outcome<Quantity> {
 
 fn integer(quantity: Quantity) -> Option<i64> {
     let units = quantity.value();
-    (Quantity::from_units(units, Format::DecimalSi) == quantity).then_some(units)
+    // Parsing reduces larger amounts to the greatest integer.
+    let is_reduced = units.saturating_abs() == i64::MAX;
+    (!is_reduced && Quantity::from_units(units, Format::DecimalSi) == quantity).then_some(units)
 }

@@ -1,7 +1,7 @@
 //! Functions of strings. Positions count characters, not bytes.
 
 use super::{Args, Table};
-use crate::cel::{Outcome, Val, failed, no_overload};
+use crate::cel::{Outcome, Val, failed};
 
 pub(super) const TABLE: Table = &[
     ("string.contains(string) bool", |a| Ok(a.str(0)?.contains(a.str(1)?).into())),
@@ -69,8 +69,10 @@ fn quote(text: &str) -> String {
 fn substring<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let text = a.str(0)?;
     let (start, end) = (a.int(1)?, a.int_or(2, text.chars().count() as i64));
-    let part = text.get(offset(text, start)?..offset(text, end)?);
-    part.map(Val::string).ok_or_else(|| failed(format!("invalid substring range. start: {start}, end: {end}")))
+    if a.values.len() == 3 && start > end {
+        return Err(failed(format!("invalid substring range. start: {start}, end: {end}")));
+    }
+    Ok(Val::string(&text[offset(text, start)?..offset(text, end)?]))
 }
 
 fn replace<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
@@ -91,7 +93,10 @@ fn split<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 
 fn join<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let (items, separator) = (a.items(0)?, a.values.get(1).and_then(Val::as_str).unwrap_or(""));
-    let parts: Vec<&str> = items.iter().map(Val::as_str).collect::<Option<_>>().ok_or_else(no_overload)?;
+    let parts: Vec<&str> = items
+        .iter()
+        .map(|item| item.as_str().ok_or_else(|| failed(format!("join: invalid input: {}", item.shown_key()))))
+        .collect::<Outcome<_>>()?;
     parts.iter().try_for_each(|part| a.meter.bytes(part.len() + separator.len()))?;
     Ok(Val::string(parts.join(separator)))
 }

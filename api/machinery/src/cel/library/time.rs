@@ -9,7 +9,7 @@ use jiff::tz::{Offset, TimeZone};
 /// In nanoseconds.
 pub(super) const SECOND: i64 = 1_000_000_000;
 /// Unix time of the beginning of the year 1, before which CEL has no timestamps.
-const SECONDS_MIN: i64 = -62_135_596_800;
+pub(super) const SECONDS_MIN: i64 = -62_135_596_800;
 /// Cost of finding a time zone by its name.
 const ZONE_COST: usize = 100;
 
