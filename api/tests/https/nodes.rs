@@ -298,6 +298,24 @@ async fn the_number_of_mirror_pods_of_a_node_is_limited() {
     assert!(message.ends_with("node \"n1\" can not have more than 500 mirror pods"), "{message}");
 }
 
+/// Every user who may create pods can create mirror pods for any node. With a finalizer, the node cannot remove them.
+#[tokio::test]
+async fn forged_mirror_pods_do_not_block_those_of_another_namespace() {
+    let mut cluster = Cluster::start().await;
+    let uid = cluster.admin.get("/api/v1/nodes/n1").await.json()["metadata"]["uid"].clone();
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": uid, "controller": true});
+    let mirror = json!({"metadata": {"generateName": "static-", "annotations": {"kubernetes.io/config.mirror": "hash"},
+        "ownerReferences": [owner]}, "spec": {"nodeName": "n1", "containers": container()}});
+    for _ in 0..500 {
+        assert_eq!(cluster.admin.post(&format!("{DEFAULT}/pods"), mirror.clone()).await.code, 201);
+    }
+    let pods = "/api/v1/namespaces/kube-system/pods";
+    for _ in 0..20 {
+        assert_eq!(cluster.attack("POST", pods, &mirror).await, (201, String::new()));
+    }
+    assert_eq!(cluster.attack("POST", pods, &mirror).await.0, 403);
+}
+
 // proves: EX-24
 #[tokio::test]
 async fn a_kubelet_gets_tokens_only_for_its_own_pods_and_their_audiences() {

@@ -14,6 +14,8 @@ use serde_json::Value;
 
 /// Maximum number of mirror pods of a node. Further ones get 403; concurrent requests can exceed it. kube-apiserver has no limit.
 const MIRROR_PODS_MAX: usize = 500;
+/// Mirror pods that a node can have in each namespace despite that limit, which tenants can reach with forged ones.
+const RESERVED_PER_NAMESPACE: usize = 20;
 
 pub(super) async fn check(registry: &Registry, kind: &Kind, node: &str, pod: &Value) -> Result<(), Status> {
     let forbid = |reason: String| Err(Status::forbidden(kind.resource(), super::super::name_of(pod), reason));
@@ -48,18 +50,20 @@ pub(super) async fn check(registry: &Registry, kind: &Kind, node: &str, pod: &Va
     if let Some(resource) = first_reference(pod) {
         return forbid(format!("node {quoted} can not create pods that reference {resource}"));
     }
-    if count(kind.store()?, node).await.map_err(|error| kind.status(&error, ""))? >= MIRROR_PODS_MAX {
+    if is_full(kind.store()?, node, meta::namespace(pod)).await.map_err(|error| kind.status(&error, ""))? {
         return forbid(format!("node {quoted} can not have more than {MIRROR_PODS_MAX} mirror pods"));
     }
     Ok(())
 }
 
-/// The number of mirror pods of a node. To avoid decoding, it counts the pods without a service account: the plugin ServiceAccount
-/// gives one to all others.
-async fn count(pods: &ResourceStore, node: &str) -> Result<usize, StorageError> {
+/// True if a node can have no further mirror pod in the namespace. To avoid decoding, it counts the pods without a service account:
+/// the plugin ServiceAccount gives one to all others.
+async fn is_full(pods: &ResourceStore, node: &str, namespace: &str) -> Result<bool, StorageError> {
     pods.catch_up().await?;
     let members = pods.members("spec.nodeName", node).ok_or(StorageError::Initializing)?;
-    Ok(members.objects().filter(|pod| pod.field("spec.serviceAccountName").is_none_or(str::is_empty)).count())
+    let mirrors = || members.objects().filter(|pod| pod.field("spec.serviceAccountName").is_none_or(str::is_empty));
+    let in_namespace = mirrors().filter(|pod| pod.namespace() == Some(namespace)).count();
+    Ok(in_namespace >= RESERVED_PER_NAMESPACE && mirrors().count() >= MIRROR_PODS_MAX)
 }
 
 fn is_node(owner: &Value, node: &str) -> bool {
