@@ -11,11 +11,14 @@
 //! all unschedulable pods; the cost of other calls does not depend on the number of waiting pods.
 
 mod gang;
+mod hint_budget;
 mod rank;
 
 use crate::framework::{ClusterEvent, Hint, Plugin, Profile};
 use crate::metrics::metrics;
 use crate::pod_info::PodInfo;
+use api_client::devices::{ClaimName, claims_of_pod};
+use hint_budget::HintBudget;
 use rank::Rank;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -27,10 +30,6 @@ const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Events kept for the pods in flight. A pod that missed more is retried as if one of them could help it.
 const MISSED_EVENTS_MAX: usize = 10_000;
-
-/// Time for the hints about one event or one rejected pod. Users choose the number and the size of pods, and all informers wait
-/// meanwhile. After this time the remaining pods are retried without asking the plugins.
-const HINTS_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Time between two attempts that end a backoff early, so that a stream of events cannot keep the scheduler busy with pods that
 /// never fit (kube-scheduler: `SchedulerPopFromBackoffQ`, whose client sends 50 requests per second).
@@ -100,8 +99,10 @@ pub struct SchedulingQueue {
     /// The unschedulable pods that a new pod on a node may help.
     awaiting_pods: BTreeSet<(Instant, String)>,
     gated: HashSet<String>,
-    /// The gated pods without scheduling gates. They wait for their ResourceClaims.
+    /// The gated pods that a change of a ResourceClaim may release. The others wait for a change of the pod: the removal of its
+    /// scheduling gates, or the name of a generated claim in its status.
     awaiting_claims: BTreeSet<String>,
+    hint_budget: HintBudget,
     /// The pods in flight for which events are kept: all whose binding has not started.
     in_flight: HashMap<String, InFlight>,
     arrivals: u64,
@@ -136,6 +137,7 @@ impl SchedulingQueue {
             unschedulable: BTreeSet::new(),
             gated: HashSet::new(),
             awaiting_claims: BTreeSet::new(),
+            hint_budget: HintBudget::new(Instant::now()),
             in_flight: HashMap::new(),
             arrivals: 0,
             missed: VecDeque::new(),
@@ -252,12 +254,14 @@ impl SchedulingQueue {
         // As in kube-scheduler, the pod loses its position. Enough pods with slow attempts would otherwise starve all newer ones.
         self.arrivals += 1;
         let queued = Queued { rejected_by, since: now, arrival: self.arrivals, ..queued };
+        let deadline = self.hint_budget.deadline(now);
         let missed_help = in_flight.is_some_and(|InFlight { since, is_updated }| {
             let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
             since < self.dropped
                 || is_updated && self.helps(&queued, &ClusterEvent::Updated)
-                || missed.any(|(_, event)| self.may_help(&queued, event, now))
+                || missed.any(|(_, event)| self.may_help(&queued, event, deadline))
         });
+        self.hint_budget.charge(now);
         if queued.rejected_by.is_empty() || missed_help {
             self.activate_or_back_off(queued, now, "ScheduleAttemptFailure");
         } else {
@@ -278,13 +282,15 @@ impl SchedulingQueue {
         let waiting =
             if matches!(event, ClusterEvent::PodAdded(_)) { &self.awaiting_pods } else { &self.unschedulable };
         let waiting = waiting.iter().map(|(_, uid)| uid);
+        let deadline = self.hint_budget.deadline(now);
         let mut helped: Vec<String> = waiting
-            .filter(|uid| self.pods.get(*uid).is_some_and(|(queued, _)| self.may_help(queued, event, now)))
+            .filter(|uid| self.pods.get(*uid).is_some_and(|(queued, _)| self.may_help(queued, event, deadline)))
             .cloned()
             .collect();
         if matches!(event, ClusterEvent::Devices) {
-            helped.extend(self.awaiting_claims.iter().filter(|uid| self.may_enqueue(uid, now)).cloned());
+            helped.extend(self.awaiting_claims.iter().filter(|uid| self.may_enqueue(uid, deadline)).cloned());
         }
+        self.hint_budget.charge(now);
         for uid in helped {
             if let Some(queued) = self.take(&uid) {
                 self.activate_or_back_off(queued, now, event.name());
@@ -305,16 +311,15 @@ impl SchedulingQueue {
         self.pop_member(&uid)
     }
 
-    /// Like [`Self::helps`], but always true once [`HINTS_TIME_MAX`] has passed since `start`.
-    fn may_help(&self, queued: &Queued, event: &ClusterEvent, start: Instant) -> bool {
-        start.elapsed() > HINTS_TIME_MAX || self.helps(queued, event)
+    /// Like [`Self::helps`], but always true after the deadline.
+    fn may_help(&self, queued: &Queued, event: &ClusterEvent, deadline: Instant) -> bool {
+        Instant::now() > deadline || self.helps(queued, event)
     }
 
-    /// True if a gated pod passes `PreEnqueue` now, or if [`HINTS_TIME_MAX`] has passed since `start`. `PreFilter` checks the
-    /// claims again.
-    fn may_enqueue(&self, uid: &str, start: Instant) -> bool {
+    /// True if a gated pod passes `PreEnqueue` now, or after the deadline. `PreFilter` checks the claims again.
+    fn may_enqueue(&self, uid: &str, deadline: Instant) -> bool {
         let Some(pod) = self.newest(uid) else { return false };
-        start.elapsed() > HINTS_TIME_MAX
+        Instant::now() > deadline
             || Profile::of(&self.profiles, pod).is_some_and(|profile| profile.pre_enqueue(pod).is_ok())
     }
 
@@ -364,7 +369,9 @@ impl SchedulingQueue {
         let queue = match &stage {
             Stage::Gated => {
                 self.gated.insert(uid.clone());
-                if queued.pod.spec().scheduling_gates.as_ref().is_none_or(Vec::is_empty) {
+                if queued.pod.spec().scheduling_gates.as_ref().is_none_or(Vec::is_empty)
+                    && claims_of_pod(&queued.pod.pod).all(|(_, name)| name != ClaimName::NotCreatedYet)
+                {
                     self.awaiting_claims.insert(uid.clone());
                 }
                 "gated"

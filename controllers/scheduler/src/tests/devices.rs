@@ -1,7 +1,11 @@
 //! Tests of the allocation of devices.
 
+use crate::framework::ClusterEvent;
+use crate::queue::{Backoff, SchedulingQueue};
 use crate::testing::{Bench, node, object, pod};
 use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const POD: &str = r#"p spec={"resourceClaims":[{"name":"x","resourceClaimName":"first"}]}"#;
 
@@ -148,4 +152,34 @@ fn the_number_of_claims_of_a_pod_is_limited() {
     assert_eq!(bench.feasible(&with(&entries[1..])), "a b");
     let message = bench.schedule(&with(&entries));
     assert!(message.contains("the pod has more than 256 ResourceClaims"), "{message}");
+}
+
+#[test]
+fn a_stream_of_events_does_not_repeat_the_slow_check_of_a_waiting_pod() {
+    let bench = Bench::new(&[], &[]);
+    bench.listers.resource_claims.apply(object(json!({"metadata": {"name": "first", "namespace": "a"}, "spec": {}})));
+    let claims = std::iter::repeat_n("first", 20_000).chain(["missing"]).enumerate();
+    let entries: Vec<Value> =
+        claims.map(|(number, claim)| json!({"name": format!("e{number}"), "resourceClaimName": claim})).collect();
+    let spec = json!({ "resourceClaims": entries });
+    let mut queue = SchedulingQueue::new(bench.profiles, Backoff::default());
+    assert!(queue.put(pod(&format!("p spec={spec}")), Instant::now()).is_some());
+    for _ in 0..20_000 {
+        queue.handle_event(&ClusterEvent::Devices, Instant::now());
+    }
+    assert_eq!(queue.lengths(), (1, 0, 0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_of_claims_do_not_retry_a_pod_before_its_status_names_its_claim() {
+    let waiting = r#"p spec={"resourceClaims":[{"name":"x","resourceClaimTemplateName":"t"}]}"#;
+    let status = r#"status={"resourceClaimStatuses":[{"name":"x","resourceClaimName":"first"}]}"#;
+    for (text, lengths) in [(waiting.to_owned(), (0, 0, 0, 1)), (format!("{waiting} {status}"), (1, 0, 0, 0))] {
+        let (mut queue, start) = (crate::testing::queue(), Instant::now());
+        assert!(queue.put(pod(&text), start).is_some());
+        // As if the hints for other pods had used up the time.
+        tokio::time::advance(Duration::from_secs(1)).await;
+        queue.handle_event(&ClusterEvent::Devices, start);
+        assert_eq!(queue.lengths(), lengths, "{text}");
+    }
 }
