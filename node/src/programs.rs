@@ -1,12 +1,13 @@
 //! Runs programs of the machine, such as `mount` and `busctl`.
 
 use node_cri::supervise::find_program;
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsStr;
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 /// A program that takes longer is killed.
 const RUN_MAX: Duration = Duration::from_secs(60);
@@ -28,15 +29,66 @@ pub async fn run_with_input(program: &str, arguments: &[impl AsRef<OsStr>], inpu
     // `busctl` would report its exit status to systemd as if it were that of this service.
     command.env_remove("NOTIFY_SOCKET");
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.kill_on_drop(true).spawn()?;
+    let (mut child, group) = ProcessGroup::spawn(&mut command)?;
     let mut stdin = child.stdin.take().expect("the input is a pipe");
     // If the program stops reading, its exit status and messages contain the reason.
     let written = async move { stdin.write_all(input.as_bytes()).await };
     let output = tokio::time::timeout(RUN_MAX, async { tokio::join!(written, child.wait_with_output()).1 }).await;
     let output = output.map_err(|_| io::Error::other(format!("{program} failed: timed out")))??;
+    group.release();
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("{program} failed: {:.MESSAGE_CHARACTERS_MAX$}", message.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Kills a program and the processes that it has started when it is dropped. For example, `mount.nfs` outlives a killed `mount`.
+pub(crate) struct ProcessGroup(Option<Pid>);
+
+impl ProcessGroup {
+    /// Starts a program in a new group.
+    pub(crate) fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
+        let child = command.process_group(0).kill_on_drop(true).spawn()?;
+        let group = Self(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+        Ok((child, group))
+    }
+
+    /// Prevents the kill after the program has ended, since its ID can then belong to another process.
+    pub(crate) fn release(mut self) {
+        self.0.take();
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(id) = self.0 {
+            // Fails if all of them have ended.
+            let _ = kill_process_group(id, Signal::KILL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{CWD, Mode, mkfifoat};
+    use tokio::io::AsyncReadExt;
+    use tokio::net::unix::pipe;
+
+    #[tokio::test]
+    async fn the_helpers_of_an_abandoned_program_end_with_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let fifo = folder.path().join("fifo");
+        mkfifoat(CWD, &fifo, Mode::from_raw_mode(0o600)).unwrap();
+        let mut reader = pipe::OpenOptions::new().open_receiver(&fifo).unwrap();
+        // The helper keeps the FIFO open until it ends.
+        let arguments = ["-c", "(echo; exec sleep 120) > \"$0\" & wait", fifo.to_str().unwrap()];
+        tokio::select! {
+            outcome = run("sh", &arguments) => panic!("the program has ended: {outcome:?}"),
+            first = reader.read_u8() => assert_eq!(first.unwrap(), b'\n'),
+        }
+        let mut rest = Vec::new();
+        tokio::time::timeout(RUN_MAX, reader.read_to_end(&mut rest)).await.expect("the helper ends").unwrap();
+    }
 }

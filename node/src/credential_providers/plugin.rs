@@ -1,7 +1,7 @@
 //! Runs a plugin: the request is its input, and the response its output. Its time and output are limited.
 
 use super::config::{Config, Lifetime};
-use rustix::process::{Pid, Signal, kill_process_group};
+use crate::programs::ProcessGroup;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -47,18 +47,6 @@ pub(super) struct Response {
     pub(super) auth: Option<Logins>,
 }
 
-/// Kills a plugin and the processes that it has started, unless the ID was taken out.
-struct ProcessGroup(Option<Pid>);
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        if let Some(id) = self.0 {
-            // Fails if all of them have ended.
-            let _ = kill_process_group(id, Signal::KILL);
-        }
-    }
-}
-
 /// The message of an error never contains the plugin's output, which can have passwords.
 pub(super) async fn call(
     program: &Path,
@@ -82,9 +70,7 @@ pub(super) async fn call(
 
 async fn run(mut command: Command, input: String) -> io::Result<Vec<u8>> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
-    // It is dropped before `child`, so the ID cannot belong to another process by then.
-    let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let (mut child, group) = ProcessGroup::spawn(&mut command)?;
     let mut stdin = child.stdin.take().expect("the input is a pipe");
     let stdout = child.stdout.take().expect("the output is a pipe");
     let mut stderr = child.stderr.take().expect("the messages are a pipe");
@@ -111,7 +97,7 @@ async fn run(mut command: Command, input: String) -> io::Result<Vec<u8>> {
     };
     let ((), output, message) = tokio::try_join!(write, read_output, read_message)?;
     let status = child.wait().await?;
-    group.0.take();
+    group.release();
     if !status.success() {
         let message = String::from_utf8_lossy(&message);
         return Err(io::Error::other(format!("the plugin failed ({status}): {}", message.trim())));
