@@ -11,7 +11,7 @@ use prometheus::{
 };
 use std::collections::HashMap;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// kube-apiserver's buckets of `apiserver_request_duration_seconds`.
 const DURATION_BUCKETS: &[f64] = &[
@@ -168,7 +168,7 @@ fn scope_label(info: &RequestInfo) -> &'static str {
     }
 }
 
-/// Counts a request that got a response.
+/// Counts a request that has ended with this code.
 pub fn request(info: &RequestInfo, labels: Labels<'_>, code: u16, duration: Duration) {
     let (verb, scope) = (verb_label(info.verb()), scope_label(info));
     let Labels { group, version, resource, subresource } = labels;
@@ -178,6 +178,42 @@ pub fn request(info: &RequestInfo, labels: Labels<'_>, code: u16, duration: Dura
     metrics().requests.with_label_values(&all).inc();
     if !info.is_long_running() {
         metrics().durations.with_label_values(&all[..8]).observe(duration.as_secs_f64());
+    }
+}
+
+/// A request without a response yet. Dropping it counts the request, also if its client has disconnected.
+pub(crate) struct Pending<'a> {
+    info: &'a RequestInfo,
+    labels: Labels<'a>,
+    started: Instant,
+    code: Option<u16>,
+}
+
+impl<'a> Pending<'a> {
+    pub(crate) fn new(info: &'a RequestInfo, labels: Labels<'a>, started: Instant) -> Self {
+        Self { info, labels, started, code: None }
+    }
+
+    /// Counts the request with the code of its response.
+    pub(crate) fn finish(mut self, code: u16) {
+        self.code = Some(code);
+        drop(self);
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        let code = match self.code {
+            Some(code) => code,
+            // Long-running requests normally end with a disconnect.
+            None if self.info.is_long_running() => 200,
+            // kube-apiserver handles the disconnect of a client like a timeout.
+            None => {
+                terminated(504);
+                504
+            }
+        };
+        request(self.info, self.labels, code, self.started.elapsed());
     }
 }
 

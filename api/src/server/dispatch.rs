@@ -226,8 +226,9 @@ impl App {
         }
         let permit = self.blocked.permit(info, user, request.headers());
         let labels = self.labels(&cx);
+        let pending = metrics::Pending::new(info, labels, started);
         let response = self.limited(Arc::clone(&cx), labels, request).await;
-        metrics::request(info, labels, response.status().as_u16(), started.elapsed());
+        pending.finish(response.status().as_u16());
         response.map(|body| body.permitted(permit))
     }
 

@@ -129,6 +129,29 @@ async fn a_write_keeps_its_slot_until_it_ends_even_if_its_client_disconnects() {
 }
 
 #[tokio::test]
+async fn a_request_whose_client_disconnects_is_counted_as_a_timeout() {
+    let store = Arc::new(Gate::open());
+    let server = server_with(Arc::clone(&store) as Arc<dyn store_client::Store>, false).await;
+    store.set_open(false);
+    let mut sender = connect(&server, Some(&server.admin), 65_535).await;
+    // Metrics are global, so no other test may write this resource.
+    let path = "/api/v1/namespaces/default/limitranges";
+    let mut write =
+        Box::pin(sender.send_request(request(Method::POST, path, whole(r#"{"metadata":{"name":"gated"}}"#))));
+    while store.waiting() == 0 {
+        assert!(write.as_mut().now_or_never().is_none());
+        tokio::task::yield_now().await;
+    }
+    drop(write);
+    let mut admin = server.admin().await;
+    let is_count =
+        |line: &str| line.starts_with("apiserver_request_total{code=\"504\"") && line.contains("limitranges");
+    let counted = async { while !admin.get("/metrics").await.text.lines().any(is_count) {} };
+    assert!(tokio::time::timeout(Duration::from_secs(60), counted).await.is_ok(), "the request is not counted");
+    store.set_open(true);
+}
+
+#[tokio::test]
 async fn a_client_that_does_not_read_its_response_loses_the_connection() {
     let server = server().await;
     let mut sender = connect(&server, None, 0).await;
