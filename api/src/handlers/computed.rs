@@ -1,7 +1,7 @@
 //! GET and LIST of objects that are computed for each request.
 
 use super::Call;
-use super::negotiate::View;
+use super::negotiate::{Output, View};
 use crate::http::Body;
 use crate::registry::Object;
 use crate::registry::strategy::Computed;
@@ -33,33 +33,63 @@ impl Call<'_> {
             labels.matches_object(object)
                 && fields.matches(|field| (field == "metadata.name").then(|| meta::name(object)))
         };
-        self.computed_list(&mut objects.into_iter().filter(is_selected))
+        let mut list = ComputedList::new(self)?;
+        for object in objects.into_iter().filter(is_selected) {
+            list.push(object)?;
+        }
+        list.finish().await
+    }
+}
+
+/// A list in the view that the client accepts. Each object is encoded before the next one is computed.
+pub(super) struct ComputedList<'a> {
+    call: &'a Call<'a>,
+    output: Output,
+    json: BytesMut,
+    has_items: bool,
+}
+
+impl<'a> ComputedList<'a> {
+    pub(super) fn new(call: &'a Call<'a>) -> Result<Self, Status> {
+        let head = |kind: &str, api_version: &str| {
+            let text = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{}},"items":["#);
+            BytesMut::from(text.as_str())
+        };
+        let output = call.output()?;
+        let json = match output.view {
+            View::Table(version) => call.rows(version)?.head(),
+            View::Object => head(&call.kind.info.list_kind, &call.kind.api_version),
+            View::Partial(version) | View::PartialList(version) => {
+                head("PartialObjectMetadataList", version.api_version())
+            }
+        };
+        Ok(Self { call, output, json, has_items: false })
     }
 
-    /// A list in the view that the client accepts. Each object is encoded before the next one is computed.
-    pub(super) fn computed_list(&self, objects: &mut dyn Iterator<Item = Value>) -> Result<Response<Body>, Status> {
-        let output = self.output()?;
-        let (kind, api_version) = match output.view {
-            View::Table(version) => {
-                let table = self.rows(version)?.all(objects).map_err(|error| self.kind.status(&error, ""))?;
-                return self.list_as(output, table, "rows");
-            }
-            View::Object => (&*self.kind.info.list_kind, &*self.kind.api_version),
-            View::Partial(version) | View::PartialList(version) => ("PartialObjectMetadataList", version.api_version()),
-        };
-        let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{}},"items":["#);
-        let mut list = BytesMut::from(head.as_str());
-        for (at, mut object) in objects.enumerate() {
-            match output.view {
-                View::Partial(version) | View::PartialList(version) => object = partial::from_value(version, &object),
-                _ => ["kind", "apiVersion"].iter().for_each(|key| drop(value::remove(&mut object, &[key]))),
-            }
-            if at > 0 {
-                list.extend_from_slice(b",");
-            }
-            list.extend_from_slice(&codec::encode(&object));
+    /// Length of the list so far.
+    pub(super) fn bytes(&self) -> usize {
+        self.json.len()
+    }
+
+    pub(super) fn push(&mut self, mut object: Value) -> Result<(), Status> {
+        if std::mem::replace(&mut self.has_items, true) {
+            self.json.extend_from_slice(b",");
         }
-        list.extend_from_slice(b"]}");
-        self.list_as(output, list, "items")
+        let call = self.call;
+        match self.output.view {
+            View::Table(version) => {
+                let written = call.rows(version)?.row(&Object::Unstored(object), &mut self.json);
+                return written.map_err(|error| call.kind.status(&error, ""));
+            }
+            View::Partial(version) | View::PartialList(version) => object = partial::from_value(version, &object),
+            View::Object => ["kind", "apiVersion"].iter().for_each(|key| drop(value::remove(&mut object, &[key]))),
+        }
+        self.json.extend_from_slice(&codec::encode(&object));
+        Ok(())
+    }
+
+    pub(super) async fn finish(mut self) -> Result<Response<Body>, Status> {
+        self.json.extend_from_slice(b"]}");
+        self.call.generated_list(self.output, self.json).await
     }
 }

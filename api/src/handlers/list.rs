@@ -14,6 +14,7 @@ use api_machinery::gvk::GroupKind;
 use api_machinery::partial::MetaVersion;
 use api_machinery::status::Status;
 use api_storage::{ListOptions, ListPage, ListRevision};
+use bytes::BytesMut;
 
 const EXACT: &str = "Exact";
 const NOT_OLDER_THAN: &str = "NotOlderThan";
@@ -90,6 +91,15 @@ impl Call<'_> {
                 ));
             }
         };
+        self.generated_list(output, json).await
+    }
+
+    /// The response for a list or a table that has been generated as JSON.
+    pub(super) async fn generated_list(
+        &self,
+        output: negotiate::Output,
+        json: BytesMut,
+    ) -> Result<Response<Body>, Status> {
         let items = if let View::Table(_) = output.view { "rows" } else { "items" };
         if output.encoding == Encoding::Protobuf && json.len() > CONVERTED_AT_ONCE_BYTES_MAX {
             return self.registry().lane().run(|| self.list_as(output, json, items)).await;

@@ -6,7 +6,9 @@
 mod summary;
 
 use super::Call;
+use super::computed::ComputedList;
 use super::kubelets::{Endpoint, Kubelets};
+use super::pace::Pace;
 use crate::http::Body;
 use crate::registry::Object;
 use ::http::{Response, StatusCode};
@@ -55,12 +57,22 @@ impl Call<'_> {
         let listed = listed.map_err(|error| self.kind.status(&error, self.name()))?.items;
         let nodes = listed.iter().map(|object| node_of(object).to_owned()).collect();
         let summaries = self.handlers.summaries.of(nodes, store("nodes")?, self.kubelets()?).await;
-        let mut objects = listed.iter().filter_map(|object| self.metrics_of(object, summaries.get(node_of(object))?));
+        let metrics = |object: &Stored| self.metrics_of(object, summaries.get(node_of(object))?);
+        // The metrics include all labels of the object, which can be as much work as parsing it.
         if self.name().is_empty() {
-            return self.computed_list(&mut objects);
+            let (mut list, mut pace) = (ComputedList::new(self)?, Pace::new(self.kind, Some(self)));
+            for object in &listed {
+                pace.before(object, list.bytes()).await;
+                if let Some(item) = metrics(object) {
+                    list.push(item)?;
+                }
+            }
+            return list.finish().await;
         }
-        let object = objects.next().ok_or_else(|| Status::not_found(self.kind.resource(), self.name()))?;
-        self.object(StatusCode::OK, &Object::Unstored(object))
+        let not_found = || Status::not_found(self.kind.resource(), self.name());
+        let object = listed.first().ok_or_else(not_found)?;
+        self.registry().wait_to_parse(&self.cx.user, object).await;
+        self.object(StatusCode::OK, &Object::Unstored(metrics(object).ok_or_else(not_found)?))
     }
 
     fn metrics_of(&self, object: &Stored, summary: &Summary) -> Option<Value> {

@@ -87,18 +87,11 @@ impl Rows<'_> {
         Ok(out)
     }
 
-    /// A table of objects that are not stored.
-    pub(super) fn all(&self, objects: impl IntoIterator<Item = Value>) -> Result<BytesMut, StorageError> {
+    /// The beginning of a table of objects that are not stored, up to its first row.
+    pub(super) fn head(&self) -> BytesMut {
         let mut out = BytesMut::new();
         table::write_head_with(self.version, &self.columns(), &ListMeta::default(), &mut out);
-        for (at, object) in objects.into_iter().enumerate() {
-            if at > 0 {
-                out.put_u8(b',');
-            }
-            self.row(&Object::Unstored(object), &mut out)?;
-        }
-        table::write_tail(&mut out);
-        Ok(out)
+        out
     }
 
     /// The table in a watch event: one row, with column definitions if `columns` is set. The row of a bookmark has no
@@ -144,7 +137,7 @@ impl Rows<'_> {
         Ok(newest.map(|(_, at)| at))
     }
 
-    fn row(&self, object: &Object, out: &mut BytesMut) -> Result<(), StorageError> {
+    pub(super) fn row(&self, object: &Object, out: &mut BytesMut) -> Result<(), StorageError> {
         self.marked_row(object, false, out)
     }
 

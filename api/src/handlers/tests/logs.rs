@@ -1,6 +1,6 @@
-//! `pods/log` through a real TLS connection to a kubelet.
+//! `pods/log` and the metrics of pods through a real TLS connection to a kubelet.
 
-use super::{Server, pod};
+use super::{Server, count_polls, pod};
 use crate::auth::UserInfo;
 use crate::config::KubeletClient;
 use crate::handlers::Kubelets;
@@ -224,4 +224,41 @@ async fn a_pod_that_its_node_does_not_know_gets_the_message_of_kube_apiserver() 
     replies.send("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await.expect("open");
     let message = server.get(&format!("{PODS}/p/log")).await.rejection().2;
     assert_eq!(message, "the server could not find the requested resource ( pods/log p)");
+}
+
+#[tokio::test]
+async fn the_metrics_of_large_pods_are_computed_in_turns() {
+    const METRICS: &str = "/apis/metrics.k8s.io/v1/namespaces/default/pods";
+    const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
+    const REQUESTS: usize = 25;
+    let ca = Ca::new();
+    let (replies, received) = mpsc::channel(1);
+    let (port, _served) = agent(&ca, received).await;
+    let server = with_pod(ca.client(), port).await;
+    let large = json!({"metadata": {"labels": {"a": "b"}, "annotations": {"a": "x".repeat(40_000)}}});
+    server.patch(&format!("{PODS}/p"), "merge-patch", &large).await.expect(200);
+    // Waits until the caches have the changes.
+    server.get(PODS).await.expect(200);
+    server.get("/api/v1/nodes").await.expect(200);
+    let cpu = json!({"time": "2026-01-01T00:00:00Z", "usageNanoCores": 7});
+    let containers = json!([{"name": "c", "cpu": cpu, "memory": {"workingSetBytes": 2048}}]);
+    let pods = json!([{"podRef": {"namespace": "default", "name": "p"}, "containers": containers}]);
+    let summary = json!({"node": {}, "pods": pods}).to_string();
+    let response: &'static str =
+        format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{summary}", summary.len()).leak();
+    replies.send(response).await.expect("open");
+    assert_eq!(server.get(METRICS).await.expect(200)["items"][0]["metadata"]["labels"]["a"], "b");
+    // The server keeps the summary while the clock is paused.
+    tokio::time::pause();
+    for (name, accept, pointer) in [
+        ("", "application/json", "/items/0/metadata/name"),
+        ("", TABLE, "/rows/0/cells/0"),
+        ("/p", "application/json", "/metadata/name"),
+    ] {
+        let path = format!("{METRICS}{name}");
+        let requests = (0..REQUESTS).map(|_| server.get_as(&path, accept));
+        let (responses, polls) = count_polls(futures::future::join_all(requests)).await;
+        assert!(responses.iter().all(|reply| reply.json().pointer(pointer) == Some(&json!("p"))), "{pointer}");
+        assert!(polls >= REQUESTS, "{pointer}: {polls} polls");
+    }
 }
