@@ -51,7 +51,7 @@ impl Memory {
 }
 
 impl Registry {
-    /// Decodes a stored object that a write changes. Reserves memory for it and for its new state, which is about as large.
+    /// Decodes a stored object that a request keeps while it waits. Reserves twice its memory, because a write also has the new state.
     ///
     /// # Errors
     /// 429 if the objects of other requests use all of the memory.

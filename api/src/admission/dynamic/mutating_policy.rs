@@ -26,8 +26,11 @@ pub(super) async fn run(
     for binding in &bound.bindings {
         let params = binding.select(request, object, param_kind).await;
         for param in tolerate(request, object, policy, Some(binding), params)? {
-            let read = param.read(request).await.map(Some).map_err(|status| status.message);
-            let Some(params) = tolerate(request, object, policy, Some(binding), read)? else { continue };
+            let read = match param.read(request).await {
+                Err(status) if status.code == 429 => return Err(status),
+                read => read.map(Some).map_err(|status| status.message),
+            };
+            let Some((params, _memory)) = tolerate(request, object, policy, Some(binding), read)? else { continue };
             let id = format!("{}/{}/{}", policy.name, binding.name, meta::name(&params));
             if !rounds.is_due(&id) {
                 continue;

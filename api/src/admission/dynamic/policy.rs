@@ -4,6 +4,7 @@ use super::activation::Scope;
 use super::environment::{Environment, Expression, Purpose};
 use super::matching::{Matcher, strings};
 use super::request::Request;
+use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Kinds};
 use api_machinery::meta;
 use api_machinery::selector::{FieldSelector, LabelSelector};
@@ -186,19 +187,22 @@ impl Binding {
 }
 
 impl Param<'_> {
-    pub(super) async fn read(&self, request: &Request<'_>) -> Result<Value, Status> {
-        let Some((kind, stored)) = &self.object else { return Ok(Value::Null) };
+    /// The decoded parameter and its memory, which stays reserved while the evaluation waits, for example for the slow lane.
+    ///
+    /// # Errors
+    /// 429 if the memory is used up. The failure policy must not ignore this, because any user can cause it.
+    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), Status> {
+        let Some((kind, stored)) = &self.object else { return Ok((Value::Null, None)) };
         // A user can create any number of parameters, and the work for each grows with its size and that of the object.
         if !self.is_first {
             tokio::task::yield_now().await;
         }
         let shown = request.registry.show(kind, Arc::clone(stored)).await?;
-        let decoded = request.registry.decode_in_turn(request.cx.user, &shown).await;
-        let mut object = decoded.map_err(|error| kind.status(&error, stored.name()))?;
+        let (mut object, memory) = request.registry.decode(request.cx.user, kind, &shown).await?;
         if let Some(form) = kind.strategy.form() {
             form.show(&mut object, kind);
         }
-        Ok(object)
+        Ok((object, Some(memory)))
     }
 }
 

@@ -58,7 +58,8 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
         let mut error = params.as_ref().err().cloned();
         for param in params.unwrap_or_default() {
             let findings = match (View::new(request, kind, object).await, param.read(request).await) {
-                (Ok(view), Ok(params)) => evaluate(policy, &view, &params).await?,
+                (Ok(view), Ok((params, _memory))) => evaluate(policy, &view, &params).await?,
+                (_, Err(status)) if status.code == 429 => return Err(status),
                 (Err(status), _) | (_, Err(status)) => {
                     Findings { error: Some(format!("failed to configure binding: {status}")), ..Findings::default() }
                 }

@@ -184,3 +184,25 @@ async fn parameters_can_have_a_kind_that_is_stored_as_another() {
     server.policy("validating", spec, binding).await;
     assert!(server.try_deployment().await.rejection().2.ends_with("failed expression: params.note != 'm'"));
 }
+
+#[tokio::test]
+async fn large_parameters_count_as_memory_whatever_the_failure_policy() {
+    let validating = json!({"validations": [{"expression": "true"}]});
+    let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}});
+    let mutating = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
+    for (phase, spec, binding) in
+        [("validating", validating, json!({"validationActions": ["Deny"]})), ("mutating", mutating, json!({}))]
+    {
+        let server = Server::start().await;
+        server.post(MAPS, &with(map("large"), json!({"data": {"k": "x".repeat(300_000)}}))).await.expect(201);
+        let spec =
+            with(spec, json!({"failurePolicy": "Ignore", "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}}));
+        let binding = with(binding, json!({"paramRef": {"name": "large", "parameterNotFoundAction": "Deny"}}));
+        server.policy(phase, spec, binding).await;
+        let memory = server.handlers.registry().memory();
+        let all: Vec<_> = std::iter::from_fn(|| memory.reserve(server.user.owner(), 256 * 1024).ok()).collect();
+        assert_eq!(server.try_deployment().await.code, 429, "{phase}");
+        drop(all);
+        server.try_deployment().await.expect(201);
+    }
+}
