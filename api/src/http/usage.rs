@@ -231,7 +231,7 @@ impl Usage {
 
     /// Counts the headers of a request until the returned value is dropped.
     pub(crate) fn hold_headers(self: &Arc<Self>, headers: &HeaderMap) -> HeldBytes {
-        let texts: usize = headers.values().map(|value| value.len()).sum();
+        let texts: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         self.hold_until_dropped(texts + headers.capacity() * HEADER_OVERHEAD_BYTES)
     }
 
@@ -387,5 +387,19 @@ impl Drop for Running {
         if self.0.running.fetch_sub(1, Relaxed) == 1 {
             *self.0.idle_since.lock() = Instant::now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ::http::{HeaderName, HeaderValue};
+
+    #[test]
+    fn the_names_of_headers_count_as_memory() {
+        let name = HeaderName::try_from("x".repeat(60_000)).unwrap();
+        let usage = Arc::new(Usage::default());
+        let _held = usage.hold_headers(&HeaderMap::from_iter([(name, HeaderValue::from_static("v"))]));
+        assert!(usage.memory_bytes() > 60_000);
     }
 }
