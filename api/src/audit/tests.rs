@@ -15,6 +15,7 @@ use futures::FutureExt;
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 use store_client::MemoryStore;
 use tower::ServiceExt;
@@ -215,16 +216,33 @@ fn config(audit: AuditConfig) -> Config {
     }
 }
 
+/// A server with one rule for all requests. It writes no events for their arrival.
+async fn start(level: &str, mode: Mode, path: PathBuf, supervisor: &Supervisor) -> crate::server::Handle {
+    let rules = format!("omitStages: [RequestReceived]\nrules: [{{level: {level}}}]");
+    let policy = Policy::parse(format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{rules}").as_bytes()).unwrap();
+    let log = LogConfig { path: Some(path), mode, ..LogConfig::default() };
+    crate::server::start(config(AuditConfig { policy: Arc::new(policy), log }), supervisor).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_request_that_waits_does_not_keep_the_buffer_of_its_url() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = start("Metadata", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    let buffer = Bytes::from(b"https://localhost/api/v1/namespaces/default/configmaps".to_vec());
+    let frames = futures::stream::pending::<Result<http_body::Frame<Bytes>, std::io::Error>>();
+    let request = Request::post(Uri::from_maybe_shared(buffer.clone()).unwrap());
+    let request = request.body(http_body_util::StreamBody::new(frames)).unwrap();
+    let mut response = Box::pin(server.local_service(UserInfo::new("admin", ["system:masters"])).oneshot(request));
+    assert!(futures::poll!(&mut response).is_pending());
+    assert!(buffer.is_unique());
+}
+
 // proves: SE-14
 #[tokio::test]
 async fn the_event_of_a_write_has_its_result_even_if_the_client_disconnects() {
     let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
     let path = folder.path().join("log");
-    let policy =
-        b"apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\nrules: [{level: Metadata}]";
-    let log = LogConfig { path: Some(path.clone()), mode: Mode::Batch, ..LogConfig::default() };
-    let audit = AuditConfig { policy: Arc::new(Policy::parse(policy).unwrap()), log };
-    let server = crate::server::start(config(audit), &supervisor).await.unwrap();
+    let server = start("Metadata", Mode::Batch, path.clone(), &supervisor).await;
     let clients = [("jane", "x", 403), ("admin", "system:masters", 201), ("admin", "system:masters", 409)];
     for (written, (user, group, code)) in clients.into_iter().enumerate() {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});

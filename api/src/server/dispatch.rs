@@ -171,6 +171,8 @@ impl App {
             let arrival = Arrival { id, uri: &uri, info: &info, headers: request.headers(), address: caller.address() };
             audit.begin(&arrival, user.as_ref().ok())
         });
+        // Dropped before the request waits again: the URL keeps its authority and an input buffer alive, which `hold` does not count.
+        drop(uri);
         let count = |status: &Status| metrics::request(&info, Labels::default(), status.http_code(), started.elapsed());
         let user = match user.inspect_err(count) {
             Ok(user) => user,
