@@ -274,6 +274,11 @@ impl Handle {
         LocalService::new(Arc::clone(&self.app), user)
     }
 
+    #[cfg(test)]
+    pub(crate) fn app(&self) -> &Arc<App> {
+        &self.app
+    }
+
     /// The addresses that the server listens on. A configured port 0 is replaced by the real port.
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.addresses

@@ -3,7 +3,8 @@
 use super::objects::OBJECT_BYTES_MAX;
 use super::*;
 use crate::config::{AuditConfig, Config, KubeletClient};
-use crate::http::{Body, TlsMaterial, respond};
+use crate::http::connection::Service;
+use crate::http::{Body, Peer, RequestBody, TlsMaterial, respond};
 use ::http::{Method, Request, Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gvk::GroupKind;
@@ -260,4 +261,20 @@ async fn the_event_of_a_write_has_its_result_even_if_the_client_disconnects() {
         };
         assert_eq!((&event["verb"], &event["responseStatus"]["code"]), (&json!("create"), &json!(code)));
     }
+}
+
+#[tokio::test]
+async fn a_response_that_waits_for_a_slow_log_counts_as_memory_of_its_connection() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = start("Metadata", Mode::Blocking, folder.path().join("log"), &supervisor).await;
+    let _full = server.app().audit.as_ref().unwrap().log.fill().await;
+    // The requests are equally large, but their responses are not: PUT gets an error.
+    let [version, error] = [Method::GET, Method::PUT].map(|method| {
+        let peer = Arc::new(Peer::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), Vec::new()));
+        let request = Request::builder().method(method).uri("/version").body(RequestBody::default()).unwrap();
+        let mut response = Box::pin(Service::serve(Arc::clone(server.app()), Arc::clone(&peer), request));
+        assert!(response.as_mut().now_or_never().is_none());
+        peer.usage.held_bytes()
+    });
+    assert_ne!(version, error);
 }

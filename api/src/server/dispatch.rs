@@ -104,9 +104,13 @@ impl Caller {
 
     /// Counts a request and its URL as memory of the connection, until the returned value is dropped.
     fn hold(&self, uri: &Uri, info: &RequestInfo) -> Option<HeldBytes> {
-        let Self::Peer(peer) = self else { return None };
         let url_bytes = uri.path_and_query().map_or(0, |url| url.as_str().len());
-        Some(peer.usage.hold_until_dropped(REQUEST_BYTES + url_bytes + info.query().memory_bytes()))
+        self.hold_bytes(REQUEST_BYTES + url_bytes + info.query().memory_bytes())
+    }
+
+    fn hold_bytes(&self, bytes: usize) -> Option<HeldBytes> {
+        let Self::Peer(peer) = self else { return None };
+        Some(peer.usage.hold_until_dropped(bytes))
     }
 
     /// True if the client has so many unread responses that further requests get 429.
@@ -208,7 +212,11 @@ impl App {
             Err(status) => unsniffed(respond::status(&status)),
         };
         let response = match audit {
-            Some(audit) => audit.respond(is_long_running, response).await,
+            Some(audit) => {
+                let bytes = response.body().whole().map_or(0, |body| body.len());
+                let _response = caller.hold_bytes(bytes);
+                audit.respond(is_long_running, response).await
+            }
             None => response,
         };
         Ok(compress::apply(gzip, verb, response))
