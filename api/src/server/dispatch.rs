@@ -18,6 +18,7 @@ use crate::http::usage::HeldBytes;
 use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use crate::registry::Registry;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::server::checks::Shutdown;
 use crate::snapshot::Snapshot;
 use crate::version;
@@ -207,7 +208,7 @@ impl App {
                 if let Caller::Peer(peer) = caller {
                     cx.connection = Some(Arc::clone(&peer.usage));
                 }
-                self.unblocked(Arc::new(cx), started, request).await
+                Arc::clone(&self).unblocked(Arc::new(cx), started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),
         };
@@ -215,6 +216,10 @@ impl App {
             Some(audit) => {
                 let bytes = response.body().whole().map_or(0, |body| body.len());
                 let _response = caller.hold_bytes(bytes);
+                // The response may be parsed for its event, even if the handler has only copied it.
+                if verb.is_read() && bytes > BRIEF_OBJECT_BYTES_MAX {
+                    self.registry.wait_for_turn(&user).await;
+                }
                 audit.respond(is_long_running, response).await
             }
             None => response,
