@@ -325,7 +325,8 @@ impl Cache {
             }
             inner.revision = inner.revision.max(inner.last_change);
             inner.window.trim(now);
-            (inner.revision, inner.snapshots.release_slow(now))
+            let cached_bytes = inner.objects.bytes();
+            (inner.revision, inner.snapshots.release_slow(now, cached_bytes))
         };
         drop(released);
         self.metrics.events_received.inc_by(count);
@@ -355,7 +356,8 @@ impl Cache {
             self.metrics.window_changes.set(inner.window.len() as i64);
             self.metrics.watchers.set(inner.window.watchers() as i64);
             self.metrics.objects.set(inner.objects.all().len() as i64);
-            inner.snapshots.release_slow(now)
+            let cached_bytes = inner.objects.bytes();
+            inner.snapshots.release_slow(now, cached_bytes)
         };
         drop(released);
     }
@@ -428,6 +430,9 @@ impl Inner {
                 None => return,
             },
         };
+        if let Some(previous) = change.previous() {
+            self.snapshots.count_replaced(previous);
+        }
         self.window.push(change, wakers);
     }
 }

@@ -41,6 +41,11 @@ impl Objects {
         &self.all
     }
 
+    /// Total length of the objects as JSON.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Average length of an object as JSON; 0 if there are none.
     pub(crate) fn average_bytes(&self) -> usize {
         self.bytes / self.all.len().max(1)

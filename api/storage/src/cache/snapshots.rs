@@ -16,6 +16,12 @@ use tokio::time::Instant;
 const LAG_MAX: Duration = Duration::from_secs(60);
 /// Minimum rate at which a client has to read the initial events.
 const READ_BYTES_PER_SECOND_MIN: usize = 16 * 1024;
+/// Limit for the objects that may be replaced or deleted while a snapshot is held for longer than [`LAG_MAX`]. Without it, clients
+/// that read at the minimum rate could keep any number of old versions.
+///
+/// For a larger resource the limit is the length of all its objects. A client that reads faster than objects are written stays
+/// below that, however long its initial events take.
+const REPLACED_BYTES_MAX: u64 = 64 << 20;
 /// Time between two checks for slow clients.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -29,6 +35,9 @@ struct Held {
     /// The time until which the client has read fast enough. Each delivery moves it forward, at most [`LAG_MAX`] into the
     /// future: large objects and the buffers of the connection are delivered at once, and then take long to read.
     on_time_until: Instant,
+    taken: Instant,
+    /// [`Snapshots::replaced_bytes`] when the snapshot was taken.
+    replaced_bytes: u64,
 }
 
 impl HeldSnapshot {
@@ -44,9 +53,11 @@ impl HeldSnapshot {
         held.on_time_until = (held.on_time_until + time).min(Instant::now() + LAG_MAX);
     }
 
-    fn release_if_slow(&self, now: Instant) -> Option<Map> {
+    fn release_if_slow(&self, now: Instant, replaced_bytes: u64, replaced_bytes_max: u64) -> Option<Map> {
         let mut held = self.0.lock();
-        if now.duration_since(held.on_time_until) < LAG_MAX { None } else { held.objects.take() }
+        let keeps_much = replaced_bytes - held.replaced_bytes > replaced_bytes_max;
+        let since = if keeps_much { held.taken } else { held.on_time_until };
+        if now.duration_since(since) < LAG_MAX { None } else { held.objects.take() }
     }
 }
 
@@ -54,31 +65,40 @@ impl HeldSnapshot {
 pub(crate) struct Snapshots {
     held: Vec<Weak<HeldSnapshot>>,
     checked: Instant,
+    /// Total length of all versions that have left the cache.
+    replaced_bytes: u64,
 }
 
 impl Snapshots {
     pub(crate) fn new() -> Self {
-        Self { held: Vec::new(), checked: Instant::now() }
+        Self { held: Vec::new(), checked: Instant::now(), replaced_bytes: 0 }
+    }
+
+    /// Counts a version that has left the cache, and that snapshots may keep.
+    pub(crate) fn count_replaced(&mut self, object: &Stored) {
+        self.replaced_bytes += object.json_bytes_max() as u64;
     }
 
     pub(crate) fn hold(&mut self, objects: Map) -> Arc<HeldSnapshot> {
-        let held = Held { objects: Some(objects), on_time_until: Instant::now() };
+        let now = Instant::now();
+        let held = Held { objects: Some(objects), on_time_until: now, taken: now, replaced_bytes: self.replaced_bytes };
         let held = Arc::new(HeldSnapshot(Mutex::new(held)));
         self.held.push(Arc::downgrade(&held));
         held
     }
 
     /// Releases the snapshots of slow clients, at most once per [`CHECK_INTERVAL`]. The caller drops them after it has
-    /// released its locks, because that can take long.
-    pub(crate) fn release_slow(&mut self, now: Instant) -> Vec<Map> {
+    /// released its locks, because that can take long. `cached_bytes` is the length of all current objects.
+    pub(crate) fn release_slow(&mut self, now: Instant, cached_bytes: usize) -> Vec<Map> {
         if now.duration_since(self.checked) < CHECK_INTERVAL {
             return Vec::new();
         }
         self.checked = now;
+        let replaced_bytes_max = REPLACED_BYTES_MAX.max(cached_bytes as u64);
         let mut released = Vec::new();
         self.held.retain(|held| {
             let Some(held) = held.upgrade() else { return false };
-            released.extend(held.release_if_slow(now));
+            released.extend(held.release_if_slow(now, self.replaced_bytes, replaced_bytes_max));
             true
         });
         released
@@ -96,11 +116,25 @@ mod tests {
         for _ in 0..10 {
             held.delivered(100 * READ_BYTES_PER_SECOND_MIN);
             tokio::time::advance(Duration::from_secs(90)).await;
-            snapshots.release_slow(Instant::now());
+            snapshots.release_slow(Instant::now(), 0);
             assert!(held.objects().is_some());
         }
         tokio::time::advance(LAG_MAX).await;
-        snapshots.release_slow(Instant::now());
+        snapshots.release_slow(Instant::now(), 0);
         assert!(held.objects().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_of_a_large_resource_keeps_its_snapshot_until_as_much_is_replaced_as_the_cache_has() {
+        const CACHED_BYTES: usize = 1 << 30;
+        let mut snapshots = Snapshots::new();
+        let held = snapshots.hold(Map::new());
+        for (replaced_bytes, is_kept) in [(CACHED_BYTES, true), (CACHED_BYTES + 1, false)] {
+            snapshots.replaced_bytes = replaced_bytes as u64;
+            held.delivered(CACHED_BYTES / 4);
+            tokio::time::advance(LAG_MAX).await;
+            snapshots.release_slow(Instant::now(), CACHED_BYTES);
+            assert_eq!(held.objects().is_some(), is_kept);
+        }
     }
 }

@@ -108,3 +108,28 @@ async fn a_watch_whose_client_does_not_read_keeps_no_old_objects_in_memory() {
     assert_eq!((error.kind(), error.status().unwrap().code), (EventKind::Error, 410));
     assert!(stalled.next().await.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_reads_its_initial_events_slowly_ends_when_many_objects_are_replaced() {
+    let fixture = Fixture::cached();
+    fixture.create("a").await;
+    for index in 0..8 {
+        let name = format!("p{index}");
+        fixture.create(&name).await;
+        fixture.update(&name, |value| value["spec"]["padding"] = json!("x".repeat(1 << 20))).await;
+    }
+    let mut slow = fixture.watch(WatchStart::Unset).await;
+    next(&mut slow).await;
+    for _ in 0..3 {
+        write_a_lot(&fixture).await;
+    }
+    let last = loop {
+        // This is above the minimum rate.
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let item = next(&mut slow).await;
+        if item.kind() != EventKind::Added {
+            break item;
+        }
+    };
+    assert_eq!(last.status().map(|status| status.code), Some(410));
+}
