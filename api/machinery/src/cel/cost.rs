@@ -34,7 +34,7 @@ impl Budget {
         Self { limit, spent: AtomicU64::new(0), height: AtomicUsize::new(0), is_strict: false }
     }
 
-    /// A budget for expressions that any user can write. It charges the worst case of a regular expression in full.
+    /// A budget for expressions that any user can write. It charges the worst cases of regular expressions and URLs in full.
     pub fn strict(cost_max: u64) -> Self {
         Self { is_strict: true, ..Self::new(cost_max) }
     }
@@ -75,6 +75,11 @@ impl Meter {
     pub(super) fn bytes(&self, count: usize) -> Outcome<()> {
         self.spent.set(self.spent.get().saturating_add(count as u64));
         if self.spent.get() > self.limit { Err(EvalError::CallCost) } else { Ok(()) }
+    }
+
+    /// Charges bytes that take long to parse. In a strict budget each costs a unit.
+    pub(super) fn parse(&self, count: usize) -> Outcome<()> {
+        if self.is_strict { self.units(count) } else { self.bytes(count) }
     }
 
     /// The bytes to charge for steps that a search takes at worst.

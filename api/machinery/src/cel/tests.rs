@@ -171,6 +171,17 @@ fn a_search_costs_as_much_as_its_expanded_pattern() {
 }
 
 #[test]
+fn a_strict_budget_charges_a_unit_per_byte_of_a_url() {
+    for expression in ["url(text)", "isURL(text)"] {
+        let program = Program::compile(expression, &[("text", Type::String)]).unwrap();
+        let is_affordable = |length, budget: Budget| program.eval(&[Val::Str(&"/a".repeat(length))], &budget).is_ok();
+        assert!(is_affordable(500, Budget::new(1000)), "{expression}");
+        assert!(is_affordable(450, Budget::strict(1000)), "{expression}");
+        assert!(!is_affordable(501, Budget::strict(1000)), "{expression}");
+    }
+}
+
+#[test]
 fn the_message_of_an_error_does_not_grow_with_its_value() {
     let long = format!("'é'{}", ".replace('é', 'éééééééééé')".repeat(5));
     for expression in [format!("{{'a': 1}}[{long}]"), format!("ip({long})"), format!("timestamp(0).getHours({long})")] {

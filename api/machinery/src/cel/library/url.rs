@@ -10,11 +10,11 @@ pub(super) const TYPE: &str = "kubernetes.URL";
 
 pub(super) const TABLE: Table = &[
     ("url(string) URL", |a| {
-        let url = Url::parse(a.str(0)?)
+        let url = Url::parse(unparsed(a)?)
             .map_err(|error| failed(format!("URL parse error during conversion from string: {error}")))?;
         Ok(Opaque::Url(Box::new(url)).into())
     }),
-    ("isURL(string) bool", |a| Ok(Url::parse_request(a.str(0)?).is_ok().into())),
+    ("isURL(string) bool", |a| Ok(Url::parse_request(unparsed(a)?).is_ok().into())),
     ("URL.getScheme() string", |a| Ok(Val::string(&url(a)?.scheme))),
     ("URL.getHost() string", |a| Ok(Val::string(&url(a)?.host))),
     ("URL.getHostname() string", |a| Ok(Val::string(split_port(&url(a)?.host).0.trim_matches(['[', ']'])))),
@@ -75,6 +75,12 @@ impl Url {
     pub(super) fn bytes(&self) -> usize {
         self.scheme.len() + self.host.len() + self.path.len() + self.query.len()
     }
+}
+
+/// The text of a URL, after the cost of parsing it has been charged.
+fn unparsed<'c>(a: &Args<'c, '_>) -> Outcome<&'c str> {
+    let text = a.uncharged_str(0)?;
+    a.meter.parse(text.len()).map(|()| text)
 }
 
 fn url<'c>(a: &Args<'c, '_>) -> Outcome<&'c Url> {
