@@ -9,13 +9,16 @@ use std::net::IpAddr;
 
 /// Namespace of the ConfigMaps. It exists in every cluster, users cannot write to it, and it has nothing that nodes must not read.
 pub const NAMESPACE: &str = "kube-node-lease";
-/// Label of the ConfigMaps.
+/// Label of the ConfigMaps. Their annotation with the same key has the NetworkPolicy as `namespace/name`.
 pub const LABEL: &str = "raftsman.io/network-policy";
 /// Key of the data. A new format gets a new key.
 pub const DATA_KEY: &str = "v1.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Policy {
+    /// The namespace of the NetworkPolicy, by which nodes limit the rules. [`Self::read`] takes it from the annotation.
+    #[serde(default, skip_serializing)]
+    pub namespace: String,
     /// The addresses of the selected pods, by node.
     pub pods: BTreeMap<String, Vec<IpAddr>>,
     /// The allowed connections; `None` if the policy does not isolate the pods in this direction.
@@ -45,6 +48,25 @@ impl Policy {
     /// # Errors
     /// The ConfigMap has no policy of this format.
     pub fn read(object: &ConfigMap) -> serde_json::Result<Self> {
-        serde_json::from_str(object.data.as_ref().and_then(|data| data.get(DATA_KEY)).map_or("", String::as_str))
+        let text = object.data.as_ref().and_then(|data| data.get(DATA_KEY)).map_or("", String::as_str);
+        let key = object.metadata.annotations.as_ref().and_then(|annotations| annotations.get(LABEL));
+        let (namespace, _) = key.and_then(|key| key.split_once('/')).unwrap_or_default();
+        Ok(Self { namespace: namespace.to_owned(), ..serde_json::from_str::<Self>(text)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_namespace_comes_from_the_annotation_and_is_not_in_the_data() {
+        let text = r#"{"pods":{},"ingress":[],"egress":null}"#;
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"annotations": {LABEL: "shop/db"}}, "data": {DATA_KEY: text}});
+        let policy = Policy::read(&serde_json::from_value(object).unwrap()).unwrap();
+        assert_eq!(policy.namespace, "shop");
+        assert_eq!(serde_json::to_string(&policy).unwrap(), text);
     }
 }

@@ -1,5 +1,6 @@
 //! Enforces NetworkPolicies for the pods of this node, with nftables in every mode of the proxy.
 
+mod allowing;
 mod rules;
 
 use crate::command::Error;

@@ -57,7 +57,12 @@ impl Cluster<'_> {
         let mut selected = self.pods.in_namespace(namespace);
         selected.retain(|pod| addresses(pod).next().is_some() && selects(spec.pod_selector.as_ref(), &pod.metadata));
         let rules = |direction: &str| spec.policy_types.iter().flatten().any(|other| other == direction).then(Vec::new);
-        let mut policy = Policy { pods: BTreeMap::new(), ingress: rules("Ingress"), egress: rules("Egress") };
+        let mut policy = Policy {
+            namespace: namespace.to_owned(),
+            pods: BTreeMap::new(),
+            ingress: rules("Ingress"),
+            egress: rules("Egress"),
+        };
         for pod in &selected {
             let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
             let isolated = policy.pods.entry(node).or_default();

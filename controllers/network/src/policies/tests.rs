@@ -33,8 +33,8 @@ fn resolve(mut spec: Value) -> (Policy, bool) {
 #[track_caller]
 fn check(direction: &str, rule: Value, wanted: Value) {
     let resolved = resolve(json!({"policyTypes": [direction], "ingress": [rule], "egress": [rule]}));
-    let wanted = from_value(json!({"pods": {"n": ["10.0.0.1"]}, direction.to_lowercase(): wanted})).unwrap();
-    assert_eq!(resolved, (wanted, false));
+    let wanted = json!({"namespace": "shop", "pods": {"n": ["10.0.0.1"]}, direction.to_lowercase(): wanted});
+    assert_eq!(resolved, (from_value(wanted).unwrap(), false));
 }
 
 // proves: NW-12

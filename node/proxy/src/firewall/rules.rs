@@ -1,4 +1,4 @@
-//! Translates policies into a table of nftables. Pure.
+//! Translates policies into a table of nftables.
 //!
 //! The rules see the first packet of a connection after the proxy has selected an endpoint, and before masquerading. The packet
 //! must pass `from-pod` and `to-pod`. These chains return for allowed connections, and drop the others of isolated pods.
@@ -8,11 +8,12 @@
 //! mark are checked before IPVS, since other programs can have virtual servers, too.
 
 use super::TABLE;
+use super::allowing::Builder;
 use crate::host::{LOCAL_V4, LOCAL_V6};
 use crate::nftables::set;
-use crate::route::{Family, IPVS_MARK, IPVS_MASK, Protocol};
+use crate::route::{Family, IPVS_MARK, IPVS_MASK};
 use api_client::isolation::{Policy, Rule};
-use std::fmt::Display;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -20,8 +21,19 @@ use std::sync::Arc;
 /// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge. The bridge passes
 /// broadcast and multicast packets to all pods, and the rules cannot see to which one.
 pub(super) fn table(policies: &[Arc<Policy>]) -> String {
-    let from_pod = chain(policies, |policy| &policy.egress, "saddr", "daddr");
-    let to_pod = chain(policies, |policy| &policy.ingress, "daddr", "saddr");
+    let mut namespaces: BTreeMap<&str, Vec<&Policy>> = BTreeMap::new();
+    for policy in policies {
+        namespaces.entry(policy.namespace.as_str()).or_default().push(policy.as_ref());
+    }
+    let mut builder = Builder::default();
+    for (namespace, own) in namespaces {
+        if !builder.add_namespace(&own) {
+            tracing::warn!(namespace, "NetworkPolicies exceed the limit of a namespace; leaving out their last rules");
+        }
+    }
+    let sets = builder.declarations;
+    let from_pod = builder.from_pod + &isolating(policies, |policy| &policy.egress, "saddr");
+    let to_pod = builder.to_pod + &isolating(policies, |policy| &policy.ingress, "daddr");
     let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 meta pkttype { broadcast, multicast } drop" };
     // A pod without an IPv6 address has no rule against forged sources. Its only other route is that for multicast.
     let has_ipv6 = policies.iter().flat_map(|policy| policy.pods.values().flatten()).any(IpAddr::is_ipv6);
@@ -32,6 +44,7 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
         iifname raftsman0 ip6 daddr fe80::/10 drop";
     format!(
         "table {TABLE} {{
+    {sets}
     chain from-pod {{\n{from_pod}}}
     chain to-pod {{\n{to_pod}}}
     chain forward {{
@@ -70,51 +83,14 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     )
 }
 
-/// `pod` and `peer` are the fields of a packet that have the addresses of the selected pod and of the other side.
-fn chain(policies: &[Arc<Policy>], direction: fn(&Policy) -> &Option<Vec<Rule>>, pod: &str, peer: &str) -> String {
-    let (mut allowed, mut isolated) = (String::new(), String::new());
-    for policy in policies {
-        let Some(rules) = direction(policy) else { continue };
-        for ip in Family::ALL {
-            let Some(pods) = addresses(ip, policy.pods.values().flatten()) else { continue };
-            for conditions in rules.iter().filter_map(|rule| conditions(rule, ip, peer)) {
-                allowed += &format!("{ip} {pod} {pods}{conditions} return\n");
-            }
-            isolated += &format!("{ip} {pod} {pods} drop\n");
-        }
-    }
-    allowed + &isolated
-}
-
-/// Returns `None` if the rule matches no packet of the family.
-fn conditions(rule: &Rule, ip: Family, peer: &str) -> Option<String> {
+/// The rules that drop the remaining packets of all pods that are isolated in a direction. `pod` is the field with their address.
+fn isolating(policies: &[Arc<Policy>], direction: fn(&Policy) -> &Option<Vec<Rule>>, pod: &str) -> String {
+    let isolating = policies.iter().filter(|policy| direction(policy).is_some());
+    let isolated: BTreeSet<&IpAddr> = isolating.flat_map(|policy| policy.pods.values().flatten()).collect();
     let mut text = String::new();
-    if let Some(peers) = &rule.peers {
-        text += &format!(" {ip} {peer} {}", ranges(peers.iter().filter(|(first, _)| Family::of(*first) == ip))?);
+    for ip in Family::ALL {
+        let pods = set(isolated.iter().filter(|address| Family::of(***address) == ip));
+        text.extend(pods.map(|pods| format!("{ip} {pod} {pods} drop\n")));
     }
-    if let Some(destinations) = &rule.destinations {
-        text += &format!(" {ip} daddr {}", addresses(ip, destinations.iter())?);
-    }
-    if let Some(ports) = &rule.ports {
-        text += &format!(" {} dport {}", Protocol::parse(Some(&ports.protocol))?, ranges(ports.ranges.iter())?);
-    }
-    Some(text)
-}
-
-fn addresses<'a>(family: Family, all: impl Iterator<Item = &'a IpAddr>) -> Option<String> {
-    set(all.filter(|address| Family::of(**address) == family))
-}
-
-/// A set of ranges. Those that overlap are merged, since not all versions of `nft` accept them.
-fn ranges<'a, T: Copy + Display + Ord + 'a>(all: impl Iterator<Item = &'a (T, T)>) -> Option<String> {
-    let mut ranges: Vec<_> = all.copied().filter(|(first, last)| first <= last).collect();
-    ranges.sort_unstable();
-    ranges.dedup_by(|(first, last), (_, end)| {
-        let overlaps = first <= end;
-        if overlaps {
-            *end = (*end).max(*last);
-        }
-        overlaps
-    });
-    set(ranges.iter().map(|(first, last)| if first == last { first.to_string() } else { format!("{first} - {last}") }))
+    text
 }

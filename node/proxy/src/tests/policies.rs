@@ -80,3 +80,22 @@ fn an_isolated_pod_without_an_ipv6_address_cannot_send_multicast_from_a_forged_o
     lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
     assert_eq!(["a", "node"].map(reaches), [false; 2]);
 }
+
+#[test]
+fn large_policies_do_not_block_those_of_another_namespace() {
+    let Some(lab) = Lab::new("large-policies") else { return };
+    let rule = |port: u16| {
+        json!({"peers": [["10.42.0.3", "10.42.0.3"], ["10.42.0.9", "10.42.0.9"]],
+            "ports": {"protocol": "TCP", "ranges": [[1, 1], [port, port]]}})
+    };
+    let mut policies = Vec::new();
+    for first in (10_000..40_000).step_by(500) {
+        let rules: Vec<Value> = (first..first + 500).map(rule).collect();
+        policies.push(json!({"namespace": "large", "pods": {"node": ["10.42.0.2", "10.42.0.8"]}, "ingress": rules}));
+    }
+    policies.push(json!({"namespace": "small", "pods": {"node": ["10.42.0.4"]}, "ingress": [rule(8080)]}));
+    lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(Value::Array(policies)).unwrap())).unwrap();
+    assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
+    lab.assert_blocked("a", "10.42.0.4:8080");
+    lab.assert_blocked("b", "10.42.0.2:8080");
+}

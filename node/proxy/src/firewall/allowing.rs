@@ -1,0 +1,119 @@
+//! Translates the rules of policies, which allow connections, into rules and sets of nftables. Pure.
+//!
+//! The time to load a table into the kernel grows with the square of the number of sets, and is far longer for anonymous sets. So
+//! the sets have names, rules share equal sets, and each namespace has a limit.
+
+use crate::nftables::set;
+use crate::route::{Family, Protocol};
+use api_client::isolation::{Policy, Rule};
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::net::IpAddr;
+
+/// Limit for the cost of one namespace. A rule costs 1. Further rules are left out, but their pods stay isolated.
+const COST_MAX: usize = 10_000;
+/// Cost of a set without its elements.
+const SET_COST: usize = 10;
+/// Number of elements that cost as much as a rule.
+const ELEMENTS_PER_COST: usize = 20;
+
+#[derive(Default)]
+pub(super) struct Builder {
+    pub(super) declarations: String,
+    pub(super) from_pod: String,
+    pub(super) to_pod: String,
+    /// The number in the name of each declared set, by its elements.
+    numbers: HashMap<String, usize>,
+    /// Cost of the current namespace.
+    cost: usize,
+}
+
+impl Builder {
+    /// Adds all policies of one namespace. Returns false if rules are left out because of [`COST_MAX`].
+    pub(super) fn add_namespace(&mut self, policies: &[&Policy]) -> bool {
+        self.cost = 0;
+        for policy in policies {
+            let from_pod = self.rules(policy, policy.egress.as_deref().unwrap_or_default(), "saddr", "daddr");
+            let to_pod = self.rules(policy, policy.ingress.as_deref().unwrap_or_default(), "daddr", "saddr");
+            self.from_pod += &from_pod;
+            self.to_pod += &to_pod;
+        }
+        self.cost <= COST_MAX
+    }
+
+    /// `pod` and `peer` are the fields of a packet that have the addresses of the selected pod and of the other side.
+    fn rules(&mut self, policy: &Policy, rules: &[Rule], pod: &str, peer: &str) -> String {
+        let mut text = String::new();
+        for ip in Family::ALL {
+            if rules.is_empty() || self.cost > COST_MAX {
+                break;
+            }
+            let Some(pods) = self.addresses(ip, policy.pods.values().flatten().map(|&one| (one, one))) else {
+                continue;
+            };
+            for rule in rules {
+                if self.cost > COST_MAX {
+                    break;
+                }
+                self.cost += 1;
+                let conditions = self.conditions(rule, ip, peer);
+                text.extend(conditions.map(|conditions| format!("{ip} {pod} {pods}{conditions} return\n")));
+            }
+        }
+        text
+    }
+
+    /// Returns `None` if the rule matches no packet of the family.
+    fn conditions(&mut self, rule: &Rule, ip: Family, peer: &str) -> Option<String> {
+        let mut text = String::new();
+        if let Some(peers) = &rule.peers {
+            text += &format!(" {ip} {peer} {}", self.addresses(ip, peers.iter().copied())?);
+        }
+        if let Some(destinations) = &rule.destinations {
+            text += &format!(" {ip} daddr {}", self.addresses(ip, destinations.iter().map(|&one| (one, one)))?);
+        }
+        if let Some(ports) = &rule.ports {
+            let protocol = Protocol::parse(Some(&ports.protocol))?;
+            text += &format!(" {protocol} dport {}", self.operand("inet_service", ports.ranges.iter().copied())?);
+        }
+        Some(text)
+    }
+
+    fn addresses(&mut self, ip: Family, ranges: impl Iterator<Item = (IpAddr, IpAddr)>) -> Option<String> {
+        let kind = if ip == Family::V4 { "ipv4_addr" } else { "ipv6_addr" };
+        self.operand(kind, ranges.filter(|(first, _)| Family::of(*first) == ip))
+    }
+
+    /// A single range or a reference to a set; `None` if there is no range. `kind` is the type of the set.
+    fn operand<T: Copy + Display + Ord>(&mut self, kind: &str, ranges: impl Iterator<Item = (T, T)>) -> Option<String> {
+        let mut elements = elements(ranges);
+        if elements.len() <= 1 {
+            return elements.pop();
+        }
+        let next = self.numbers.len();
+        let literal = set(elements.iter())?;
+        let number = *self.numbers.entry(literal.clone()).or_insert(next);
+        if number == next {
+            self.cost += SET_COST + elements.len() / ELEMENTS_PER_COST;
+            self.declarations += &format!("set s{number} {{ type {kind}; flags interval; elements = {literal}; }}\n");
+        }
+        Some(format!("@s{number}"))
+    }
+}
+
+/// Formats ranges. Those that overlap are merged, since `nft` rejects them.
+fn elements<T: Copy + Display + Ord>(all: impl Iterator<Item = (T, T)>) -> Vec<String> {
+    let mut ranges: Vec<_> = all.filter(|(first, last)| first <= last).collect();
+    ranges.sort_unstable();
+    ranges.dedup_by(|(first, last), (_, end)| {
+        let overlaps = first <= end;
+        if overlaps {
+            *end = (*end).max(*last);
+        }
+        overlaps
+    });
+    ranges
+        .iter()
+        .map(|(first, last)| if first == last { first.to_string() } else { format!("{first} - {last}") })
+        .collect()
+}
