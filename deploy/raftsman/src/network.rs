@@ -7,6 +7,7 @@ use daemon::Supervisor;
 use kube::api::WatchParams;
 use kube::{Api, Client};
 use node_proxy::{firewall, host};
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 const CLUSTER_DOMAIN: &str = "cluster.local";
@@ -55,7 +56,11 @@ pub(crate) async fn add_second_family(config: &mut Config) -> Result<()> {
 
 /// Removes the rules, addresses and routes of a stopped node, unless another node of this machine uses them.
 pub(crate) async fn remove() -> Result<()> {
-    let Ok(_lock) = host::lock() else { return Ok(()) };
+    // Other errors, such as a read-only `/run`, do not mean that another node runs.
+    let lock = host::lock();
+    if lock.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+        return Ok(());
+    }
     node_proxy::remove_rules().await;
     firewall::remove().await;
     Ok(host::remove_link().await?)
@@ -76,7 +81,7 @@ async fn try_to_start(
     servers: &[SocketAddr],
     supervisor: &Supervisor,
 ) -> Result<Option<IpAddr>> {
-    let lock = host::lock().context("another node runs in this network namespace")?;
+    let lock = host::lock().context("failed to lock the network rules")?;
     node_sockets::spawn(supervisor, "network lock", async move {
         let _lock = lock;
         std::future::pending::<()>().await;

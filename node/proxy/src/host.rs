@@ -2,29 +2,49 @@
 
 use crate::command::{Error, run};
 use ipnet::IpNet;
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 
 /// A bridge without ports. A dummy link would do, but not every kernel has them.
 pub(crate) const LINK: &str = "raftsman-node";
 pub(crate) const LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 pub(crate) const LOCAL_V6: Ipv6Addr = Ipv6Addr::new(0xfd72, 0x6166, 0x7473, 0, 0, 0, 0, 0x53);
+/// Contains a lock file for each network namespace. The files are never removed: two processes could then lock different ones.
+const RUN_FOLDER: &str = "/run/raftsman";
+/// Other users must be able to pass through the folder, because it also has the state of the agent's containerd.
+const RUN_FOLDER_MODE: u32 = 0o711;
+/// A user who could open a lock file could lock it, and the node would then enforce no NetworkPolicies.
+const LOCK_MODE: u32 = 0o600;
 
 /// The right to change the rules of this network namespace. It ends when it is dropped, or with the process.
 #[derive(Debug)]
 pub struct Lock {
-    _socket: UnixDatagram,
+    _file: File,
 }
 
 /// Prevents that two clusters on one machine overwrite each other's rules.
 ///
 /// # Errors
-/// Another process has the lock.
+/// [`io::ErrorKind::WouldBlock`] if another process has the lock; another kind if its file cannot be opened.
 pub fn lock() -> io::Result<Lock> {
-    // Abstract names belong to the network namespace.
-    Ok(Lock { _socket: UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(LINK)?)? })
+    let file = open_lock_file()
+        .map_err(|error| io::Error::other(format!("failed to open a lock file in {RUN_FOLDER}: {error}")))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Lock { _file: file }),
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::new(io::ErrorKind::WouldBlock, "another node runs in this network namespace"))
+        }
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+fn open_lock_file() -> io::Result<File> {
+    let namespace = fs::metadata("/proc/thread-self/ns/net")?.ino();
+    DirBuilder::new().recursive(true).mode(RUN_FOLDER_MODE).create(RUN_FOLDER)?;
+    let path = format!("{RUN_FOLDER}/network-{namespace}.lock");
+    File::options().append(true).create(true).mode(LOCK_MODE).open(path)
 }
 
 /// The address at which pods reach their own node, in the family of `like`.
@@ -56,7 +76,7 @@ pub async fn prepare() -> Result<(), Error> {
     if let Err(error) = run(&format!("ip address replace {LOCAL_V6}/128 dev {LINK} nodad preferred_lft 0"), "").await {
         tracing::debug!(%error, "this machine has no IPv6");
     }
-    let enable = |name: &str| std::fs::write(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1");
+    let enable = |name: &str| fs::write(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1");
     if enable("iptables").is_err() {
         // A failure shows in the next step.
         let _ = run("modprobe br_netfilter", "").await;

@@ -1,7 +1,9 @@
 use super::lab::{Lab, until};
 use super::services::Node;
-use crate::{Mode, firewall};
+use crate::{Mode, firewall, host};
 use serde_json::{Value, json};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 // proves: NW-12
 #[test]
@@ -98,4 +100,15 @@ fn large_policies_do_not_block_those_of_another_namespace() {
     assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
     lab.assert_blocked("a", "10.42.0.4:8080");
     lab.assert_blocked("b", "10.42.0.2:8080");
+}
+
+#[test]
+fn only_another_node_can_hold_the_lock_of_the_rules() {
+    let Some(lab) = Lab::new("lock") else { return };
+    // Every user can bind such a name.
+    let name = SocketAddr::from_abstract_name(host::LINK).unwrap();
+    let _socket = lab.on("node", || UnixDatagram::bind_addr(&name)).unwrap();
+    let _lock = lab.on("node", host::lock).unwrap();
+    assert!(lab.on("node", host::lock).is_err());
+    assert!(lab.on("outside", host::lock).is_ok());
 }
