@@ -51,6 +51,8 @@ where
                         queue.done(&key);
                     }
                 }
+                // A reconciliation without requests never waits, and one change can queue thousands of keys.
+                tokio::task::yield_now().await;
             }
         });
     }
@@ -96,6 +98,18 @@ mod tests {
         let seen = [order.recv().await, order.recv().await, order.recv().await].map(Option::unwrap);
         assert_eq!(seen, ["panics", "fine", "panics"]);
         assert_eq!((supervisor.failure(), queue.failures(&panics) > 0), (None, true));
+        supervisor.shut_down();
+    }
+
+    #[tokio::test]
+    async fn a_worker_lets_other_tasks_run_between_its_keys() {
+        let (queue, supervisor) = (Queue::new("test"), Supervisor::new());
+        (0..1000).for_each(|number| queue.add(Key::new("", number.to_string())));
+        start(&queue, 1, &supervisor, |_| std::future::ready(Ok::<_, Infallible>(Next::Wait)));
+        while queue.len() == 1000 {
+            tokio::task::yield_now().await;
+        }
+        assert!(!queue.is_empty());
         supervisor.shut_down();
     }
 }
