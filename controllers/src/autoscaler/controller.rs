@@ -29,6 +29,10 @@ const NAME: &str = "horizontal-pod-autoscaler";
 /// Reasons of events.
 const NO_REPLICAS: &str = "FailedComputeMetricsReplicas";
 const NO_SELECTOR: &str = "SelectorRequired";
+/// The search for another autoscaler with the same pods ignores longer selectors. It holds a lock that all workers need.
+const OTHER_SELECTOR_BYTES_MAX: usize = 1024;
+/// Comparisons of a selector with a pod, after which that search ends without a result.
+const COMPARISONS_MAX: usize = 50_000;
 const SCALE_ATTEMPTS_MAX: usize = 5;
 const WORKERS: usize = 5;
 /// Time between two syncs (kube-controller-manager: `--horizontal-pod-autoscaler-sync-period`). It is also the limit for reading
@@ -259,11 +263,24 @@ impl Controller {
         let mut pods = self.informers.pods.index().in_namespace(&key.namespace);
         pods.retain(|pod| selects(&own, pod));
         let mut selectors = self.selectors.lock();
-        selectors.insert(key.clone(), own);
-        let mut others =
-            selectors.range(Key::new(&key.namespace, "")..).take_while(|(other, _)| other.namespace == key.namespace);
-        match others.find(|(other, selector)| *other != key && pods.iter().any(|pod| selects(selector, pod))) {
-            Some((other, _)) => Err((
+        if selector.len() <= OTHER_SELECTOR_BYTES_MAX {
+            selectors.insert(key.clone(), own);
+        } else {
+            selectors.remove(key);
+        }
+        let others: Vec<_> = selectors
+            .range(Key::new(&key.namespace, "")..)
+            .take_while(|(other, _)| other.namespace == key.namespace)
+            .filter(|(other, _)| *other != key)
+            .collect();
+        // Pod by pod, so that the first one already reveals a second autoscaler of the same target.
+        let rival = pods
+            .iter()
+            .flat_map(|pod| others.iter().map(move |&(other, selector)| (other, selector, pod)))
+            .take(COMPARISONS_MAX)
+            .find_map(|(other, selector, pod)| selects(selector, pod).then_some(other));
+        match rival {
+            Some(other) => Err((
                 "AmbiguousSelector",
                 format!("pods by selector {selector} are controlled by multiple HPAs: [{key} {other}]"),
             )),

@@ -1,6 +1,7 @@
 use super::behavior::ScalingHistory;
 use super::controller::Controller;
 use super::replicas::{Sample, Workload};
+use crate::Context;
 use crate::discover::Kind;
 use crate::testing::{context, context_with_events, posted_events, typed};
 use api_client::Key;
@@ -222,4 +223,55 @@ async fn the_first_failed_metric_or_a_missing_selector_is_reported() {
         assert!(events.contains(&format!("horizontal-pod-autoscaler {event}")), "{events:?}");
         assert_eq!(written.lock()["status"]["conditions"][1]["reason"], reason);
     }
+}
+
+/// A client for which the Deployment `bare` has this selector.
+fn client_with_selector(selector: String) -> kube::Client {
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let mut response = respond(&request.uri().to_string());
+        if request.uri().path().ends_with("/bare/scale") {
+            response["status"]["selector"] = json!(selector);
+        }
+        std::future::ready(Ok::<_, kube::Error>(http::Response::new(Body::from(response.to_string().into_bytes()))))
+    });
+    kube::Client::new(service, "a")
+}
+
+/// Adds an autoscaler of the Deployment `target`, and syncs it.
+async fn add_and_sync(context: &Context, controller: &Controller, name: &str, target: &str) {
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": target});
+    let spec = json!({"scaleTargetRef": target, "maxReplicas": 9});
+    context.informers.autoscalers.apply(typed(json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec})));
+    let resource = ApiResource::erase::<Deployment>(&());
+    let kinds = [Kind { resource, namespaced: true, is_preferred: true, verbs: Vec::new() }];
+    controller.reconcile(&Key::new("a", name), &kinds, at(1000)).await.unwrap();
+}
+
+#[tokio::test]
+async fn long_selectors_of_other_autoscalers_are_not_compared_with_each_pod() {
+    let long = (0..9000).map(|number| format!("!k{number}")).collect::<Vec<_>>().join(",") + ",z";
+    let context = context(&client_with_selector(long));
+    let controller = Controller::new(&context);
+    for number in 0..10 {
+        add_and_sync(&context, &controller, &format!("long{number}"), "bare").await;
+    }
+    (0..1000).for_each(|number| context.informers.pods.apply(pod(&number.to_string(), "True")));
+    for _ in 0..50 {
+        add_and_sync(&context, &controller, "web", "web").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_autoscaler_of_a_large_workload_is_found_among_many() {
+    let (context, server) = context_with_events(&client_with_selector("app=db".to_owned()));
+    let controller = Controller::new(&context);
+    for number in 0..60 {
+        add_and_sync(&context, &controller, &format!("db{number}"), "bare").await;
+    }
+    (0..1000).for_each(|number| context.informers.pods.apply(pod(&number.to_string(), "True")));
+    for name in ["web1", "web2"] {
+        add_and_sync(&context, &controller, name, "web").await;
+    }
+    let events = posted_events(&server).await;
+    assert!(events.iter().any(|event| event.ends_with("multiple HPAs: [a/web2 a/web1]")), "{events:?}");
 }
