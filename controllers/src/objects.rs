@@ -55,6 +55,18 @@ pub(crate) async fn delete_exactly<K: Cached>(api: &Api<K>, meta: &ObjectMeta) -
     ignore_gone_or_changed(api.delete(name(meta), &DeleteParams::default().preconditions(exactly)).await)
 }
 
+/// The objects for which `selects` is true. Other tasks run meanwhile, because a selector can have tens of thousands of requirements.
+pub(crate) async fn selected<K>(objects: Vec<Arc<K>>, selects: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
+    let mut kept = Vec::new();
+    for object in objects {
+        tokio::task::coop::consume_budget().await;
+        if selects(object.as_ref()) {
+            kept.push(object);
+        }
+    }
+    kept
+}
+
 /// A number, or a percentage of `total`.
 pub(crate) fn share_of(share: &IntOrString, total: i32, round_up: bool) -> i32 {
     let percent: i64 = match share {

@@ -79,6 +79,8 @@ where
     let mut claimed = Vec::with_capacity(candidates.len());
     let mut may_adopt = false;
     for candidate in candidates {
+        // Lets other tasks run: most candidates need no request, and the selector can be long.
+        tokio::task::coop::consume_budget().await;
         match claim(owner, selector, candidate.as_ref()) {
             Claim::Ignore => {}
             Claim::Keep => claimed.push(candidate),

@@ -5,7 +5,7 @@ use super::metrics::{Measurement, Reader, failure_message, find_kind};
 use super::replicas::Workload;
 use super::report::{ABLE, ACTIVE, AT_ZERO, LIMITED, Report};
 use crate::discover::{self, Kind};
-use crate::objects::{error_message, ignore_gone_or_changed};
+use crate::objects::{error_message, ignore_gone_or_changed, selected};
 use crate::{Context, Informers};
 use api_client::events::Level;
 use api_client::key::escape;
@@ -167,7 +167,7 @@ impl Controller {
     async fn measure(&self, key: &Key, kinds: &[Kind], scale: &Scale, report: &mut Report<'_>) -> Option<Measurement> {
         let (spec, status) = (&report.autoscaler.spec, scale.status.clone().unwrap_or_default());
         let selector = status.selector.as_deref().unwrap_or_default();
-        let pods = match self.pods(key, selector) {
+        let pods = match self.pods(key, selector).await {
             Ok(pods) => pods,
             Err((reason, error)) => {
                 report.fail(ACTIVE, reason, "", &error);
@@ -248,7 +248,7 @@ impl Controller {
     }
 
     /// The pods of the target. The error is a reason with a message.
-    fn pods(&self, key: &Key, selector: &str) -> Result<Vec<Arc<Pod>>, (&'static str, String)> {
+    async fn pods(&self, key: &Key, selector: &str) -> Result<Vec<Arc<Pod>>, (&'static str, String)> {
         let own = LabelSelector::parse(selector).map_err(|error| {
             (
                 "InvalidSelector",
@@ -260,8 +260,8 @@ impl Controller {
         }
         let selects =
             |selector: &LabelSelector, pod: &Pod| selector.matches(|label| pod.labels().get(label).map(String::as_str));
-        let mut pods = self.informers.pods.index().in_namespace(&key.namespace);
-        pods.retain(|pod| selects(&own, pod));
+        let pods = self.informers.pods.index().in_namespace(&key.namespace);
+        let pods = selected(pods, |pod| selects(&own, pod)).await;
         let mut selectors = self.selectors.lock();
         if selector.len() <= OTHER_SELECTOR_BYTES_MAX {
             selectors.insert(key.clone(), own);

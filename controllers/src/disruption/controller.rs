@@ -1,7 +1,7 @@
 //! Watches PodDisruptionBudgets and pods, and writes the status of the budgets.
 
 use super::plan::{self, Scale};
-use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selector_text, uid};
+use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selected, selector_text, uid};
 use crate::{Context, discover};
 use api_client::events::Level;
 use api_client::key::escape;
@@ -87,7 +87,7 @@ impl Controller {
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(budget) = self.context.informers.budgets.index().get(&key) else { return Ok(Next::Wait) };
         let pods = self.context.informers.pods.index().in_namespace(&key.namespace);
-        let pods: Vec<Arc<Pod>> = pods.into_iter().filter(|pod| selects(&budget, pod)).collect();
+        let pods = selected(pods, |pod| selects(&budget, pod)).await;
         if pods.is_empty() {
             self.recorder.event(budget.as_ref(), Level::Normal, "NoPods", "No matching pods found");
         }

@@ -2,7 +2,9 @@
 
 use super::kind::Kind;
 use super::plan::{self, Action};
-use crate::objects::{controller_of, error_message, is_active, is_terminating, name, next_available_seconds, uid};
+use crate::objects::{
+    controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected, uid,
+};
 use crate::pods::{Pods, from_template};
 use crate::{Context, ownership};
 use api_client::selector::matches_labels;
@@ -149,11 +151,12 @@ impl<K: Kind> Controller<K> {
     async fn claim(&self, owner: &K, set: &ReplicaSet, key: &Key) -> Result<Vec<Arc<Pod>>, kube::Error> {
         let index = self.context.informers.pods.index();
         let selector = Some(&set.spec.selector);
-        let matches = |pod: &Arc<Pod>| matches_labels(selector, pod.metadata.labels.as_ref());
+        let matches = |pod: &Pod| matches_labels(selector, pod.metadata.labels.as_ref());
         // Pods that are finished or being deleted are neither adopted nor released.
-        let mut candidates = index.owned_by(&key.namespace, uid(&set.metadata));
-        candidates.retain(|pod| is_active(pod) || matches(pod));
-        candidates.extend(index.orphans_in(&key.namespace).into_iter().filter(|pod| is_active(pod) && matches(pod)));
+        let owned = index.owned_by(&key.namespace, uid(&set.metadata));
+        let orphans = index.orphans_in(&key.namespace);
+        let mut candidates = selected(owned, |pod| is_active(pod) || matches(pod)).await;
+        candidates.extend(orphans.into_iter().filter(|pod| is_active(pod)));
         let owners = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = Api::namespaced(self.client.clone(), &key.namespace);
         ownership::claim_all(owner, &owners, selector, candidates, &pods).await

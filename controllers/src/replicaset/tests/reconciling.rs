@@ -180,3 +180,22 @@ async fn a_rejected_deletion_is_a_condition() {
     assert!(Controller::<ReplicaSet>::new(&context).reconcile(key()).await.is_err());
     assert_eq!(server.get(SET).unwrap()["status"]["conditions"][0]["message"], "unable to delete pods: InternalError");
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_tasks_run_while_a_selector_is_compared_with_many_pods() {
+    let server = Server::with([(SET, set("s", 0))]);
+    let context = testing::context(&server.client());
+    context.informers.replica_sets.apply(serde_json::from_value(set("s", 0)).unwrap());
+    for number in 0..4000 {
+        show(&context.informers.pods, json!({"metadata": {"name": number.to_string(), "namespace": "a"}}));
+    }
+    let controller = Controller::<ReplicaSet>::new(&context);
+    let mut reconciling = std::pin::pin!(controller.reconcile(key()));
+    let mut polls = 0;
+    let counting = std::future::poll_fn(|task| {
+        polls += 1;
+        reconciling.as_mut().poll(task)
+    });
+    counting.await.unwrap();
+    assert!(polls > 20, "{polls}");
+}
