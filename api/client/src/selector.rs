@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 /// The only field of a node that a term can select by.
 pub const NODE_NAME: &str = "metadata.name";
 
+/// Number of labels, of requirements and of values per requirement that [`may_match_labels`] reads.
+const CHECKED_MAX: usize = 16;
+
 type Labels = BTreeMap<String, String>;
 
 /// True if the labels match. An absent selector matches nothing, an empty one everything.
@@ -17,6 +20,17 @@ pub fn matches_labels(selector: Option<&LabelSelector>, labels: Option<&Labels>)
         && selector.match_expressions.iter().flatten().all(|one| {
             let values = one.values.as_deref().unwrap_or_default();
             holds(&one.operator, value(labels, &one.key), values)
+        })
+}
+
+/// False only if the labels do not match. Unlike [`matches_labels`], this reads a limited part of the selector, so true is not certain.
+/// The handlers of informers use it, because they share one thread and run for each change.
+pub fn may_match_labels(selector: Option<&LabelSelector>, labels: Option<&Labels>) -> bool {
+    let Some(selector) = selector else { return false };
+    has_all(labels, selector.match_labels.iter().flatten().take(CHECKED_MAX))
+        && selector.match_expressions.iter().flatten().take(CHECKED_MAX).all(|one| {
+            let values = one.values.as_deref().unwrap_or_default();
+            values.len() > CHECKED_MAX || holds(&one.operator, value(labels, &one.key), values)
         })
 }
 
@@ -84,6 +98,22 @@ mod tests {
             assert_eq!(matches_labels(Some(&selector), Some(&labels)), expected, "{selector:?}");
         }
         assert!(!matches_labels(None, Some(&labels)));
+    }
+
+    #[test]
+    fn a_long_selector_may_match_if_the_part_that_is_read_matches() {
+        let labels: Labels = [("app".to_owned(), "web".to_owned())].into();
+        let one_of = |count: usize| json!({"key": "app", "operator": "In", "values": vec!["db"; count]});
+        let after = |count: usize| [vec![json!({"key": "app", "operator": "Exists"}); count], vec![one_of(1)]].concat();
+        for (expressions, expected) in [
+            (vec![one_of(CHECKED_MAX)], false),
+            (vec![one_of(CHECKED_MAX + 1)], true),
+            (after(CHECKED_MAX - 1), false),
+            (after(CHECKED_MAX), true),
+        ] {
+            let selector: LabelSelector = serde_json::from_value(json!({"matchExpressions": expressions})).unwrap();
+            assert_eq!(may_match_labels(Some(&selector), Some(&labels)), expected, "{selector:?}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::objects::{controller_of, is_terminating, name, uid};
 use crate::pods::{Pods, from_template};
 use crate::{Context, ownership};
 use api_client::events::Level;
-use api_client::selector::matches_labels;
+use api_client::selector::may_match_labels;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
@@ -91,7 +91,7 @@ impl Controller {
             Some(_) => {}
             None => {
                 for set in self.context.informers.daemon_sets.index().in_namespace(namespace) {
-                    if matches_labels(Some(&set.spec.selector), child.labels.as_ref()) {
+                    if may_match_labels(Some(&set.spec.selector), child.labels.as_ref()) {
                         self.queue.add(Key::of(set.as_ref()));
                     }
                 }

@@ -7,7 +7,7 @@ use super::template::{self, REVISION};
 use crate::objects::{controller_of, error_message, is_namespace_terminating, is_terminating, name, uid};
 use crate::{Context, ownership};
 use api_client::events::Level;
-use api_client::selector::matches_labels;
+use api_client::selector::may_match_labels;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, Recorder};
 use jiff::Timestamp;
@@ -66,7 +66,7 @@ impl Controller {
             Some(_) => {}
             None => {
                 for deployment in self.context.informers.deployments.index().in_namespace(namespace) {
-                    if matches_labels(Some(&deployment.spec.selector), set.metadata.labels.as_ref()) {
+                    if may_match_labels(Some(&deployment.spec.selector), set.metadata.labels.as_ref()) {
                         self.queue.add(Key::of(deployment.as_ref()));
                     }
                 }

@@ -5,13 +5,13 @@ use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name,
 use crate::{Context, discover};
 use api_client::events::Level;
 use api_client::key::escape;
-use api_client::selector::matches_labels;
+use api_client::selector::{matches_labels, may_match_labels};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
@@ -70,9 +70,9 @@ impl Controller {
         self.context.informers.pods.on_change(move |delta| {
             let pod = delta.object();
             for budget in controller.context.informers.budgets.index().in_namespace(namespace_of(pod)) {
-                if selects(&budget, pod)
-                    || matches!(delta, Delta::Applied { old: Some(old), .. } if selects(&budget, old))
-                {
+                let selector = selector_of(&budget);
+                let mut states = delta.states().into_iter().flatten();
+                if states.any(|pod| may_match_labels(selector, pod.metadata.labels.as_ref())) {
                     controller.queue.add(Key::of(budget.as_ref()));
                 }
             }
@@ -87,7 +87,7 @@ impl Controller {
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(budget) = self.context.informers.budgets.index().get(&key) else { return Ok(Next::Wait) };
         let pods = self.context.informers.pods.index().in_namespace(&key.namespace);
-        let pods = selected(pods, |pod| selects(&budget, pod)).await;
+        let pods = selected(pods, |pod| matches_labels(selector_of(&budget), pod.metadata.labels.as_ref())).await;
         if pods.is_empty() {
             self.recorder.event(budget.as_ref(), Level::Normal, "NoPods", "No matching pods found");
         }
@@ -107,7 +107,7 @@ impl Controller {
             }
         };
         if outcome.has_unmanaged {
-            let selector = selector_text(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+            let selector = selector_text(selector_of(&budget));
             let text = format!(
                 "Pods selected by this PodDisruptionBudget (selector: {selector}) were found to be unmanaged. As a result, the \
                  status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these \
@@ -237,7 +237,6 @@ fn namespace_of(pod: &Pod) -> &str {
     pod.metadata.namespace.as_deref().unwrap_or_default()
 }
 
-fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
-    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    matches_labels(selector, pod.metadata.labels.as_ref())
+fn selector_of(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {
+    budget.spec.as_ref()?.selector.as_ref()
 }

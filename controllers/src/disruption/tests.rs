@@ -1,11 +1,12 @@
 use super::controller::Controller;
 use super::plan::{self, Scale};
-use crate::testing::{context_with_events, posted_events, typed};
+use crate::testing::{context, context_with_events, posted_events, typed};
 use api_client::Key;
+use api_client::testing::Server;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference};
 use kube::client::Body;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -136,5 +137,19 @@ async fn events_of_budgets_name_the_selector_and_owners_without_replicas() {
         Controller::new(&context).reconcile(Key::new("a", "web")).await.unwrap();
         let events = posted_events(&server).await;
         assert!(events[0].starts_with("controllermanager ") && events[0].contains(wanted), "{events:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_long_selector_is_not_read_for_each_change_of_a_pod() {
+    let context = context(&Server::default().client());
+    let _controller = Controller::new(&context);
+    let expressions = vec![typed(json!({"key": "k", "operator": "DoesNotExist"})); 400_000];
+    let mut long = budget(json!({}), json!({}));
+    long.spec.get_or_insert_default().selector =
+        Some(LabelSelector { match_expressions: Some(expressions), match_labels: None });
+    context.informers.budgets.apply(long);
+    for number in 0..5000 {
+        context.informers.pods.apply(typed(json!({"metadata": {"name": number.to_string()}})));
     }
 }

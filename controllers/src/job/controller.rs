@@ -9,7 +9,7 @@ use crate::objects::{controller_of, name, uid};
 use crate::pods::Pods;
 use crate::{Context, ownership};
 use api_client::events::Level;
-use api_client::selector::matches_labels;
+use api_client::selector::may_match_labels;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
 use jiff::Timestamp;
@@ -122,7 +122,7 @@ impl Controller {
         if !is_same || had_owner {
             for job in self.context.informers.jobs.index().in_namespace(namespace) {
                 let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                if matches_labels(selector, pod.metadata.labels.as_ref()) {
+                if may_match_labels(selector, pod.metadata.labels.as_ref()) {
                     self.queue.add_after(Key::of(job.as_ref()), BATCH);
                 }
             }

@@ -108,7 +108,7 @@ impl<K: Kind> Controller<K> {
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         for set in self.informer.index().in_namespace(namespace) {
-            if set.selects(pod.metadata.labels.as_ref()) {
+            if set.may_select(pod.metadata.labels.as_ref()) {
                 self.queue.add(Key::of(set.as_ref()));
             }
         }

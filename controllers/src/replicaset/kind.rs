@@ -2,7 +2,7 @@
 
 use crate::Informers;
 use crate::objects::Labels;
-use api_client::selector::{has_all, matches_labels};
+use api_client::selector::{has_all, may_match_labels};
 use api_client::{Cached, Informer};
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus};
@@ -25,8 +25,8 @@ pub(super) trait Kind: Cached + Serialize + Resource<DynamicType = (), Scope = N
     /// The object as a ReplicaSet, on which decisions are made.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
-    /// True if the selector matches. Unlike [`Self::as_set`], this never copies the template.
-    fn selects(&self, labels: Option<&Labels>) -> bool;
+    /// True if the selector may match. Unlike [`Self::as_set`], this never copies the template.
+    fn may_select(&self, labels: Option<&Labels>) -> bool;
 
     /// Number of pods in the status.
     fn reported_pods(&self) -> i32;
@@ -46,8 +46,8 @@ impl Kind for ReplicaSet {
         Cow::Borrowed(self)
     }
 
-    fn selects(&self, labels: Option<&Labels>) -> bool {
-        matches_labels(Some(&self.spec.selector), labels)
+    fn may_select(&self, labels: Option<&Labels>) -> bool {
+        may_match_labels(Some(&self.spec.selector), labels)
     }
 
     fn reported_pods(&self) -> i32 {
@@ -89,7 +89,7 @@ impl Kind for ReplicationController {
         })
     }
 
-    fn selects(&self, labels: Option<&Labels>) -> bool {
+    fn may_select(&self, labels: Option<&Labels>) -> bool {
         has_all(labels, self.spec.iter().flat_map(|spec| spec.selector.iter().flatten()))
     }
 

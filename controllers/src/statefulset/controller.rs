@@ -10,7 +10,7 @@ use crate::objects::{
 use crate::pods::pods_at_a_time;
 use crate::{Context, ownership};
 use api_client::events::Level;
-use api_client::selector::matches_labels;
+use api_client::selector::may_match_labels;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
 use futures::future::join_all;
@@ -111,7 +111,7 @@ impl Controller {
             return;
         }
         for set in self.context.informers.stateful_sets.index().in_namespace(namespace) {
-            if matches_labels(Some(&set.spec.selector), pod.metadata.labels.as_ref()) {
+            if may_match_labels(Some(&set.spec.selector), pod.metadata.labels.as_ref()) {
                 self.queue.add(Key::of(set.as_ref()));
             }
         }

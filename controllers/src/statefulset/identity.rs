@@ -96,9 +96,13 @@ pub(super) fn new_claim(set: &StatefulSet, key: &Key, template: &PersistentVolum
 
 /// True if this is the name of a claim of one of the set's pods.
 pub(super) fn is_claim(set: &StatefulSet, claim: &str) -> bool {
-    let mut templates =
-        claim_templates(set).map(|template| format!("{}-{}-", name(&template.metadata), name(&set.metadata)));
-    templates.any(|prefix| claim.strip_prefix(&prefix).is_some_and(|number| number.parse::<u32>().is_ok()))
+    let Some((stem, _)) = claim.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok()) else {
+        return false;
+    };
+    let Some(wanted) = stem.strip_suffix(name(&set.metadata)).and_then(|rest| rest.strip_suffix('-')) else {
+        return false;
+    };
+    set.spec.volume_claim_templates.iter().flatten().any(|template| name(&template.metadata) == wanted)
 }
 
 /// The templates of claims. If several have the same name, the last one counts, as in kube-controller-manager.
