@@ -9,6 +9,8 @@ use std::sync::Arc;
 pub const FOREGROUND: &str = "foregroundDeletion";
 /// Finalizer of orphaning: dependents are kept, without references to their owner.
 pub const ORPHAN: &str = "orphan";
+/// Maximum number of owner references that one search for a cycle reads. It holds the lock of the graph, which informers need.
+const SEARCHED_REFERENCES_MAX: usize = 1000;
 
 /// Identifies an object on the server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -184,11 +186,17 @@ impl Graph {
             return Wait::Over;
         };
         // Find all objects that wait for this one, directly or not. Those that are also its dependents are part of a cycle.
-        let mut waiting = HashSet::new();
-        let mut next = vec![uid];
+        let mut waiting: HashSet<&str> = HashSet::new();
+        let (mut next, mut references) = (vec![uid], 0);
         while let Some(uid) = next.pop() {
-            let owners = self.nodes.get(uid).map(|node| blocking(&node.owners)).unwrap_or_default();
-            for (owner, blocks) in owners {
+            let Some(node) = self.nodes.get(uid) else { continue };
+            references += node.owners.len();
+            if references > SEARCHED_REFERENCES_MAX {
+                // Assume a cycle with each dependent in foreground deletion. A missed cycle would block the deletion forever.
+                waiting = dependents.blocks.keys().map(String::as_str).filter(|uid| self.waits(uid)).collect();
+                break;
+            }
+            for (owner, blocks) in blocking(&node.owners) {
                 if blocks && self.waits(owner) && waiting.insert(owner) {
                     next.push(owner);
                 }

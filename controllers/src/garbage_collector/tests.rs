@@ -153,3 +153,16 @@ fn a_reference_may_use_any_version_of_the_owners_kind() {
         assert_eq!(graph.observe("v1", "X", &meta("child", &[reference], None)), expected, "{api_version}");
     }
 }
+
+#[test]
+fn the_search_for_a_cycle_does_not_read_thousands_of_references() {
+    let mut owners: Vec<_> = (0..10_000).map(|number| reference(&number.to_string(), true)).collect();
+    owners.push(reference("large", true));
+    let graph = graph(&[
+        ("large", &owners[..], Some(FOREGROUND)),
+        ("small", &[reference("large", true)], Some(FOREGROUND)),
+        ("child", &[reference("small", true)], None),
+    ]);
+    assert!((0..30_000).all(|_| graph.wait("small") == Wait::ForDependents));
+    assert!(matches!(graph.wait("large"), Wait::InCycle(uids) if uids.iter().any(|uid| uid == "large")));
+}
