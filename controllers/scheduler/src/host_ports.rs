@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, HashMap};
 pub struct HostPorts(HashMap<(i32, String), BTreeMap<String, usize>>);
 
 impl HostPorts {
-    pub fn of(ports: &[HostPort]) -> Self {
+    pub fn of<'a>(ports: impl IntoIterator<Item = &'a HostPort>) -> Self {
         let mut taken = Self::default();
-        ports.iter().for_each(|port| taken.add(port));
+        ports.into_iter().for_each(|port| taken.add(port));
         taken
     }
 

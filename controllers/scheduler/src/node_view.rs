@@ -1,11 +1,12 @@
 //! A node as filters see it: the node of the snapshot, plus and minus the pods of a trial placement.
 //!
 //! Preemption asks whether a pod would fit without certain pods, and nominated pods count as if they were running. A view
-//! records only these differences; the node and the counts per topology are not copied.
+//! records these differences and the resulting sums; the node and the counts per topology are not copied.
 
+use crate::host_ports::HostPorts;
 use crate::node_info::NodeInfo;
 use crate::pod_info::{PodInfo, Resources};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 
 #[derive(Debug)]
@@ -22,6 +23,8 @@ struct Trial<'a> {
     /// Added (1) and removed (-1) pods by uid.
     differences: BTreeMap<&'a str, (&'a PodInfo, i64)>,
     requested: Resources,
+    /// Collected at the first use, because most pods need no host port.
+    host_ports: OnceCell<HostPorts>,
     pod_count: i64,
     /// All additions and removals, in their order.
     changes: Vec<(&'a PodInfo, i64)>,
@@ -93,18 +96,28 @@ impl<'a> NodeView<'a> {
         self.trial.as_ref().map_or(&self.info.requested, |trial| &trial.requested)
     }
 
+    /// Ports that the pods use on the node.
+    pub fn host_ports(&self) -> &HostPorts {
+        let Some(trial) = &self.trial else { return &self.info.host_ports };
+        trial.host_ports.get_or_init(|| HostPorts::of(self.pods().flat_map(|pod| &pod.host_ports)))
+    }
+
     fn change(&mut self, pod: &'a PodInfo, sign: i64) {
         let pod_count = self.pod_count();
         let trial = self.trial.get_or_insert_with(|| {
             Box::new(Trial {
                 differences: BTreeMap::new(),
                 requested: self.info.requested.clone(),
+                host_ports: OnceCell::new(),
                 pod_count,
                 changes: Vec::new(),
                 tallies: RefCell::default(),
             })
         });
         trial.requested.add(&pod.requests, sign);
+        if let Some(taken) = trial.host_ports.get_mut() {
+            pod.host_ports.iter().for_each(|port| if sign > 0 { taken.add(port) } else { taken.remove(port) });
+        }
         trial.pod_count += sign;
         trial.changes.push((pod, sign));
         if trial.differences.remove(pod.uid()).is_none() {
@@ -116,6 +129,7 @@ impl<'a> NodeView<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pod_info::HostPort;
     use crate::testing::pod;
     use std::cell::Cell;
 
@@ -129,6 +143,17 @@ mod tests {
         view.add(&pods[0]);
         assert_eq!((view.weigh_differences(1, weigh), calls.get()), (-5, 3));
         assert_eq!((view.weigh_differences(2, weigh), calls.get()), (-11, 6));
+    }
+
+    #[test]
+    fn a_trial_does_not_copy_the_host_ports_of_its_node() {
+        let (mut info, nominated) = (NodeInfo::default(), pod("p"));
+        for port in 1..50_000 {
+            info.host_ports.add(&HostPort { address: String::new(), protocol: "TCP".to_owned(), port });
+        }
+        for _ in 0..10_000 {
+            NodeView::new(&info, 0).add(&nominated);
+        }
     }
 
     #[test]

@@ -17,13 +17,7 @@ impl Plugin for NodePorts {
     }
 
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        let is_taken = if node.is_trial() && !pod.host_ports.is_empty() {
-            let wanted = HostPorts::of(&pod.host_ports);
-            node.pods().flat_map(|other| &other.host_ports).any(|taken| wanted.conflict(taken))
-        } else {
-            pod.host_ports.iter().any(|wanted| node.info.host_ports.conflict(wanted))
-        };
-        if is_taken {
+        if pod.host_ports.iter().any(|wanted| node.host_ports().conflict(wanted)) {
             return Err(Rejection::resolvable("node(s) didn't have free ports for the requested pod ports"));
         }
         Ok(())

@@ -1,8 +1,10 @@
 //! Tests of the choice of victims, and of nominated nodes.
 
 use super::topology::{required, spread};
+use crate::pod_info::{HostPort, PodInfo};
 use crate::testing::{Bench, object, pod};
 use serde_json::json;
+use std::sync::Arc;
 
 // proves: SC-10
 #[test]
@@ -72,4 +74,16 @@ fn no_pods_are_preempted_on_a_node_with_thousands_of_pods() {
     let running: Vec<&str> = running.iter().map(String::as_str).collect();
     let found = Bench::new(&["a pods=9000"], &running).schedule("p cpu=1 priority=5");
     assert!(found.ends_with("1 node(s) had too many pods for preemption."), "{found}");
+}
+
+#[test]
+fn the_host_ports_of_a_node_are_not_read_for_each_possible_victim() {
+    let mut bench = Bench::new(&["a pods=9000"], &["x port=80 node=a"]);
+    let mut large = PodInfo::clone(&pod("large priority=1 node=a"));
+    large.host_ports = vec![HostPort { address: String::new(), protocol: "TCP".to_owned(), port: 81 }; 150_000];
+    bench.cache.confirm(&Arc::new(large));
+    for number in 0..2400 {
+        bench.cache.confirm(&pod(&format!("m{number} node=a")));
+    }
+    assert_eq!(bench.schedule("p port=80 priority=5"), "preempt x on a");
 }

@@ -11,8 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
-/// Nodes with more pods are no candidates. The filters of ports and volumes read all pods of the node for each possible victim, and a
-/// node can create any number of mirror pods.
+/// Nodes with more pods are no candidates. The filters of volumes read all pods of the node for each possible victim.
 const PODS_MAX: usize = 2500;
 
 /// A node on which the pod fits once the victims are gone.
