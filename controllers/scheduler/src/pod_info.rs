@@ -112,7 +112,7 @@ pub struct PodInfo {
     pub scored: Resources,
     /// Ports that the pod uses on its node.
     pub host_ports: Vec<HostPort>,
-    /// Terms of inter-pod affinity and anti-affinity.
+    /// Terms of inter-pod affinity and anti-affinity, sorted by topology key.
     pub terms: Vec<Term>,
     pub label_bits: LabelBits,
     /// The labels that all terms demand of other pods. A pod that lacks one of them matches no term.

@@ -101,7 +101,8 @@ impl Query {
     }
 
     pub(super) fn weight(&self, pod: &PodInfo) -> i64 {
-        let mut terms = pod.terms.iter().filter(|term| Some(&term.key) == self.key.as_ref());
+        let first = pod.terms.partition_point(|term| Some(&term.key) < self.key.as_ref());
+        let mut terms = pod.terms[first..].iter().take_while(|term| Some(&term.key) == self.key.as_ref());
         match &self.pods {
             Pods::Matching(terms) => terms.iter().all(|term| term.matches_pod(pod, None)).into(),
             Pods::Spread { namespace, selector } => i64::from(
@@ -150,5 +151,24 @@ impl Nodes {
             && has_all(node.labels(), self.labels.iter().flatten())
             && self.selector.as_ref().is_none_or(|selector| selector.node_selector_terms.iter().any(matches))
             && self.tolerations.as_ref().is_none_or(|tolerations| tolerates_all(tolerations, node.taints()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::pod;
+    use serde_json::json;
+
+    #[test]
+    fn a_query_does_not_read_the_terms_of_other_topologies() {
+        let mut terms =
+            [vec![json!({"topologyKey": "zz"}); 15_000], vec![json!({"topologyKey": "a"}); 15_000]].concat();
+        terms.push(json!({"topologyKey": "zone", "labelSelector": {}}));
+        let spec = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}});
+        let running = pod(&format!("p spec={spec}"));
+        let subject = Subject { namespace: "a".to_owned(), namespace_labels: None, labels: None };
+        let query = Query::new("zone", Pods::Repelling(Arc::new(subject)));
+        assert!((0..300_000).all(|_| query.weight(&running) == 1));
     }
 }

@@ -28,8 +28,9 @@ pub enum Effect {
 }
 
 impl Term {
+    /// The terms of a pod, sorted by topology key.
     pub fn all_of(pod: &Pod) -> Vec<Self> {
-        let mut terms = Vec::new();
+        let mut terms: Vec<Self> = Vec::new();
         let Some(affinity) = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()) else { return terms };
         let mut add =
             |required: &Option<Vec<_>>, preferred: &Option<Vec<WeightedPodAffinityTerm>>, effect, sign: i64| {
@@ -46,6 +47,7 @@ impl Term {
             let required = &rules.required_during_scheduling_ignored_during_execution;
             add(required, &rules.preferred_during_scheduling_ignored_during_execution, Effect::Forbid, -1);
         }
+        terms.sort_by(|left, right| left.key.cmp(&right.key));
         terms
     }
 
