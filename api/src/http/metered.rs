@@ -30,7 +30,7 @@ impl<I> Metered<I> {
         if trailers.read(input) > TRAILER_BYTES_MAX {
             return Err(io::Error::other("the client sent too many trailers"));
         }
-        self.usage.set_queue_bytes(trailers.queue_bytes());
+        self.usage.set_retained_bytes(trailers.retained_bytes());
         Ok(())
     }
 
@@ -93,6 +93,10 @@ mod tests {
     use crate::auth::UserInfo;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const CONTINUATION: u8 = 9;
+
     #[tokio::test]
     async fn acknowledgements_of_a_long_watch_do_not_count_as_an_incomplete_request() {
         // Go's client sends two frames of 13 bytes for every 4 KiB that it has read.
@@ -116,11 +120,15 @@ mod tests {
         assert_eq!(usage.memory_bytes(), ACKNOWLEDGEMENT_BYTES + EVENT_BYTES, "the beginning of a request");
     }
 
-    /// The memory of a connection after the first frames of a body, which have these lengths.
-    async fn memory_after(lengths: &[u8]) -> usize {
+    /// The memory of a connection after frames of these types and lengths. Each HEADERS frame opens a new stream.
+    async fn memory_after(frames: &[(u8, u16)]) -> usize {
         let mut input = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        for length in lengths {
-            input.extend([0, 0, *length, 0, 0, 0, 0, 0, 1]);
+        let mut stream = 1_u32;
+        for (kind, length) in frames {
+            stream += 2 * u32::from(*kind == HEADERS);
+            let [high, low] = length.to_be_bytes();
+            input.extend([0, high, low, *kind, 0]);
+            input.extend(stream.to_be_bytes());
             input.extend(std::iter::repeat_n(b'x', usize::from(*length)));
         }
         let usage = Arc::new(Usage::default());
@@ -134,7 +142,24 @@ mod tests {
     #[tokio::test]
     async fn the_queue_for_short_frames_counts_as_memory_of_the_connection() {
         const FRAMES: usize = 6_000;
-        assert_eq!(memory_after(&[200]).await, 0, "a short body");
-        assert!(memory_after(&[1; FRAMES]).await >= FRAMES * 256);
+        assert_eq!(memory_after(&[(DATA, 200)]).await, 0, "a short body");
+        assert!(memory_after(&[(DATA, 1); FRAMES]).await >= FRAMES * 256);
+    }
+
+    #[tokio::test]
+    async fn large_header_blocks_count_as_memory_of_the_connection() {
+        const FULL: u16 = 16 * 1024;
+        let large = [vec![(HEADERS, FULL)], vec![(CONTINUATION, FULL); 7]].concat();
+        let ordinary = [(HEADERS, FULL), (DATA, FULL)].repeat(200);
+        assert_eq!(memory_after(&ordinary).await, 0);
+
+        let kept = memory_after(&large.repeat(100)).await;
+        assert!(kept >= 100 * large.len() * usize::from(FULL), "{kept}");
+        assert_eq!(memory_after(&[large.repeat(100), ordinary].concat()).await, kept, "the entries may still exist");
+
+        let long_token = [(HEADERS, FULL), (CONTINUATION, 1_000)];
+        let full_table = memory_after(&long_token.repeat(200)).await;
+        assert!(full_table < 256 * 1024, "{full_table}");
+        assert_eq!(memory_after(&long_token.repeat(400)).await, full_table);
     }
 }

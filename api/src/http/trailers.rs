@@ -1,7 +1,11 @@
-//! Counts request trailers and short DATA frames on an HTTP/2 connection.
+//! Counts request trailers, short DATA frames and large header blocks on an HTTP/2 connection.
 //!
 //! Clients of Kubernetes do not send trailers. hyper cannot reject them, and h2 keeps them in memory until the response ends, which
 //! takes an hour for a watch. Each unread DATA frame takes a slot in a queue of h2, which never shrinks.
+//!
+//! h2 does not copy the values of pseudo-headers such as `:path`, so each entry of its HPACK table can keep the buffer of a whole
+//! header block. The first frame of a block is not counted, because every request has one. Blocks above 16 KiB go on in
+//! CONTINUATION frames, which are counted.
 
 /// Trailers that a client may send on one connection. More end the connection.
 pub(crate) const TRAILER_BYTES_MAX: usize = 4 * 1024;
@@ -16,6 +20,10 @@ const END_STREAM: u8 = 1;
 const LONG_FRAME_BYTES_MIN: usize = 1024;
 /// Memory of a slot, in a queue that has just doubled its capacity.
 const SLOT_BYTES: usize = 512;
+/// Maximum number of entries in the HPACK table, which has 4 KiB. The smallest pseudo-header, an empty `:path`, takes 37 bytes.
+const TABLE_ENTRIES_MAX: usize = 4096 / 37;
+/// Estimated memory per byte of a header block. Buffers grow by doubling, and Huffman decoding expands by up to 8/5.
+const MEMORY_PER_BLOCK_BYTE: usize = 2;
 
 /// Position in the frames that a client sends.
 #[derive(Debug)]
@@ -31,6 +39,10 @@ pub(crate) struct Trailers {
     bytes: usize,
     newest_stream_with_data: u32,
     short_frames: usize,
+    /// Bytes of CONTINUATION frames: in the current header block, in the largest block, and in all blocks.
+    continued_bytes: usize,
+    continued_bytes_max: usize,
+    continued_bytes_total: usize,
 }
 
 impl Default for Trailers {
@@ -44,6 +56,9 @@ impl Default for Trailers {
             bytes: 0,
             newest_stream_with_data: 0,
             short_frames: 0,
+            continued_bytes: 0,
+            continued_bytes_max: 0,
+            continued_bytes_total: 0,
         }
     }
 }
@@ -69,9 +84,11 @@ impl Trailers {
         self.bytes
     }
 
-    /// Memory that h2 may have taken for the short frames so far.
-    pub(crate) fn queue_bytes(&self) -> usize {
-        self.short_frames * SLOT_BYTES
+    /// Memory that h2 may keep for the short frames and large header blocks so far. It never decreases, because the client decides
+    /// when an entry leaves the HPACK table.
+    pub(crate) fn retained_bytes(&self) -> usize {
+        let block_bytes = self.continued_bytes_total.min(TABLE_ENTRIES_MAX * self.continued_bytes_max);
+        self.short_frames * SLOT_BYTES + block_bytes * MEMORY_PER_BLOCK_BYTE
     }
 
     fn begin_frame(&mut self) {
@@ -87,6 +104,13 @@ impl Trailers {
         if kind == HEADERS {
             self.is_trailer = stream <= self.newest_stream;
             self.newest_stream = stream.max(self.newest_stream);
+        }
+        if kind == CONTINUATION {
+            self.continued_bytes += self.skipped_bytes;
+            self.continued_bytes_max = self.continued_bytes.max(self.continued_bytes_max);
+            self.continued_bytes_total += self.skipped_bytes;
+        } else {
+            self.continued_bytes = 0;
         }
         if self.is_trailer && matches!(kind, HEADERS | CONTINUATION) {
             self.bytes += self.skipped_bytes;

@@ -54,8 +54,8 @@ pub(crate) struct Usage {
     received_bytes: AtomicUsize,
     /// The `since` of each [`UnreadBody`].
     unread_bodies: Mutex<Vec<usize>>,
-    /// Memory of the queue in which HTTP/2 keeps unread frames.
-    queue_bytes: AtomicUsize,
+    /// Memory that HTTP/2 may keep until the connection ends; see [`trailers`](super::trailers).
+    retained_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
     close: CancellationToken,
@@ -94,7 +94,7 @@ impl Default for Usage {
             unauthenticated_bytes: AtomicUsize::default(),
             received_bytes: AtomicUsize::default(),
             unread_bodies: Mutex::default(),
-            queue_bytes: AtomicUsize::default(),
+            retained_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
             close: CancellationToken::new(),
         }
@@ -209,7 +209,7 @@ impl Usage {
             None => self.unauthenticated_bytes(),
             Some(_) => self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX).max(self.bytes_since_unread_body()),
         };
-        self.held_bytes() + self.kept_bytes() + self.queue_bytes.load(Relaxed) + input + output
+        self.held_bytes() + self.kept_bytes() + self.retained_bytes.load(Relaxed) + input + output
     }
 
     /// Bytes that arrived before the first authenticated request.
@@ -225,8 +225,8 @@ impl Usage {
             || self.unauthenticated_bytes.fetch_add(bytes, Relaxed) + bytes <= UNAUTHENTICATED_INPUT_BYTES_MAX
     }
 
-    pub(crate) fn set_queue_bytes(&self, bytes: usize) {
-        self.queue_bytes.store(bytes, Relaxed);
+    pub(crate) fn set_retained_bytes(&self, bytes: usize) {
+        self.retained_bytes.store(bytes, Relaxed);
     }
 
     /// Counts the headers of a request until the returned value is dropped.
