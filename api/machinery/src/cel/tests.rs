@@ -172,7 +172,7 @@ fn a_search_costs_as_much_as_its_expanded_pattern() {
 
 #[test]
 fn a_strict_budget_charges_a_unit_per_byte_of_a_url() {
-    for expression in ["url(text)", "isURL(text)"] {
+    for expression in ["url(text)", "isURL(text)", "format.uri().validate(text)"] {
         let program = Program::compile(expression, &[("text", Type::String)]).unwrap();
         let is_affordable = |length, budget: Budget| program.eval(&[Val::Str(&"/a".repeat(length))], &budget).is_ok();
         assert!(is_affordable(500, Budget::new(1000)), "{expression}");
