@@ -14,6 +14,8 @@ const FOLDER: &str = "/debug/api_priority_and_fairness/";
 const QUEUES_MAX: u32 = 1024;
 /// The narrowest column, as in kube-apiserver.
 const COLUMN_MIN: usize = 8;
+/// The widest column. Longer cells are complete, but not aligned. `write!` panics for a width above 65,535.
+const COLUMN_MAX: usize = 256;
 
 const LEVEL_COLUMNS: [&str; 10] = [
     "PriorityLevelName",
@@ -179,14 +181,14 @@ fn table(rows: &[Row]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width = |column: usize| {
         let widest = rows.iter().map(|row| row[column].chars().count() + ", ".len()).max();
-        widest.unwrap_or_default().max(COLUMN_MIN)
+        widest.unwrap_or_default().clamp(COLUMN_MIN, COLUMN_MAX)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
     for row in rows {
         for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
             let outcome = match at + 1 < columns {
-                true => write!(text, "{:width$}", format!("{cell},")),
+                true => write!(text, "{:width$}", format!("{cell}, ")),
                 false => writeln!(text, "{cell}"),
             };
             outcome.expect("a string accepts all text");
@@ -204,5 +206,13 @@ mod tests {
         let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
         let rows = [row(["PriorityLevelName", "Index", "X"]), row(["a", "10", ""])];
         assert_eq!(table(&rows), "PriorityLevelName, Index,  X\na,                 10,     \n");
+    }
+
+    #[test]
+    fn a_very_long_cell_does_not_widen_the_other_rows() {
+        let long = "x".repeat(65_534);
+        let text = table(&[vec!["UserName".to_owned(), "Verb".to_owned()], vec![long.clone(), "get".to_owned()]]);
+        assert!(text.ends_with(&format!("Verb\n{long}, get\n")));
+        assert!(text.len() < long.len() + 1_000);
     }
 }
