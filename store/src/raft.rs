@@ -30,6 +30,7 @@ mod receiver;
 pub(crate) mod records;
 mod replica;
 mod retention;
+mod returning;
 mod runtime;
 mod settings;
 pub(crate) mod snapshot;

@@ -10,6 +10,7 @@ use store_types::{CommandResponse, Operation};
 use super::codec;
 use super::message_id::MessageId;
 use super::proposal::{Proposal, ProposalResponse, fail_all};
+use super::returning::ReturningClients;
 use crate::peer::{CallError, Method, Target, Transport};
 use crate::state::State;
 
@@ -77,6 +78,7 @@ pub(super) enum LeaseRequest {
 pub(super) async fn send(
     transport: &dyn Transport,
     state: &State,
+    returning: &ReturningClients,
     leader: Target,
     id: MessageId,
     proposals: Vec<Proposal>,
@@ -108,6 +110,7 @@ pub(super) async fn send(
     if tokio::time::timeout(limit, state.wait_applied(index)).await.is_err() {
         tracing::debug!(index, "responding before this member has applied the forwarded commands");
     }
+    returning.expect(waiting.len());
     for ((operation, reply), outcome) in message.operations.into_iter().zip(waiting).zip(outcomes) {
         // Sending fails if the client has left.
         let _ = reply.send(match outcome {

@@ -1,7 +1,7 @@
 //! Step 7 of a write: client commands become Raft entries.
 //!
-//! Everything that is queued goes into one entry, without a timer: while entries are on their way to the disk the queue
-//! fills, so entries grow with the load and a single command does not wait. The leader fills in time and lease ids; a
+//! Everything that is queued goes into one entry: while entries are on their way to the disk the queue fills, so entries grow
+//! with the load. Only a busy member waits for further commands, see [`ReturningClients`]. The leader fills in time and lease ids; a
 //! follower sends what is queued to the leader in one message. The queue is bounded; when it is full the client gets
 //! "too many requests" at once.
 
@@ -21,6 +21,7 @@ use super::forward;
 use super::leadership::Leadership;
 use super::message_id::MessageIds;
 use super::proposal::{Proposal, ProposalResponse, fail_all};
+use super::returning::ReturningClients;
 use super::state_machine::Raft;
 use super::types::{Batch, Callback, TypeConfig};
 use crate::inputs::Inputs;
@@ -50,6 +51,7 @@ pub(crate) struct Proposer {
     pub(crate) forward_timeout: Duration,
     pub(super) message_ids: MessageIds,
     pub(super) inputs: Inputs,
+    pub(super) returning: Arc<ReturningClients>,
 }
 
 impl Proposer {
@@ -73,11 +75,10 @@ impl Proposer {
                 () = stop.cancelled() => break,
                 permit = Arc::clone(&entries).acquire_owned() => permit.expect("never closed"),
             };
-            // Include commands that arrived while waiting for capacity.
-            while waiting.len() < ENTRY_COMMANDS_MAX
-                && let Ok(proposal) = self.queue.try_recv()
-            {
-                waiting.push_back(proposal);
+            self.take_queued(&mut waiting);
+            if !fills_entry(&waiting) {
+                self.returning.wait().await;
+                self.take_queued(&mut waiting);
             }
             let mut together = take_entry(&mut waiting);
             // As in etcd, a command whose client has given up is not proposed any more.
@@ -97,8 +98,10 @@ impl Proposer {
                     }
                     let (transport, state) = (Arc::clone(&self.transport), Arc::clone(&self.state));
                     let (id, limit) = (self.message_ids.next(), self.forward_timeout);
-                    forwards
-                        .spawn(async move { forward::send(&*transport, &state, leader, id, together, limit).await });
+                    let returning = Arc::clone(&self.returning);
+                    forwards.spawn(async move {
+                        forward::send(&*transport, &state, &returning, leader, id, together, limit).await
+                    });
                 }
                 // The client waits for a leader and tries again.
                 _ => return_operations(together),
@@ -108,6 +111,15 @@ impl Proposer {
         let queued = std::iter::from_fn(|| self.queue.try_recv().ok());
         fail_all(waiting.into_iter().chain(queued).map(|proposal| proposal.reply), &Error::STOPPED);
         Ok(())
+    }
+
+    /// Adds the commands that have arrived meanwhile to `waiting`.
+    fn take_queued(&mut self, waiting: &mut VecDeque<Proposal>) {
+        while waiting.len() < ENTRY_COMMANDS_MAX
+            && let Ok(proposal) = self.queue.try_recv()
+        {
+            waiting.push_back(proposal);
+        }
     }
 
     async fn propose(&self, proposals: Vec<Proposal>, permit: OwnedSemaphorePermit) {
@@ -130,8 +142,9 @@ impl Proposer {
             let _span = tracing::trace_span!("propose", commands = commands.len()).entered();
             Batch::new(commands, self.state.cluster_version())
         };
-        let proposed = batch.clone();
+        let (proposed, returning) = (batch.clone(), Arc::clone(&self.returning));
         let responder = Callback::new(move |result: ClientWriteResult<TypeConfig>| {
+            returning.expect(replies.len());
             drop(permit);
             respond_to_all(replies, result, &proposed);
         });
@@ -174,6 +187,12 @@ fn return_operations(proposals: Vec<Proposal>) {
     for proposal in proposals {
         let _ = proposal.reply.send(ProposalResponse::NotProposed(Box::new(proposal.operation)));
     }
+}
+
+/// True if further proposals would not get into the next entry.
+fn fills_entry(waiting: &VecDeque<Proposal>) -> bool {
+    let bytes: usize = waiting.iter().map(|proposal| proposal.share.bytes()).sum();
+    waiting.len() >= ENTRY_COMMANDS_MAX || bytes >= ENTRY_BYTES_MAX
 }
 
 /// The first proposals, as many as fit one entry; at least one.
@@ -236,6 +255,13 @@ mod tests {
         })
         .collect();
         assert_eq!(sizes, [2, 1, 1]);
+    }
+
+    #[test]
+    fn an_entry_is_full_by_its_commands_or_by_their_bytes() {
+        let fills = |commands: usize, bytes: usize| fills_entry(&(0..commands).map(|_| put(bytes)).collect());
+        assert!(fills(ENTRY_COMMANDS_MAX, 10) && !fills(ENTRY_COMMANDS_MAX - 1, 10));
+        assert!(fills(2, ENTRY_BYTES_MAX / 2) && !fills(1, ENTRY_BYTES_MAX / 2));
     }
 
     #[test]

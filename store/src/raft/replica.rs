@@ -40,6 +40,7 @@ use super::proposal::Proposal;
 use super::read_index::WaitingRead;
 use super::receiver::SnapshotReceiver;
 use super::retention::Retention;
+use super::returning::ReturningClients;
 use super::state_machine::Raft;
 use super::types::Node;
 use crate::identity::Identity;
@@ -74,6 +75,8 @@ pub(crate) struct Replica {
     proposals: mpsc::Sender<Proposal>,
     waiting_bytes: Budget,
     reads: mpsc::Sender<WaitingRead>,
+    returning_writers: Arc<ReturningClients>,
+    returning_readers: Arc<ReturningClients>,
     receiver: SnapshotReceiver,
     checkpoints: Arc<Checkpoints>,
     received: Received,

@@ -34,6 +34,7 @@ impl Replica {
     pub(super) async fn read_index(&self) -> Result<u64, Error> {
         let (waiting, reply) = oneshot::channel();
         self.reads.send(waiting).await.map_err(|_| Error::STOPPED)?;
+        self.returning_readers.arrive();
         reply.await.map_err(|_| Error::STOPPED)?
     }
 }

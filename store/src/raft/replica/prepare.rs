@@ -95,6 +95,7 @@ impl PreparedReplica {
         let (proposals, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (read_queue, reads) = mpsc::channel(WAITING_READS_MAX);
         let proposer = Proposer {
+            returning: Arc::default(),
             raft: raft.clone(),
             state: Arc::clone(&state),
             leadership: leadership.clone(),
@@ -126,6 +127,8 @@ impl PreparedReplica {
             proposals,
             waiting_bytes: Budget::new(QUEUE_BYTES_MAX),
             reads: read_queue,
+            returning_writers: Arc::clone(&proposer.returning),
+            returning_readers: Arc::default(),
             receiver: SnapshotReceiver::default(),
             checkpoints,
             received: Received::default(),

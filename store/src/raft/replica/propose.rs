@@ -77,7 +77,10 @@ impl Replica {
         let share = self.waiting_bytes.take(proposer::weight(&operation)).ok_or(Error::TOO_MANY_REQUESTS)?;
         let (reply, outcome) = oneshot::channel();
         match self.proposals.try_send(Proposal { operation, reply, as_leader, term, share }) {
-            Ok(()) => Ok(outcome),
+            Ok(()) => {
+                self.returning_writers.arrive();
+                Ok(outcome)
+            }
             Err(mpsc::error::TrySendError::Full(_)) => Err(Error::TOO_MANY_REQUESTS),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Error::STOPPED),
         }

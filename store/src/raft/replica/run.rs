@@ -45,6 +45,7 @@ impl PreparedReplica {
             raft: replica.raft.clone(),
             leadership: replica.leadership.clone(),
             transport: Arc::clone(&replica.transport),
+            returning: Arc::clone(&replica.returning_readers),
         };
         supervisor.spawn(READ_INDEX, requester.run(self.reads, stop()));
         supervisor.spawn(LEASES, crate::lease::run(Arc::clone(&replica), stop()));
