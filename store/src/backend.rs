@@ -14,6 +14,7 @@ mod batch;
 mod columns;
 mod image;
 mod import;
+mod recent;
 mod restore;
 #[cfg(not(simulation))]
 mod rocks;
@@ -64,6 +65,7 @@ pub(crate) struct Generation {
     path: PathBuf,
     /// `None` once the member has closed its state.
     database: Option<Database>,
+    recent: recent::RecentValues,
     /// Remove the directory when the last reader is gone: it is not, or no longer, the state of this member.
     retired: AtomicBool,
 }
@@ -149,7 +151,13 @@ impl Backend {
     /// Waits for the last reader and closes the database. Later reads fail. Blocks.
     pub(crate) fn close(&self) {
         let mut current = self.current.write();
-        let closed = Generation { number: current.number, path: PathBuf::new(), database: None, retired: false.into() };
+        let closed = Generation {
+            number: current.number,
+            path: PathBuf::new(),
+            database: None,
+            recent: Default::default(),
+            retired: false.into(),
+        };
         let mut open = std::mem::replace(&mut *current, Arc::new(closed));
         drop(current);
         let started = Instant::now();
@@ -168,7 +176,7 @@ impl Generation {
     fn open(root: &Path, number: u64) -> io::Result<Self> {
         let path = generation_path(root, number);
         let database = Some(Database::open(&path)?);
-        Ok(Self { number, path, database, retired: AtomicBool::new(false) })
+        Ok(Self { number, path, database, recent: Default::default(), retired: AtomicBool::new(false) })
     }
 
     fn database(&self) -> io::Result<&Database> {

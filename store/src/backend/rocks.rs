@@ -12,6 +12,9 @@ use super::columns::Column;
 /// Memory for unflushed writes of one column. When it is full, all columns are flushed together, while a second buffer takes
 /// new writes.
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
+/// A write buffer is allocated in blocks of this size. malloc reuses such blocks after a flush. It would return larger ones to the
+/// kernel, and each of their pages would cause a page fault again.
+const WRITE_BLOCK_BYTES: usize = 64 << 10;
 /// Memory for blocks read from disk.
 const BLOCK_CACHE_BYTES: usize = 32 << 20;
 /// Bytes that a scan reads with one system call, instead of one block of 4 KiB.
@@ -212,6 +215,7 @@ fn column_options(column: Column, cache: &Cache) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&blocks);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
+    options.set_arena_block_size(WRITE_BLOCK_BYTES);
     // One type for all levels: revisions only grow, so a flushed file overlaps no other, and where nothing has to be compressed
     // anew RocksDB moves it down as it is. With Zstandard at the bottom each row would be written twice.
     options.set_compression_type(DBCompressionType::Lz4);

@@ -18,7 +18,7 @@ impl Values for Generation {
     fn get_many(&self, revisions: &[Revision], values: &mut Vec<KeyValue>) -> io::Result<()> {
         values.reserve(revisions.len());
         if let [revision] = revisions {
-            values.extend(self.get(*revision)?);
+            values.extend(self.get_often_read(*revision)?);
             return Ok(());
         }
         let keys: Vec<_> = revisions.iter().map(|revision| revision.to_key()).collect();
@@ -34,6 +34,14 @@ impl Values for Generation {
 }
 
 impl Generation {
+    /// Like [`Values::get`], for a value that clients are likely to read again.
+    fn get_often_read(&self, revision: Revision) -> io::Result<Option<KeyValue>> {
+        if let Some(value) = self.recent.get(revision) {
+            return Ok(Some(value));
+        }
+        Ok(self.get(revision)?.inspect(|value| self.recent.insert(revision, value)))
+    }
+
     /// Calls `each` with the changes from revision `from` on, in order, until it returns `false` or there are no more.
     pub(crate) fn scan(&self, from: i64, each: impl FnMut(Revision, &[u8]) -> io::Result<bool>) -> io::Result<()> {
         self.scan_from(Revision::new(from, 0), each)
