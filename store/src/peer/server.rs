@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
-use super::proto::{Envelope, Reply, peer_server};
-use super::{MESSAGE_BYTES_MAX, Method, SharedHandler};
+use super::proto::{Envelope, Reply};
+use super::{Method, SharedHandler};
 use crate::identity::Identity;
 
-/// Size of the smallest buffer that gRPC allocates for a message.
+/// Size of the smallest buffer that HTTP/2 allocates for its input.
 const BUFFER_BYTES_MIN: usize = 8 << 10;
 
 /// The peer service of one member.
@@ -17,18 +17,15 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    /// The service, ready for a tonic server.
-    pub(crate) fn server(identity: Identity, handler: SharedHandler) -> peer_server::PeerServer<Self> {
-        peer_server::PeerServer::new(Self { identity, handler })
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            // The caller limits the responses.
-            .max_encoding_message_size(usize::MAX)
-    }
-}
+    /// The path of its only gRPC method.
+    pub(crate) const PATH: &str = "/raftsman.peer.v1.Peer/Call";
 
-#[tonic::async_trait]
-impl peer_server::Peer for PeerService {
-    async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
+    pub(crate) fn new(identity: Identity, handler: SharedHandler) -> Self {
+        Self { identity, handler }
+    }
+
+    /// Handles one call. The caller limits the size of the response.
+    pub(crate) async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
         let envelope = request.into_inner();
         let method = Method::from_number(envelope.method)
             .ok_or_else(|| Status::unimplemented(format!("method {} is unknown", envelope.method)))?;
@@ -40,9 +37,7 @@ impl peer_server::Peer for PeerService {
             Err(reason) => Err(Status::failed_precondition(reason)),
         }
     }
-}
 
-impl PeerService {
     /// Checks that a call is for this member and comes from its cluster.
     fn check_ids(&self, envelope: &Envelope) -> Result<(), Status> {
         if envelope.cluster_id != self.identity.cluster_id {
@@ -61,14 +56,13 @@ impl PeerService {
     }
 }
 
-/// Copies a short payload. It is a slice of gRPC's buffer, and entries in it stay in memory for a long time.
+/// Copies a short payload. It is a slice of the input buffer, and entries in it stay in memory for a long time.
 fn without_buffer(payload: Bytes) -> Bytes {
     if payload.len() < BUFFER_BYTES_MIN { Bytes::copy_from_slice(&payload) } else { payload }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::peer_server::Peer;
     use super::*;
     use crate::peer::Handler;
     use std::sync::Arc;

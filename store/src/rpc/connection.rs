@@ -18,6 +18,9 @@ use crate::config::ConnectionLimits;
 
 /// HTTP/2 flow-control window of one connection: bytes that a client may send before the server has read them.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// The largest HTTP/2 frame that another member may send. Large frames save the sender system calls, and the receiver the
+/// joining of pieces. Two fit into the window, so that one can be sent while the other is read.
+const MEMBER_FRAME_BYTES_MAX: u32 = WINDOW_BYTES / 2;
 
 /// Any error of a connection.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -25,7 +28,7 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Protocols of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocols {
-    /// gRPC.
+    /// gRPC between members.
     Http2,
     /// gRPC, and pages that browsers and scripts fetch.
     Http1AndHttp2,
@@ -57,6 +60,7 @@ pub(super) async fn serve(
         .keep_alive_interval(Some(limits.keepalive_interval).filter(|interval| !interval.is_zero()))
         .keep_alive_timeout(limits.keepalive_timeout);
     if protocols == Protocols::Http2 {
+        builder.http2().max_frame_size(MEMBER_FRAME_BYTES_MAX);
         builder = builder.http2_only();
     }
     let service = service_fn(move |request: Request<Incoming>| {

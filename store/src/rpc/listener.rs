@@ -14,19 +14,19 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::Service as _;
 
 use super::authority::AuthorityShim;
 use super::connection::{self, BoxError, Protocols, Service};
 use super::http_service::HttpService;
 use super::tls::ServerTls;
+use super::unary;
 use crate::config::{ConnectionLimits, ListenUrl};
 use crate::error::StartError;
 use crate::identity::Identity;
 use crate::local_store::LocalStore;
-use crate::peer::proto::peer_server::PeerServer;
-use crate::peer::{PeerService, SharedHandler};
+use crate::peer::{MESSAGE_BYTES_MAX, PeerService, SharedHandler};
 
 /// A TLS handshake that takes longer ends the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,28 +100,27 @@ pub(crate) fn serve_peers(
     supervisor: &Supervisor,
 ) -> io::Result<()> {
     for listener in listeners {
-        let service = PeerService::server(identity, Arc::clone(handler));
+        let service = Arc::new(PeerService::new(identity, Arc::clone(handler)));
         let listener =
             Listener { listener, tls: tls.cloned(), protocols: Protocols::Http2, limits: ConnectionLimits::default() };
         if tls.is_some() {
-            listener.serve_with_handshake_thread(PEERS, supervisor, Peers(service))?;
+            listener.serve_with_handshake_thread(PEERS, supervisor, service)?;
         } else {
-            listener.serve(PEERS, supervisor, None, Peers(service));
+            listener.serve(PEERS, supervisor, None, service);
         }
     }
     Ok(())
 }
 
-/// Passes requests to the peer service.
-#[derive(Clone)]
-struct Peers(PeerServer<PeerService>);
-
-impl Service for Peers {
+impl Service for Arc<PeerService> {
     fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + use<> {
-        let reply = self.0.clone().call(request);
+        let service = Arc::clone(self);
         async move {
-            let Ok(reply) = reply.await;
-            reply
+            if request.uri().path() != PeerService::PATH {
+                return Status::unimplemented("").into_http();
+            }
+            let response = unary::call(request, MESSAGE_BYTES_MAX, |request| service.call(request)).await;
+            response.unwrap_or_else(Status::into_http)
         }
     }
 }

@@ -5,7 +5,6 @@
 //! rejects a second message.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
@@ -30,11 +29,15 @@ pub(super) fn is_plain(request: &Request<Body>) -> bool {
     !request.headers().contains_key(GRPC_ENCODING)
 }
 
-/// Reads the request, passes it to `method` of a generated service, and returns its response or error.
-pub(super) async fn call<'a, Input: Message + Default, Output: Message>(
+/// Reads the request, passes it to `method` of a service, and returns its response or error.
+pub(super) async fn call<
+    Input: Message + Default,
+    Output: Message,
+    Handled: Future<Output = Result<tonic::Response<Output>, Status>>,
+>(
     request: Request<Body>,
     request_bytes_max: usize,
-    method: impl FnOnce(tonic::Request<Input>) -> BoxFuture<'a, Result<tonic::Response<Output>, Status>>,
+    method: impl FnOnce(tonic::Request<Input>) -> Handled,
 ) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let input = read(body, request_bytes_max).await?;
@@ -146,7 +149,8 @@ mod tests {
         let frame = |piece| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(piece)));
         let frames: Vec<_> = bytes.chunks(frame_bytes).map(frame).collect();
         let request = Request::new(Body::new(StreamBody::new(futures::stream::iter(frames))));
-        call::<PutRequest, _>(request, BYTES_MAX, |request| Box::pin(async { Ok(request.into_inner().into()) })).await
+        call::<PutRequest, _, _>(request, BYTES_MAX, |request| Box::pin(async { Ok(request.into_inner().into()) }))
+            .await
     }
 
     #[tokio::test]
