@@ -3,7 +3,7 @@
 //! HTTP/2 writes and flushes every DATA frame separately, so 50 watches on one connection would cost 50 system calls per
 //! event. Here writes only fill a buffer, which [`Gathered::poll_turn`] sends at the end of the turn. Invariants: bytes keep
 //! their order; they are sent in the turn in which they were written, unless the peer does not read; the buffer never holds
-//! more than [`GATHERED_BYTES_MAX`] and is freed when empty. A turn reads at most [`INPUT_BYTES_MAX`].
+//! more than [`GATHERED_BYTES_MAX`] and is freed when a turn ends with everything sent. A turn reads at most [`INPUT_BYTES_MAX`].
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
@@ -77,6 +77,7 @@ impl<I: AsyncWrite + Unpin> Gathered<I> {
 impl<I: AsyncWrite + Unpin> Output<I> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_drain(cx))?;
+        self.bytes = Vec::new();
         if self.is_dirty {
             ready!(Pin::new(&mut self.io).poll_flush(cx))?;
             self.is_dirty = false;
@@ -92,7 +93,7 @@ impl<I: AsyncWrite + Unpin> Output<I> {
                 bytes => self.sent += bytes,
             }
         }
-        self.bytes = Vec::new();
+        self.bytes.clear();
         self.sent = 0;
         Poll::Ready(Ok(()))
     }
