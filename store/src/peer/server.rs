@@ -56,7 +56,7 @@ impl PeerService {
     }
 }
 
-/// Copies a short payload. It is a slice of the input buffer, and entries in it stay in memory for a long time.
+/// Copies a short payload. It is a slice of HTTP/2's input buffer, which its entries would keep while they are in the tail of the log.
 fn without_buffer(payload: Bytes) -> Bytes {
     if payload.len() < BUFFER_BYTES_MIN { Bytes::copy_from_slice(&payload) } else { payload }
 }

@@ -99,7 +99,7 @@ impl Batch {
     /// Encodes the commands of a leader in the cluster version, or in the one that they raise it to.
     ///
     /// The commands themselves are dropped. Each is a slice of the buffer of a request, which has at least 8 KiB in gRPC, and
-    /// the newest entries and events stay in memory. Decoded commands are slices of the entry.
+    /// the newest entries stay in memory. Decoded commands are slices of the entry.
     pub(crate) fn new(commands: Vec<Command>, cluster_version: u8) -> Self {
         let raised = commands.iter().filter_map(|command| match command.operation {
             Operation::ClusterVersion(version) => Some(version),

@@ -12,8 +12,7 @@ use tokio::sync::Notify;
 use super::RevisionChanges;
 use crate::probe::{Bug, planted};
 
-/// Bytes of recent history kept in memory while there are watchers. Watchers further behind read from the backend. It equals
-/// the tail of the Raft log, which has the same values.
+/// Bytes of recent history kept in memory while there are watchers. Watchers further behind read from the backend.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
 /// Revisions of this history, since small changes take memory beyond their bytes.
 const HISTORY_REVISIONS_MAX: usize = 65_536;
@@ -303,7 +302,7 @@ fn lookup_key(range: &KeyRange) -> Option<&Bytes> {
 }
 
 fn split_by_revision(changes: Vec<Change>) -> impl Iterator<Item = RevisionChanges> {
-    let mut changes = changes.into_iter().peekable();
+    let mut changes = changes.into_iter().map(without_entry).peekable();
     std::iter::from_fn(move || {
         let first = changes.next()?;
         let main = first.revision.main;
@@ -313,6 +312,16 @@ fn split_by_revision(changes: Vec<Change>) -> impl Iterator<Item = RevisionChang
         }
         Some(RevisionChanges::new(together))
     })
+}
+
+/// Copies key and value. As slices they would keep their whole entry in memory, and on a follower also the input buffer of HTTP/2.
+/// The history counts only their own bytes, and an API server in this process keeps them for as long as the object is unchanged.
+fn without_entry(mut change: Change) -> Change {
+    if let Some(kv) = &mut change.event.kv {
+        kv.key = Bytes::copy_from_slice(&kv.key);
+        kv.value = Bytes::copy_from_slice(&kv.value);
+    }
+    change
 }
 
 #[cfg(test)]
@@ -363,6 +372,21 @@ mod tests {
         assert_eq!(found(usize::MAX), (5, 7));
         assert_eq!(found(3_000), (2, 4), "a change takes more than its value");
         assert_eq!(found(10), (1, 3), "at least one revision");
+    }
+
+    #[test]
+    fn an_event_does_not_keep_the_buffer_of_its_entry() {
+        let hub = Hub::new(1);
+        hub.register(KeyRange::From(Bytes::new()), 0, &Arc::new(WatcherGroup::default()));
+        let buffer: Arc<[u8]> = vec![7; 1 << 20].into();
+        let entry = Bytes::from_owner(Arc::clone(&buffer));
+        let kv = KeyValue { key: entry.slice(..1), value: entry.slice(1..3), ..Default::default() };
+        drop(entry);
+        let event = Event { kv: Some(kv), ..Default::default() };
+        hub.announce(vec![Change { revision: Revision::new(2, 0), event, previous: None }]);
+        assert_eq!(Arc::strong_count(&buffer), 1);
+        let kept = KeyValue { key: vec![7].into(), value: vec![7, 7].into(), ..Default::default() };
+        assert_eq!(hub.inner.lock().history[0].events()[0].kv, Some(kept));
     }
 
     #[test]
