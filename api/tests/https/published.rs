@@ -103,8 +103,10 @@ async fn the_client_ca_is_replaced_while_clients_of_both_are_served() {
             let mut connection = Dial::new(serving, Some(client)).connect(server.address).await;
             assert_eq!(connection.get(path).await.code, code);
         }
-        if codes[0] == 200 {
-            assert_eq!(open.get(path).await.code, 200, "an open connection");
+        let request = http::Request::get(format!("https://localhost{path}")).body(Default::default());
+        match open.send(request.expect("a request")).await {
+            Ok(response) => assert_eq!(response.status(), codes[0], "an open connection"),
+            Err(error) => assert_eq!(codes[0], 401, "the connection of a trusted client was closed: {error}"),
         }
     }
     let events = http_body_util::BodyExt::collect(watch.into_body());
