@@ -1,6 +1,8 @@
 //! The agent's HTTPS server, which gives the API server access to the pods of this node, their logs and their processes.
 //!
 //! Clients authenticate with a certificate of the cluster's CA or with a token; `access` checks every request.
+//!
+//! Unlike the kubelet it offers only HTTP/1.1. With HTTP/2, a stranger could keep 13 MB per connection in the HPACK table.
 
 pub mod access;
 pub mod container_logs;
@@ -18,8 +20,8 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::BoxFuture;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
@@ -42,9 +44,6 @@ const SERVER: TaskKind = TaskKind { name: "node server", on_error: OnError::Log 
 const CONNECTIONS_MAX: usize = 256;
 /// Addresses of clients with access that are remembered. Above this, all are forgotten and collected again.
 const KNOWN_ADDRESSES_MAX: usize = 1024;
-/// Concurrent requests of an HTTP/2 connection, and the bytes of their bodies. They are in memory while their review waits.
-const STREAMS_MAX: u32 = 32;
-const WINDOW_BYTES: u32 = 64 * 1024;
 /// Longest TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Longest connection of a client without access.
@@ -202,10 +201,9 @@ async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, 
         caller.is_allowed.store(caller.subject.get_or_init(|| subject).is_administrator(), Ordering::Relaxed);
     }
     let service = TowerToHyperService::new(router.layer(Extension(Arc::clone(&caller))));
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http2().max_concurrent_streams(STREAMS_MAX).initial_connection_window_size(WINDOW_BYTES);
+    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut served = std::pin::pin!(async {
-        builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await.map_err(std::io::Error::other)?;
+        connection.await.map_err(std::io::Error::other)?;
         let Some(session) = caller.session.lock().take() else { return Ok(()) };
         session.await
     });
@@ -300,6 +298,23 @@ mod tests {
         };
         tokio::select! {
             () = clients => {}
+            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stranger_cannot_use_http2() {
+        let authority = Authority::new();
+        let certificates = Arc::new(reloading(&authority));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = async {
+            let mut stream = connect(&authority, None, address).await;
+            stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+            assert_ne!(stream.read_u8().await.ok(), Some(0), "the server has sent the beginning of a frame");
+        };
+        tokio::select! {
+            () = client => {}
             () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
         }
     }

@@ -160,7 +160,7 @@ fn acceptor(certificates: &Certificates) -> Result<Acceptor, TlsError> {
     // nodes in one process they would take much memory.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Acceptor { tls: TlsAcceptor::from(Arc::new(config)), client_verifier })
 }
 
