@@ -32,6 +32,8 @@ pub(super) enum Protocols {
     Http2,
     /// gRPC, and pages that browsers and scripts fetch.
     Http1AndHttp2,
+    /// Pages for clients that are not trusted. With HTTP/2 they could keep 13 MB per connection in the HPACK table.
+    Http1,
 }
 
 /// Handles the requests of a listener. Cheap to clone.
@@ -62,6 +64,8 @@ pub(super) async fn serve(
     if protocols == Protocols::Http2 {
         builder.http2().max_frame_size(MEMBER_FRAME_BYTES_MAX);
         builder = builder.http2_only();
+    } else if protocols == Protocols::Http1 {
+        builder = builder.http1_only();
     }
     let service = service_fn(move |request: Request<Incoming>| {
         let response = service.handle(request.map(Body::new));

@@ -82,8 +82,9 @@ pub(crate) fn serve_metrics(
     for (url, listener) in urls.iter().zip(listeners) {
         let tls = tls.filter(|_| ListenUrl::parse(url).is_ok_and(|url| url.tls));
         let service = HttpService::pages(store);
-        let listener =
-            Listener { listener, tls: tls.cloned(), protocols: Protocols::Http1AndHttp2, limits: store.connections() };
+        // With TLS, clients need a certificate, and the handshake offers HTTP/2.
+        let protocols = if tls.is_some() { Protocols::Http1AndHttp2 } else { Protocols::Http1 };
+        let listener = Listener { listener, tls: tls.cloned(), protocols, limits: store.connections() };
         listener.serve(METRICS, supervisor, None, service);
     }
 }

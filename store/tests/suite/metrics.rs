@@ -154,6 +154,17 @@ async fn health_and_version_are_served_as_in_etcd() {
 }
 
 #[tokio::test]
+async fn the_open_port_for_metrics_does_not_serve_http2() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = serve(directory.path()).await;
+    let mut connection = TcpStream::connect(member.metrics_addresses()[0]).await.unwrap();
+    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    let first = tokio::time::timeout(LIMIT, connection.read_u8()).await.expect("no response in time");
+    assert_ne!(first.ok(), Some(0), "the member has sent the beginning of a frame");
+    member.shut_down().await;
+}
+
+#[tokio::test]
 async fn a_member_without_a_quorum_is_healthy_only_for_serializable_reads() {
     let mut cluster = Cluster::start(|config| {
         config.listen_metrics_urls = vec!["http://127.0.0.1:0".into()];
