@@ -3,6 +3,7 @@
 //! The server never stops accepting. Above a limit, connections of the client that has the most are closed. A client is a
 //! user, all service accounts of a namespace, or an IP address until a request on the connection has been authenticated.
 
+use crate::auth::user::MASTERS;
 use crate::http::peer::Peer;
 use crate::http::usage::Usage;
 use crate::metrics;
@@ -24,6 +25,9 @@ pub const REQUESTS_MAX: usize = 131_072;
 pub const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The part of it for connections without an authenticated request.
 pub const UNAUTHENTICATED_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Limit for the [`Usage::table_bytes`] of one client at one address, except administrators. It allows 148 connections with many large
+/// requests, or 1,191 with small ones. A limit for all addresses together would close the connections of large DaemonSets.
+const TABLE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Interval at which the limits are enforced. In between they may be exceeded.
 pub const ENFORCED_EVERY: Duration = Duration::from_millis(250);
 /// Above a limit, the excess plus this fraction (1/32) of the limit is closed, so that the next connection does not exceed
@@ -135,6 +139,9 @@ impl Connections {
         let sum = |measure: fn(&Usage) -> usize| open().map(|open| measure(&open.usage)).sum();
         close_largest(open(), excess(sum(Usage::running), self.limits.requests), Usage::running);
         close_largest(open(), excess(sum(Usage::memory_bytes), self.limits.memory_bytes), Usage::memory_bytes);
+        if sum(Usage::table_bytes) > TABLE_BYTES_MAX {
+            close_large_tables(open());
+        }
     }
 
     /// Closes the connections of the selected clients, with their running requests. `is_selected` runs without the lock of the table.
@@ -183,6 +190,21 @@ fn close_largest<'a>(open: impl Iterator<Item = &'a Open>, amount: usize, measur
         }
         closed += used;
         open.close();
+    }
+}
+
+/// Closes the connections with the largest HPACK tables of each client and address that exceeds [`TABLE_BYTES_MAX`].
+fn close_large_tables<'a>(open: impl Iterator<Item = &'a Open>) {
+    let limited = open.filter(|open| !open.usage.user().is_some_and(|user| user.in_group(MASTERS)));
+    let mut tables: Vec<_> = limited.map(|open| (open, open.usage.table_bytes())).collect();
+    tables.sort_by_key(|(_, bytes)| *bytes);
+    let mut totals: HashMap<(Client<'_>, IpAddr), usize> = HashMap::new();
+    for (open, bytes) in tables {
+        let total = totals.entry((open.client(), open.address)).or_default();
+        *total += bytes;
+        if *total > TABLE_BYTES_MAX {
+            open.close();
+        }
     }
 }
 

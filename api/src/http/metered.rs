@@ -31,6 +31,7 @@ impl<I> Metered<I> {
             return Err(io::Error::other("the client sent too many trailers"));
         }
         self.usage.set_retained_bytes(trailers.retained_bytes());
+        self.usage.set_table_bytes(trailers.table_bytes());
         Ok(())
     }
 

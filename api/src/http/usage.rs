@@ -56,6 +56,7 @@ pub(crate) struct Usage {
     unread_bodies: Mutex<Vec<usize>>,
     /// Memory that HTTP/2 may keep until the connection ends; see [`trailers`](super::trailers).
     retained_bytes: AtomicUsize,
+    table_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
     close: CancellationToken,
@@ -95,6 +96,7 @@ impl Default for Usage {
             received_bytes: AtomicUsize::default(),
             unread_bodies: Mutex::default(),
             retained_bytes: AtomicUsize::default(),
+            table_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
             close: CancellationToken::new(),
         }
@@ -227,6 +229,15 @@ impl Usage {
 
     pub(crate) fn set_retained_bytes(&self, bytes: usize) {
         self.retained_bytes.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn set_table_bytes(&self, bytes: usize) {
+        self.table_bytes.store(bytes, Relaxed);
+    }
+
+    /// The most memory that the HPACK table can keep. It is no part of [`Self::memory_bytes`], because ordinary clients keep far less.
+    pub(crate) fn table_bytes(&self) -> usize {
+        self.table_bytes.load(Relaxed)
     }
 
     /// Counts the headers of a request until the returned value is dropped.

@@ -1,10 +1,11 @@
-//! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains and the write
-//! buffer of HTTP/2 connections, shared by all long-running parts.
+//! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains, and the buffers
+//! of HTTP/2 connections, shared by all long-running parts.
 //!
 //! All tasks are started through the [`Supervisor`]: each kind of task declares the effect of its failure.
 
 pub mod addresses;
 pub mod certificates;
+pub mod frames;
 pub mod gather;
 pub mod logs;
 pub mod metrics;

@@ -1,5 +1,6 @@
 use super::*;
 use crate::auth::UserInfo;
+use crate::http::metered::Metered;
 use futures::FutureExt;
 
 const LIMITS: Limits = Limits {
@@ -136,6 +137,26 @@ async fn the_service_accounts_of_a_namespace_are_one_client() {
     let greedy: Vec<Entry> = (1..LIMITS.connections).flat_map(account).collect();
     connections.enforce();
     assert_eq!([closed(&others), closed(&greedy)], [0, 3]);
+}
+
+#[tokio::test]
+async fn the_header_tables_of_one_client_at_one_address_are_limited() {
+    // A HEADERS frame and a DATA frame of 16 KiB each.
+    let frame = |kind: u8, stream: u8| [vec![0, 0x40, 0, kind, 0, 0, 0, 0, stream], vec![0; 0x4000]].concat();
+    let requests = (0..120).flat_map(|number| [frame(1, 2 * number + 1), frame(0, 2 * number + 1)]);
+    let input = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec()].into_iter().chain(requests).collect::<Vec<_>>().concat();
+    let connections = Arc::new(Connections::default());
+    let quiet = open(&connections, address(1), Some("a"), 200);
+    let greedy = open(&connections, address(1), Some("a"), 160);
+    let other_user = open(&connections, address(1), Some("b"), 1);
+    let other_address = open(&connections, address(2), Some("a"), 1);
+    for entry in greedy.iter().chain(&other_user).chain(&other_address) {
+        let mut stream = Metered::new(input.as_slice(), Arc::clone(entry.usage()), true);
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.expect("the input is within the limits");
+        drop(entry.usage().begin());
+    }
+    connections.enforce();
+    assert_eq!([closed(&quiet), closed(&other_user), closed(&other_address), closed(&greedy)], [0, 0, 0, 12]);
 }
 
 /// A panic here ends the accept loop, and with it the server.

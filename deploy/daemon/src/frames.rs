@@ -1,0 +1,128 @@
+//! Follows the frames that an HTTP/2 client sends, and estimates the memory that h2 keeps for them in its HPACK table.
+//!
+//! h2 does not copy the values of pseudo-headers such as `:path`, so each entry of the table can keep the whole buffer in which it
+//! arrived. Announcing a smaller table does not help, because h2 shrinks its table only when the client asks for it.
+
+pub const PREFACE_BYTES: usize = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
+const HEAD_BYTES: usize = 9;
+/// Types of frames.
+pub const DATA: u8 = 0;
+pub const HEADERS: u8 = 1;
+pub const CONTINUATION: u8 = 9;
+/// Maximum number of entries in the HPACK table, which has 4 KiB. The smallest pseudo-header, an empty `:path`, takes 37 bytes.
+pub const TABLE_ENTRIES_MAX: usize = 4096 / 37;
+/// Estimated memory per byte of input. Buffers grow by doubling, and Huffman decoding expands by up to 8/5.
+pub const MEMORY_PER_INPUT_BYTE: usize = 2;
+/// Size of a new input buffer of h2. It can grow to four times the length of a frame.
+const BUFFER_BYTES_MIN: usize = 8 * 1024;
+const BUFFER_PER_FRAME_BYTE: usize = 4;
+
+/// The head of a frame.
+#[derive(Clone, Copy, Debug)]
+pub struct Head {
+    pub kind: u8,
+    pub flags: u8,
+    pub stream: u32,
+    pub payload_bytes: usize,
+}
+
+/// Position in the frames that a client sends.
+#[derive(Debug)]
+pub struct Frames {
+    /// The first bytes of the next frame head.
+    head: [u8; HEAD_BYTES],
+    head_bytes: usize,
+    /// Bytes until the next frame head.
+    skipped_bytes: usize,
+    /// Input since the latest frame of a header block.
+    gap_bytes: usize,
+    /// Length of the latest frame, together with the earlier frames of its header block.
+    block_bytes: usize,
+    /// Size of the largest buffer that h2 may have had.
+    buffer_bytes: usize,
+    /// Memory of all buffers in which headers have arrived.
+    header_buffers_bytes: usize,
+}
+
+impl Default for Frames {
+    fn default() -> Self {
+        Self {
+            head: [0; HEAD_BYTES],
+            head_bytes: 0,
+            skipped_bytes: PREFACE_BYTES,
+            gap_bytes: 0,
+            block_bytes: 0,
+            buffer_bytes: BUFFER_BYTES_MIN,
+            header_buffers_bytes: 0,
+        }
+    }
+}
+
+impl Frames {
+    /// Advances `input` to the end of the next frame head. Returns `None` when all of it is consumed.
+    pub fn next_head(&mut self, input: &mut &[u8]) -> Option<Head> {
+        let skipped = self.skipped_bytes.min(input.len());
+        self.skipped_bytes -= skipped;
+        *input = &input[skipped..];
+        while self.head_bytes < HEAD_BYTES {
+            let (first, rest) = input.split_first()?;
+            self.head[self.head_bytes] = *first;
+            self.head_bytes += 1;
+            *input = rest;
+        }
+        let [length @ .., kind, flags, _, _, _, _] = self.head;
+        let [_, _, _, _, _, stream @ ..] = self.head;
+        let payload_bytes = length.into_iter().fold(0_usize, |length, byte| length << 8 | usize::from(byte));
+        (self.head_bytes, self.skipped_bytes) = (0, payload_bytes);
+        self.count(kind, payload_bytes);
+        Some(Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes })
+    }
+
+    /// The most memory that the HPACK table can keep after the frames so far. The headers are not decoded, so an ordinary client that
+    /// sends many large requests has the same result as a hostile one, although it keeps far less.
+    pub fn table_bytes(&self) -> usize {
+        self.header_buffers_bytes.min(TABLE_ENTRIES_MAX * self.buffer_bytes)
+    }
+
+    fn count(&mut self, kind: u8, payload_bytes: usize) {
+        self.block_bytes = payload_bytes + if kind == CONTINUATION { self.block_bytes } else { 0 };
+        self.buffer_bytes = self.buffer_bytes.max(self.block_bytes * BUFFER_PER_FRAME_BYTE);
+        self.gap_bytes += HEAD_BYTES + payload_bytes;
+        if matches!(kind, HEADERS | CONTINUATION) {
+            // A further buffer is needed only when the client has filled the previous one.
+            let gap_bytes = std::mem::take(&mut self.gap_bytes);
+            self.header_buffers_bytes += self.buffer_bytes.min(gap_bytes * MEMORY_PER_INPUT_BYTE);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FULL: u16 = 16 * 1024;
+
+    /// The result after frames of these types and lengths, in KiB.
+    fn table_kibibytes(sent: &[(u8, u16)]) -> usize {
+        let mut input = vec![b'x'; PREFACE_BYTES];
+        for (kind, length) in sent {
+            let [high, low] = length.to_be_bytes();
+            input.extend([0, high, low, *kind, 0, 0, 0, 0, 1]);
+            input.resize(input.len() + usize::from(*length), HEADERS);
+        }
+        let mut frames = Frames::default();
+        for mut piece in input.chunks(1000) {
+            while frames.next_head(&mut piece).is_some() {}
+        }
+        frames.table_bytes() / 1024
+    }
+
+    #[test]
+    fn only_buffers_with_headers_count_for_the_table() {
+        let upload = [vec![(HEADERS, 100)], vec![(DATA, FULL); 200], vec![(HEADERS, 100)]].concat();
+        assert_eq!(table_kibibytes(&upload), 64);
+        assert_eq!(table_kibibytes(&[(HEADERS, 100), (DATA, 2000)].repeat(1000)), 110 * 8);
+        assert_eq!(table_kibibytes(&[(DATA, FULL), (DATA, FULL), (HEADERS, 5)].repeat(200)), 110 * 64);
+        assert_eq!(table_kibibytes(&[(HEADERS, FULL), (CONTINUATION, FULL)].repeat(100)), 200 * 32 + 3);
+    }
+}
