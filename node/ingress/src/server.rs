@@ -6,6 +6,7 @@ use crate::headers::Peer;
 use crate::routes::{Routes, is_served};
 use crate::{Informers, Options};
 use daemon::Supervisor;
+use daemon::frames::Frames;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -21,6 +22,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
+use tokio_util::io::InspectReader;
+use tokio_util::sync::CancellationToken;
 
 /// Limits for each of the two ports. Further connections are closed, or replace one of a client that has more.
 const CONNECTIONS_MAX: usize = 4096;
@@ -35,6 +38,10 @@ const WINDOW_BYTES: u32 = 256 * 1024;
 const AGE_MAX: Duration = Duration::from_secs(120);
 /// Time after that for its remaining requests.
 const DRAIN_MAX: Duration = Duration::from_secs(3600);
+/// Limits for [`Frames::table_bytes`]. Above the first, a connection takes no new requests, as at its maximum age. Above the second it is
+/// closed. The difference is for the requests that are on their way.
+const TABLE_DRAIN_BYTES: usize = 1024 * 1024;
+const TABLE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Shortest time between two updates of the routes.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -122,10 +129,32 @@ async fn serve(
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.timer(TokioTimer::new()).keep_alive_interval(HEADERS_MAX).max_concurrent_streams(STREAMS_MAX);
     http.initial_connection_window_size(WINDOW_BYTES).max_send_buf_size(BUFFER_BYTES_MAX);
+    let (drain, close) = (CancellationToken::new(), CancellationToken::new());
+    let stream = InspectReader::new(stream, limit_table(drain.clone(), close.clone()));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-    if let Ok(outcome) = timeout(AGE_MAX, &mut connection).await {
-        return Ok(outcome?);
+    tokio::select! {
+        biased;
+        () = drain.cancelled() => {}
+        () = sleep(AGE_MAX) => {}
+        outcome = &mut connection => return Ok(outcome?),
     }
     connection.as_mut().graceful_shutdown();
-    Ok(timeout(DRAIN_MAX, connection).await??)
+    tokio::select! {
+        biased;
+        () = close.cancelled() => Err("the header table of the connection may keep too much memory".into()),
+        outcome = timeout(DRAIN_MAX, connection) => Ok(outcome??),
+    }
+}
+
+/// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of its HPACK table.
+fn limit_table(drain: CancellationToken, close: CancellationToken) -> impl FnMut(&[u8]) {
+    let mut frames = Frames::default();
+    move |mut input: &[u8]| {
+        while frames.next_head(&mut input).is_some() {}
+        for (limit, token) in [(TABLE_DRAIN_BYTES, &drain), (TABLE_BYTES_MAX, &close)] {
+            if frames.table_bytes() > limit {
+                token.cancel();
+            }
+        }
+    }
 }

@@ -108,19 +108,7 @@ async fn requests_reach_a_living_endpoint_without_forged_headers() {
 async fn tls_uses_the_current_secret_and_offers_http2() {
     let (informers, Options { https, .. }, supervisor) = proxy(18090).await;
     for version in ["1", "2"] {
-        let issued = rcgen::generate_simple_self_signed(["shop.test".to_owned(), "other.test".to_owned()]).unwrap();
-        let [certificate, key] =
-            [issued.cert.pem(), issued.signing_key.serialize_pem()].map(|pem| ByteString(pem.into()));
-        let secret = json!({"metadata": {"namespace": "n", "name": "tls", "resourceVersion": version},
-            "data": {"tls.crt": certificate, "tls.key": key}});
-        informers.secrets.apply(from_value(secret).unwrap());
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(issued.cert.der().clone()).unwrap();
-        let config = rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
-        let mut config =
-            config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let tls = issue_certificate(&informers, version);
         let connect =
             async |name: &'static str| tls.connect(name.try_into().unwrap(), TcpStream::connect(https).await?).await;
         let stream = TokioIo::new(until(async || connect("shop.test").await.ok()).await);
@@ -134,6 +122,38 @@ async fn tls_uses_the_current_secret_and_offers_http2() {
         for wanted in ["PUT /web hi ", r#""cookie": "a=1; b=2""#, r#""x-forwarded-proto": "https""#] {
             assert!(seen.contains(wanted), "{seen}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const UNKNOWN: u8 = 0xff;
+    const END_STREAM_AND_HEADERS: u8 = 5;
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let mut input = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
+    for request in 0..500 {
+        input.extend(frame(UNKNOWN, 0, 0, &[0; 16 * 1024]));
+        // `GET`, `https`, and a new entry of the table for the path `/`.
+        input.extend(frame(HEADERS, END_STREAM_AND_HEADERS, 2 * request + 1, b"\x82\x87\x44\x01/"));
+    }
+    input.extend(frame(PING, 0, 0, b"the end."));
+
+    let (informers, Options { https, .. }, _supervisor) = proxy(18110).await;
+    let tls = issue_certificate(&informers, "1");
+    let connect = async || tls.connect("shop.test".try_into().unwrap(), TcpStream::connect(https).await?).await;
+    let mut stream = until(async || connect().await.ok()).await;
+    // Fails if the server has already closed the connection.
+    let _ = stream.write_all(&input).await;
+    let _ = stream.flush().await;
+    let mut output = Vec::new();
+    while let Ok(1..) = stream.read_buf(&mut output).await {
+        assert!(!output.windows(8).any(|bytes| bytes == b"the end."), "the server has read all frames");
     }
 }
 
@@ -171,6 +191,22 @@ pub(crate) fn informers() -> Informers {
         slices: Informer::detached(),
         secrets: Informer::detached(),
     }
+}
+
+/// Sets a new certificate in the Secret. Returns an HTTP/2 client that trusts only this one.
+fn issue_certificate(informers: &Informers, version: &str) -> tokio_rustls::TlsConnector {
+    let issued = rcgen::generate_simple_self_signed(["shop.test".to_owned(), "other.test".to_owned()]).unwrap();
+    let [certificate, key] = [issued.cert.pem(), issued.signing_key.serialize_pem()].map(|pem| ByteString(pem.into()));
+    let secret = json!({"metadata": {"namespace": "n", "name": "tls", "resourceVersion": version},
+            "data": {"tls.crt": certificate, "tls.key": key}});
+    informers.secrets.apply(from_value(secret).unwrap());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(issued.cert.der().clone()).unwrap();
+    let config = rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
+    let mut config =
+        config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    tokio_rustls::TlsConnector::from(Arc::new(config))
 }
 
 /// Starts a proxy on this port and the next one, for a Service with a living and a dead endpoint.
