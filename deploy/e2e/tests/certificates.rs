@@ -95,6 +95,7 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     rotation.kill()?;
+    let early = servers.run(leader, &["token", "create"])?;
     let rejected =
         servers.run(leader, &["certificate", "rotate-ca", "--remove-old"]).map_err(|error| error.to_string());
     ensure!(rejected.as_ref().is_err_and(|error| error.contains("not in use everywhere yet")), "{rejected:?}");
@@ -112,7 +113,8 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
     let after = until_published(&current[0], 1).await?;
     ensure!(before != after, "the old authority is still published");
     let later = servers.run(other, &["token", "create"])?;
-    ensure!(token.rsplit('.').next() == later.rsplit('.').next(), "a token has the hash of the old authority");
+    ensure!(token.split('.').skip(2).eq(later.split('.').skip(2)), "a token has the hash of the old authority");
+    ensure!(early.rsplit('.').next() == later.rsplit('.').next(), "a token lacks the hash of the new authority");
     ensure!(create(&old[0], "too-late").await.is_err(), "the old authority is still trusted");
     stop.store(true, Ordering::Relaxed);
     clients.join_next().await.context("it runs")??.context("a client with the current kubeconfig")?;

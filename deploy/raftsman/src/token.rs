@@ -3,7 +3,7 @@
 use crate::join::{hash, hex, unhex};
 use crate::pki::Facts;
 use crate::{config, data_dir, https, kubeconfig, runtimes};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use api::auth::authority::pem as to_pem;
 use api_machinery::machines::TOKEN_GROUP;
 use base64::Engine;
@@ -64,13 +64,13 @@ enum Command {
     },
 }
 
-/// The text that an agent needs to join: `ID.SECRET.HASH`.
+/// The text that an agent needs to join: `ID.SECRET.HASH`, followed by `.HASH` for each further CA.
 #[derive(Clone)]
 pub(crate) struct Token {
     /// `ID.SECRET`, which a kubelet can use too.
     pub(crate) bearer: String,
-    /// SHA-256 of the cluster's CA certificate.
-    pub(crate) ca_hash: [u8; 32],
+    /// SHA-256 of the cluster's CA certificate, and of its successor if that does not sign yet.
+    pub(crate) ca_hashes: Vec<[u8; 32]>,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
@@ -83,15 +83,15 @@ async fn execute(arguments: &Arguments) -> Result<()> {
     let cluster = kubeconfig::read(&kubeconfig::path(&data_dir)).await?;
     let client = https::client(cluster.clone())?;
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-    let ca_hash = signer_hash(&cluster);
+    let ca_hashes = ca_hashes(&cluster);
     match &arguments.command {
         Command::Create { ttl, description, print_join_command } => {
-            let (id, secret, ca_hash) = (random(ID_CHARACTERS), random(SECRET_CHARACTERS), ca_hash?);
+            let (id, secret, ca_hashes) = (random(ID_CHARACTERS), random(SECRET_CHARACTERS), ca_hashes?);
             let stored = stored(&id, &secret, config::parse_duration("--ttl", ttl)?, description)?;
             // Servers without a node have not created it.
             node::provisioner::create_class(&client).await.context("failed to create the default StorageClass")?;
             secrets.create(&PostParams::default(), &stored).await.context("failed to store the token")?;
-            let token = Token { bearer: format!("{id}.{secret}"), ca_hash };
+            let token = Token { bearer: format!("{id}.{secret}"), ca_hashes };
             if *print_join_command {
                 let server = cluster.cluster_url.to_string();
                 println!("RAFTSMAN_TOKEN={token} raftsman agent --server {}", server.trim_end_matches('/'));
@@ -109,10 +109,10 @@ async fn execute(arguments: &Arguments) -> Result<()> {
             }
         }
         Command::Rotate { token } => {
-            let (id, secret, ca_hash) = (id_of(token)?, random(SECRET_CHARACTERS), ca_hash?);
+            let (id, secret, ca_hashes) = (id_of(token)?, random(SECRET_CHARACTERS), ca_hashes?);
             let patch = Patch::Merge(json!({"data": {"token-secret": ByteString(secret.clone().into_bytes())}}));
             secrets.patch(&format!("bootstrap-token-{id}"), &PatchParams::default(), &patch).await?;
-            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hash });
+            println!("{}", Token { bearer: format!("{id}.{secret}"), ca_hashes });
         }
         Command::Delete { token } => {
             let id = id_of(token)?;
@@ -123,14 +123,15 @@ async fn execute(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// The hash of the CA that signs certificates now. While the CA is replaced, the kubeconfig has both, and the administrator's certificate
-/// shows which one signs. If that is from elsewhere, the first one counts.
-fn signer_hash(cluster: &kube::Config) -> Result<[u8; 32]> {
+/// The hashes of the CA that signs certificates now, and of its successor. While the CA is replaced, the kubeconfig has the old and then
+/// the new one, and the administrator's certificate shows which one signs. If that is from elsewhere, all count.
+fn ca_hashes(cluster: &kube::Config) -> Result<Vec<[u8; 32]>> {
     let admin = STANDARD.decode(cluster.auth_info.client_certificate_data.as_deref().unwrap_or_default())?;
     let issuer = Facts::of(&String::from_utf8_lossy(&admin)).ok().map(|facts| facts.issuer);
     let trusted = cluster.root_cert.as_deref().unwrap_or_default();
-    let signer = trusted.iter().find(|ca| Facts::of(&to_pem(ca)).is_ok_and(|facts| Some(facts.subject) == issuer));
-    signer.or(trusted.first()).map(|ca| hash(ca)).context("the kubeconfig has no CA")
+    ensure!(!trusted.is_empty(), "the kubeconfig has no CA");
+    let signer = trusted.iter().position(|ca| Facts::of(&to_pem(ca)).is_ok_and(|facts| Some(facts.subject) == issuer));
+    Ok(trusted.iter().skip(signer.unwrap_or(0)).map(|ca| hash(ca)).collect())
 }
 
 fn id_of(token: &str) -> Result<&str> {
@@ -168,7 +169,8 @@ fn is_part(text: &str, characters: usize) -> bool {
 
 impl fmt::Display for Token {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}.{}", self.bearer, hex(&self.ca_hash))
+        out.write_str(&self.bearer)?;
+        self.ca_hashes.iter().try_for_each(|ca_hash| write!(out, ".{}", hex(ca_hash)))
     }
 }
 
@@ -177,9 +179,27 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self> {
         let parse = || {
-            let (bearer, ca_hash) = text.trim().rsplit_once('.').filter(|(bearer, _)| is_bearer(bearer))?;
-            Some(Self { bearer: bearer.to_owned(), ca_hash: unhex(ca_hash)? })
+            let (bearer, rest) = text.trim().split_at_checked(ID_CHARACTERS + 1 + SECRET_CHARACTERS)?;
+            let ca_hashes = rest.strip_prefix('.')?.split('.').map(unhex::<32>).collect::<Option<Vec<_>>>()?;
+            is_bearer(bearer).then(|| Self { bearer: bearer.to_owned(), ca_hashes })
         };
         parse().context("--token: not a token that `raftsman token create` printed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_has_at_least_one_hash() {
+        let bearer = "abcdef.0123456789abcdef";
+        for ca_hashes in [vec![[1; 32]], vec![[1; 32], [2; 32]]] {
+            let text = Token { bearer: bearer.to_owned(), ca_hashes: ca_hashes.clone() }.to_string();
+            let parsed: Token = text.parse().unwrap();
+            assert_eq!((parsed.bearer.as_str(), parsed.ca_hashes), (bearer, ca_hashes));
+            assert!(format!("{text}.").parse::<Token>().is_err());
+        }
+        assert!(bearer.parse::<Token>().is_err());
     }
 }

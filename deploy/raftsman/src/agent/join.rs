@@ -35,10 +35,10 @@ pub(super) async fn first_contact(cluster: &Cluster, folder: &Path) -> Result<ku
         authorities(&files::read(&folder.join(CA_FILE))?)
     } else {
         let token = token.as_ref().context("the first start needs --token, which `raftsman token create` prints")?;
-        vec![retry(&format!("connect to {server}"), async || pinned_ca(server, token).await).await?]
+        retry(&format!("connect to {server}"), async || pinned_cas(server, token).await).await?
     };
     if let Some(token) = token
-        && may_send_token(trusted.iter().any(|ca| hash(ca) == token.ca_hash), folder)?
+        && may_send_token(trusted.iter().any(|ca| token.ca_hashes.contains(&hash(ca))), folder)?
     {
         config.auth_info.token = Some(token.bearer.clone().into());
     }
@@ -77,13 +77,13 @@ fn may_send_token(has_saved_ca: bool, folder: &Path) -> Result<bool> {
     Ok(has_saved_ca)
 }
 
-/// Takes the CA from a TLS handshake, without sending the token. The inner error is that of a server of another cluster.
-async fn pinned_ca(server: &Uri, token: &Token) -> Result<Result<Vec<u8>>> {
+/// Takes the token's CAs from a TLS handshake, without sending the token. The inner error is that of a server of another cluster.
+async fn pinned_cas(server: &Uri, token: &Token) -> Result<Result<Vec<Vec<u8>>>> {
     let connection = TcpStream::connect(&*resolve(server).await?).await?;
-    match TlsConnector::from(client::tls(token.ca_hash)?).connect(SERVER_NAME.try_into()?, connection).await {
+    match TlsConnector::from(client::tls(&token.ca_hashes)?).connect(SERVER_NAME.try_into()?, connection).await {
         Ok(stream) => {
-            let mut chain = stream.get_ref().1.peer_certificates().into_iter().flatten();
-            Ok(chain.find(|one| hash(one) == token.ca_hash).map(|ca| ca.to_vec()).context("the server has sent no CA"))
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            Ok(Ok(client::pinned(chain, &token.ca_hashes).iter().map(|ca| ca.to_vec()).collect()))
         }
         Err(error) if error.kind() == ErrorKind::InvalidData => Ok(Err(anyhow!("failed to verify {server}: {error}"))),
         Err(error) => Err(error.into()),
@@ -116,7 +116,7 @@ mod tests {
         let [own, other] = ["own", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
         let (server, bearer) = (Uri::from_static("https://127.0.0.1:1"), "abcdef.0123456789abcdef".to_owned());
         let key_hash = format!("sha256:{}", hex(&hash(&own.signing_key.subject_public_key_info())));
-        let token = Token { bearer: bearer.clone(), ca_hash: hash(own.cert.der()) };
+        let token = Token { bearer: bearer.clone(), ca_hashes: vec![[7; 32], hash(own.cert.der())] };
         for cluster in [
             Cluster::Raftsman { server: server.clone(), token: Some(token) },
             Cluster::Kubeadm { server, token: Some(bearer), hashes: vec![key_hash.parse().unwrap()] },

@@ -87,7 +87,7 @@ async fn request(settings: &Settings, address: &str, token: &Token) -> Result<(S
     let connection = connecting.await.context("connecting timed out")??;
     let own = own_settings(settings, connection.local_addr()?.ip())?;
     let name = ServerName::try_from(host.to_owned()).context("--join: the host is invalid")?;
-    let connection = TlsConnector::from(tls(token.ca_hash)?).connect(name, connection).await?;
+    let connection = TlsConnector::from(tls(&[token.ca_hash])?).connect(name, connection).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let body = Request {
         secret: hex(&token.secret),
@@ -157,10 +157,10 @@ fn save(data_dir: &Path, response: &Response) -> Result<()> {
     Ok(())
 }
 
-/// Settings for connections to the servers whose CA has this hash.
-pub(crate) fn tls(ca_hash: [u8; 32]) -> Result<Arc<ClientConfig>> {
+/// Settings for connections to the servers whose CA has one of these hashes.
+pub(crate) fn tls(ca_hashes: &[[u8; 32]]) -> Result<Arc<ClientConfig>> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let check = PinnedCa { hash: ca_hash, provider: Arc::clone(&provider) };
+    let check = PinnedCa { hashes: ca_hashes.to_vec(), provider: Arc::clone(&provider) };
     let verifier = Verifier { provider: Arc::clone(&provider), check: Some(Arc::new(check)) };
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
@@ -170,11 +170,17 @@ pub(crate) fn tls(ca_hash: [u8; 32]) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-/// Accepts certificates that are signed by the CA with this hash, or by one that it has signed. The server sends the CA's
+/// The certificates of a chain that have one of the hashes, in the order of the hashes.
+pub(crate) fn pinned(chain: &[CertificateDer<'_>], hashes: &[[u8; 32]]) -> Vec<CertificateDer<'static>> {
+    let found = hashes.iter().filter_map(|wanted| chain.iter().find(|certificate| hash(certificate) == *wanted));
+    found.map(|ca| ca.clone().into_owned()).collect()
+}
+
+/// Accepts certificates that are signed by a CA with one of these hashes, or by one that it has signed. The server sends the CA's
 /// certificate with its own.
 #[derive(Debug)]
 struct PinnedCa {
-    hash: [u8; 32],
+    hashes: Vec<[u8; 32]>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -186,12 +192,46 @@ impl CertificateCheck for PinnedCa {
         server_name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let unknown = || rustls::Error::General("the server does not belong to the cluster of the token".to_owned());
-        let ca = intermediates.iter().find(|certificate| hash(certificate) == self.hash).ok_or_else(unknown)?;
         let mut roots = RootCertStore::empty();
-        roots.add(ca.clone().into_owned())?;
+        for ca in pinned(intermediates, &self.hashes) {
+            roots.add(ca)?;
+        }
+        if roots.is_empty() {
+            return Err(rustls::Error::General("the server does not belong to the cluster of the token".to_owned()));
+        }
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider));
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
         verifier.verify_server_cert(end_entity, usable_intermediates(intermediates), server_name, &[], now).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pki::exchange::Phase;
+    use crate::pki::{AUTHORITY_LIFETIME, Pki};
+    use rustls::pki_types::pem::PemObject;
+
+    fn ders(pem: &str) -> Vec<CertificateDer<'static>> {
+        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().unwrap()
+    }
+
+    #[test]
+    fn the_hashes_of_the_old_and_the_new_ca_verify_a_server_in_every_phase() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(folder.path()).unwrap();
+        pki.ensure_server("a", &[]).unwrap();
+        let mut exchange = pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap();
+        pki.apply(&exchange).unwrap();
+        let hashes = ders(&pki.ca_certificate().unwrap()).iter().map(|ca| hash(ca)).collect();
+        let both = PinnedCa { hashes, provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()) };
+        let name = ServerName::try_from("localhost").unwrap();
+        for phase in [Phase::Trust, Phase::Sign, Phase::Remove] {
+            exchange.phase = phase;
+            pki.apply(&exchange).unwrap();
+            pki.renew_due().unwrap();
+            let chain = ders(&(pki.pair("a.apiserver").unwrap().certificate + &pki.ca_certificate().unwrap()));
+            assert!(both.check(&chain[0], &chain[1..], &name, UnixTime::now()).is_ok(), "{phase:?}");
+        }
     }
 }
