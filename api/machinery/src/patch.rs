@@ -135,9 +135,12 @@ impl Patch {
         Ok(Body { object, warnings, memory_bytes: self.memory_bytes })
     }
 
-    /// Approximate memory that the patch occupies.
+    /// Approximate memory that the patch occupies, including the values that it may copy.
     pub fn memory_bytes(&self) -> usize {
-        self.memory_bytes
+        match &self.content {
+            Content::Json(operations) => self.memory_bytes + operations.copied_memory_bytes(),
+            Content::Merge(_) | Content::StrategicMerge(_) => self.memory_bytes,
+        }
     }
 
     /// Applies the patch; the result is not checked.

@@ -17,6 +17,8 @@ use crate::value::{encoded_bytes, type_of};
 pub const OPERATIONS_MAX: usize = 10_000;
 /// Total bytes that the copy operations of one patch may copy; more is a 422. Copies of copies grow exponentially.
 pub const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// The same limit for the memory of the copies.
+const COPIED_MEMORY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Values that the operations of one patch may visit in moved subtrees and shifted lists, which the length of the patch
 /// does not bound. More is a 422. The limit corresponds to a tenth of a second.
 const STEPS_MAX: usize = 10_000_000;
@@ -72,13 +74,19 @@ impl Operations {
         Ok(Operations { operations, unknown })
     }
 
+    /// Upper bound for the memory of the copies. Their size depends on the object, so it is not known in advance.
+    pub(super) fn copied_memory_bytes(&self) -> usize {
+        let is_copy = |operation: &Map<String, Value>| operation.get("op").and_then(Value::as_str) == Some("copy");
+        if self.operations.iter().any(is_copy) { COPIED_MEMORY_BYTES_MAX } else { 0 }
+    }
+
     pub(super) fn apply(&self, original: &Value) -> Result<Value, Status> {
         self.run(original).map_err(|_| rejected())
     }
 
     /// The error is the operation that has failed.
     fn run(&self, original: &Value) -> Result<Value, &Map<String, Value>> {
-        let budget = Budget::of_request();
+        let budget = Budget::of(COPIED_MEMORY_BYTES_MAX);
         let mut target = Target { object: original.clone(), budget: &budget, copied_bytes: 0, steps_left: STEPS_MAX };
         for operation in &self.operations {
             target.apply(operation).ok_or(operation)?;

@@ -1,7 +1,8 @@
 //! PATCH of every type.
 
 use super::{MAPS, Server, deployment, map};
-use serde_json::json;
+use api_machinery::codec::DECODED_BYTES_MAX;
+use serde_json::{Value, json};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
@@ -67,4 +68,21 @@ async fn patches_are_applied_again_after_a_write_conflict() {
     futures::future::join_all(patches).await;
     let data = server.get(&path).await.expect(200);
     assert_eq!(data["data"].as_object().map(serde_json::Map::len), Some(21));
+}
+
+#[tokio::test]
+async fn the_copies_of_a_json_patch_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    server.post(MAPS, &map("a")).await.expect(201);
+    let path = format!("{MAPS}/a");
+    let add = json!({"op": "add", "path": "/data", "value": {"0": "x".repeat(10_000)}});
+    let copies = (1..=50).map(|key| json!({"op": "copy", "from": "/data/0", "path": format!("/data/{key}")}));
+    let patch: Value = std::iter::once(add.clone()).chain(copies).collect();
+
+    let memory = server.handlers.registry.memory();
+    let all = memory.reserve(server.user.owner(), 4 * DECODED_BYTES_MAX).expect("no request is in flight");
+    server.patch(&path, "json-patch", &patch).await.expect(429);
+    server.patch(&path, "json-patch", &json!([add])).await.expect(200);
+    drop(all);
+    server.patch(&path, "json-patch", &patch).await.expect(200);
 }
