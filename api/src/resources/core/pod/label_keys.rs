@@ -5,9 +5,9 @@ use crate::resources::value::{default_absent, existing_mut, items_mut, list, set
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
-/// Maximum number of requirements that are added to a pod, because one needs a hundred times the memory of a short key. The
-/// built-in scheduler merges further keys itself.
-const MERGED_KEYS_MAX: usize = 10_000;
+/// Maximum number of requirements that are added to a pod. Each needs almost 1 KB, which the memory limit of requests does not count.
+/// The built-in scheduler merges further keys itself.
+const MERGED_KEYS_MAX: usize = 1_000;
 /// Longer values of labels are invalid. They are not copied, because any number of terms can refer to them.
 const VALUE_BYTES_MAX: usize = 63;
 

@@ -145,3 +145,17 @@ fn label_keys_are_merged_into_the_selectors_of_a_new_pod_once() {
     given["spec"]["topologySpreadConstraints"][0]["labelSelector"] = json!({"matchLabels": {"hash": "2"}});
     assert!(errors_of(&Pod, given).concat().ends_with("exists in both matchLabelKeys and labelSelector"));
 }
+
+#[test]
+fn merged_label_keys_add_little_memory_to_a_pod() {
+    let keys: Vec<String> = (0..100).map(|key| key.to_string()).collect();
+    let term = json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": keys});
+    let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": vec![term; 100]});
+    let mut given = with("affinity", json!({"podAffinity": terms}));
+    given["metadata"]["labels"] = keys.iter().map(|key| (key.as_str(), "v")).collect();
+    let memory_bytes = |pod: &Value| {
+        api_machinery::codec::decode_stored(&api_machinery::codec::encode(pod)).expect("it is JSON").memory_bytes
+    };
+    let added_bytes = memory_bytes(&created(&Pod, given.clone())) - memory_bytes(&given);
+    assert!(added_bytes < 1 << 20, "{added_bytes} bytes");
+}
