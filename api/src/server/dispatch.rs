@@ -148,7 +148,7 @@ impl App {
 
     /// Runs the filters in kube-apiserver's order, then the handler.
     async fn filtered(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         caller: &Caller,
         id: &HeaderValue,
         mut request: Request<RequestBody>,
@@ -208,7 +208,7 @@ impl App {
                 if let Caller::Peer(peer) = caller {
                     cx.connection = Some(Arc::clone(&peer.usage));
                 }
-                Arc::clone(&self).unblocked(Arc::new(cx), started, request).await
+                self.unblocked(Arc::new(cx), started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),
         };
@@ -229,7 +229,7 @@ impl App {
 
     /// Runs a request, unless an administrator has blocked its client.
     async fn unblocked(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         cx: Arc<RequestContext>,
         started: Instant,
         request: Request<RequestBody>,
@@ -249,7 +249,7 @@ impl App {
 
     /// Runs the handler with a deadline and within the capacity of the server.
     async fn limited(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         cx: Arc<RequestContext>,
         labels: Labels<'_>,
         request: Request<RequestBody>,
