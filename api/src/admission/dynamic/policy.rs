@@ -52,6 +52,23 @@ pub(super) struct Param<'a> {
     is_first: bool,
 }
 
+/// Failure to read a parameter.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParamError {
+    /// The memory is used up. This ends the request whatever the failure policy is, because any user can cause it.
+    #[error("{0}")]
+    Overloaded(Status),
+    /// The failure policy applies.
+    #[error("{0}")]
+    Unreadable(Status),
+}
+
+impl From<Status> for ParamError {
+    fn from(status: Status) -> Self {
+        if status.code == 429 { Self::Overloaded(status) } else { Self::Unreadable(status) }
+    }
+}
+
 impl Policy {
     pub(super) fn new(object: &Value) -> Self {
         Self::compile(object, Environment::new(object["spec"]["paramKind"].is_object()))
@@ -188,10 +205,7 @@ impl Binding {
 
 impl Param<'_> {
     /// The decoded parameter and its memory, which stays reserved while the evaluation waits, for example for the slow lane.
-    ///
-    /// # Errors
-    /// 429 if the memory is used up. The failure policy must not ignore this, because any user can cause it.
-    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), Status> {
+    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), ParamError> {
         let Some((kind, stored)) = &self.object else { return Ok((Value::Null, None)) };
         // A user can create any number of parameters, and the work for each grows with its size and that of the object.
         if !self.is_first {

@@ -2,7 +2,7 @@
 
 use super::activation::Activation;
 use super::config::Bound;
-use super::policy::{Binding, Policy, Validation, denial};
+use super::policy::{Binding, ParamError, Policy, Validation, denial};
 use super::request::Request;
 use super::view::View;
 use crate::metrics;
@@ -59,8 +59,8 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
         for param in params.unwrap_or_default() {
             let findings = match (View::new(request, kind, object).await, param.read(request).await) {
                 (Ok(view), Ok((params, _memory))) => evaluate(policy, &view, &params).await?,
-                (_, Err(status)) if status.code == 429 => return Err(status),
-                (Err(status), _) | (_, Err(status)) => {
+                (_, Err(ParamError::Overloaded(status))) => return Err(status),
+                (Err(status), _) | (_, Err(ParamError::Unreadable(status))) => {
                     Findings { error: Some(format!("failed to configure binding: {status}")), ..Findings::default() }
                 }
             };
