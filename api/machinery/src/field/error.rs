@@ -92,13 +92,15 @@ pub struct Error {
     pub detail: String,
     /// Text to show instead of the value, for structs that kube-apiserver prints with Go's field names and order.
     pub shown: Option<String>,
+    /// True if the object is valid despite this error; see [`super::ErrorList::append_as_warnings`].
+    pub(super) is_warning: bool,
 }
 
 impl std::error::Error for Error {}
 
 impl Error {
     pub fn new(kind: ErrorKind, path: &Path, value: Option<Value>, detail: impl Into<String>) -> Error {
-        Error { kind, path: path.to_string(), bad_value: value, detail: detail.into(), shown: None }
+        Error { kind, path: path.to_string(), bad_value: value, detail: detail.into(), shown: None, is_warning: false }
     }
 
     /// Shows the value as a Go struct, with these names and order of fields.

@@ -16,7 +16,7 @@ pub const ERRORS_BYTES_MAX: usize = 1024 * 1024;
 pub struct ErrorList {
     errors: Vec<Error>,
     bytes: usize,
-    /// Violations that do not make the object invalid. `extend`, `collect` and [`Self::distinct`] drop them; [`Self::append`] keeps them.
+    /// Violations that do not make the object invalid.
     warnings: Vec<Error>,
 }
 
@@ -25,9 +25,11 @@ impl ErrorList {
         ErrorList::default()
     }
 
-    /// Adds an error unless the list is full.
+    /// Adds an error unless the list is full. A warning of another list stays a warning.
     pub fn push(&mut self, error: Error) {
-        if !self.is_full() {
+        if error.is_warning {
+            self.warnings.push(error);
+        } else if !self.is_full() {
             self.bytes += error.bytes();
             self.errors.push(error);
         }
@@ -35,13 +37,12 @@ impl ErrorList {
 
     /// Adds all errors of another list, up to the limits, and its warnings.
     pub fn append(&mut self, other: ErrorList) {
-        self.extend(other.errors);
-        self.warnings.extend(other.warnings);
+        self.extend(other);
     }
 
-    /// Adds errors that do not make the object invalid. They do not count as items of this list.
+    /// Adds errors that do not make the object invalid. [`Self::len`] and [`Self::iter`] leave them out.
     pub fn append_as_warnings(&mut self, other: ErrorList) {
-        self.warnings.extend(other.errors);
+        self.extend(other.into_iter().map(|error| Error { is_warning: true, ..error }));
     }
 
     pub fn warnings(&self) -> &[Error] {
@@ -65,10 +66,10 @@ impl ErrorList {
         self.errors.iter()
     }
 
-    /// These errors without repetitions.
+    /// These errors without repetitions, and the warnings.
     pub fn distinct(&self) -> ErrorList {
         let mut seen = HashSet::new();
-        self.errors.iter().filter(|error| seen.insert(error.to_string())).cloned().collect()
+        self.errors.iter().filter(|error| seen.insert(error.to_string())).chain(&self.warnings).cloned().collect()
     }
 
     /// Each error as a cause of status Invalid.
@@ -110,11 +111,12 @@ impl FromIterator<Error> for ErrorList {
     }
 }
 
+/// Yields the errors and then the warnings, so that `extend` and `collect` keep both.
 impl IntoIterator for ErrorList {
     type Item = Error;
-    type IntoIter = std::vec::IntoIter<Error>;
+    type IntoIter = std::iter::Chain<std::vec::IntoIter<Error>, std::vec::IntoIter<Error>>;
     fn into_iter(self) -> Self::IntoIter {
-        self.errors.into_iter()
+        self.errors.into_iter().chain(self.warnings)
     }
 }
 
@@ -144,6 +146,18 @@ mod tests {
             list.causes()[2],
             Cause { reason: "FieldValueForbidden".into(), message: "Forbidden: no".into(), field: "a".into() }
         );
+    }
+
+    #[test]
+    fn warnings_stay_warnings_in_another_list() {
+        let mut list = ErrorList::from(Error::required(&Path::root("a"), ""));
+        list.append_as_warnings(Error::required(&Path::root("b"), "").into());
+        assert_eq!((list.len(), list.warnings().len()), (1, 1));
+        let mut extended = ErrorList::new();
+        extended.extend(list.clone());
+        assert_eq!(extended, list);
+        assert_eq!(list.clone().into_iter().collect::<ErrorList>(), list);
+        assert_eq!(list.distinct(), list);
     }
 
     #[test]
