@@ -2,6 +2,9 @@
 //!
 //! Certificates are not verified, as by the kubelet: the pod is addressed by its IP address, which certificates rarely
 //! contain.
+//!
+//! hyper is not used: its errors do not have the first line of a malformed response, which the kubelet's message quotes. Its decoder
+//! of chunks cannot be used alone.
 
 use super::url::Url;
 use super::{TEXT_BYTES_MAX, Target, connect, text};
