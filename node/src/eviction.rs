@@ -99,7 +99,7 @@ impl Checker<'_> {
         shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
         let mut measured = None;
         if resource.is_disk() {
-            let has_removed_images = first.files != Files::Others && self.images.free(u64::MAX).await > 0;
+            let has_removed_images = first.files != Files::LogsAndVolumes && self.images.free(u64::MAX).await > 0;
             if self.tracker.postpones_eviction(has_removed_images) {
                 return;
             }

@@ -69,6 +69,6 @@ pub(crate) async fn in_volumes<T: Send + 'static>(
 }
 
 /// Fails if the caller of [`in_volumes`] no longer waits for the work.
-pub(crate) fn check_awaited(abandoned: &CancellationToken) -> io::Result<()> {
+pub(crate) fn fail_if_abandoned(abandoned: &CancellationToken) -> io::Result<()> {
     if abandoned.is_cancelled() { Err(io::Error::other("the pod has ended")) } else { Ok(()) }
 }

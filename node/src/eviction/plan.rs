@@ -47,8 +47,8 @@ pub(super) enum Files {
     All,
     /// Writable layers: the file system of images is full.
     Layers,
-    /// Logs and volumes: the node's file system is full, and images are on another one.
-    Others,
+    /// The node's file system is full, and images are on another one.
+    LogsAndVolumes,
 }
 
 /// A pod's usage of the resource that is short.
@@ -66,7 +66,7 @@ impl Files {
         match signal {
             _ if size(Signal::ImageBytes).is_none_or(|bytes| Some(bytes) == size(Signal::NodeBytes)) => Self::All,
             Signal::ImageBytes | Signal::ImageInodes => Self::Layers,
-            _ => Self::Others,
+            _ => Self::LogsAndVolumes,
         }
     }
 
@@ -79,7 +79,7 @@ impl Files {
         let total = match self {
             Self::All => all,
             Self::Layers => of_layers,
-            Self::Others => all.saturating_sub(of_layers),
+            Self::LogsAndVolumes => all.saturating_sub(of_layers),
         };
         Used { total, containers }
     }

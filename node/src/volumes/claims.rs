@@ -1,7 +1,7 @@
 //! Finds the PersistentVolumes of a pod's claims, and mounts those that are on the node: `local` and `hostPath`.
 
 use super::ownership::Ownership;
-use super::{check_awaited, host_path, mounts, sub_path};
+use super::{fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
 use api_client::key::escape;
 use api_client::selector::matches_term;
@@ -139,7 +139,7 @@ pub(crate) fn mount(
     if let Some(group) = group {
         group.apply(path, abandoned).map_err(shown)?;
     }
-    check_awaited(abandoned).map_err(shown)?;
+    fail_if_abandoned(abandoned).map_err(shown)?;
     // After a restart of the machine, the empty mount point is still there.
     mounts::remove(target).map_err(shown)?;
     sub_path::bind(&open, target).map_err(|error| error.to_string())

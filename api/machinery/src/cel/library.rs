@@ -109,8 +109,10 @@ impl Overload {
 /// Replaces `Ord` in a signature with each of its types.
 fn expand(signature: &str) -> Vec<String> {
     const ORDERED: [&str; 8] = ["int", "uint", "double", "string", "bytes", "bool", "duration", "timestamp"];
-    let types = if signature.contains("Ord") { &ORDERED[..] } else { &ORDERED[..1] };
-    types.iter().map(|of| signature.replace("Ord", of)).collect()
+    if !signature.contains("Ord") {
+        return vec![signature.to_owned()];
+    }
+    ORDERED.iter().map(|of| signature.replace("Ord", of)).collect()
 }
 
 fn parse_type(text: &str) -> Option<Type> {

@@ -4,7 +4,7 @@ use super::{CLAIM, NFS, has_generated_files, kind, nested, volume_path, volumes_
 use crate::container_setup::environment::expand;
 use crate::pods::config::wants_recursive_read_only;
 use crate::pods::observed::uid;
-use crate::volumes::{SUB_PATHS, check_awaited, in_volumes, mounts, pod_folder, sub_path};
+use crate::volumes::{SUB_PATHS, fail_if_abandoned, in_volumes, mounts, pod_folder, sub_path};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use node_cri::{Mount, MountedImage, Propagation};
 use std::cell::RefCell;
@@ -57,7 +57,7 @@ pub(crate) async fn mounts(
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
                 let part = sub_path::open(&volume, &part);
-                check_awaited(&abandoned)?;
+                fail_if_abandoned(&abandoned)?;
                 Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))
             });
             let mounted = prepared.await.map_err(|error| failed("prepare subPath", &error))?;

@@ -47,7 +47,7 @@ fn constant<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 fn validate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let format = a.opaque(0)?;
     let (name, check) = FORMATS.iter().find(|(name, _)| Opaque::Format(name) == *format).ok_or_else(no_overload)?;
-    let errors = check(if *name == "uri" { super::url::unparsed(a, 1)? } else { a.str(1)? });
+    let errors = check(if *name == "uri" { super::url::charged_text(a, 1)? } else { a.str(1)? });
     a.meter.bytes(errors.iter().map(String::len).sum())?;
     Ok(Val::optional((!errors.is_empty()).then(|| Val::list(errors.iter().map(Val::string).collect()))))
 }

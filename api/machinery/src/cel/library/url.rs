@@ -10,11 +10,11 @@ pub(super) const TYPE: &str = "kubernetes.URL";
 
 pub(super) const TABLE: Table = &[
     ("url(string) URL", |a| {
-        let url = Url::parse(unparsed(a, 0)?)
+        let url = Url::parse(charged_text(a, 0)?)
             .map_err(|error| failed(format!("URL parse error during conversion from string: {error}")))?;
         Ok(Opaque::Url(Box::new(url)).into())
     }),
-    ("isURL(string) bool", |a| Ok(Url::parse_request(unparsed(a, 0)?).is_ok().into())),
+    ("isURL(string) bool", |a| Ok(Url::parse_request(charged_text(a, 0)?).is_ok().into())),
     ("URL.getScheme() string", |a| Ok(Val::string(&url(a)?.scheme))),
     ("URL.getHost() string", |a| Ok(Val::string(&url(a)?.host))),
     ("URL.getHostname() string", |a| Ok(Val::string(split_port(&url(a)?.host).0.trim_matches(['[', ']'])))),
@@ -78,7 +78,7 @@ impl Url {
 }
 
 /// The text of a URL, after the cost of parsing it has been charged.
-pub(super) fn unparsed<'c>(a: &Args<'c, '_>, at: usize) -> Outcome<&'c str> {
+pub(super) fn charged_text<'c>(a: &Args<'c, '_>, at: usize) -> Outcome<&'c str> {
     let text = a.uncharged_str(at)?;
     a.meter.parse(text.len()).map(|()| text)
 }
