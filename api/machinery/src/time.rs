@@ -30,6 +30,11 @@ pub fn parse_clamped(text: &str) -> Option<Timestamp> {
     parse(text).or_else(|| parse(&format!("9998{}", text.strip_prefix("9999")?)).map(|_| Timestamp::MAX))
 }
 
+/// Parses a date such as `2026-11-21` as its beginning in UTC.
+pub(crate) fn parse_date(text: &str) -> Option<Timestamp> {
+    parse_clamped(&format!("{text}T00:00:00Z"))
+}
+
 /// Parses a timestamp and returns its Unix time in seconds.
 pub fn parse_seconds(text: &str) -> Option<i64> {
     parse(text).map(Timestamp::as_second)

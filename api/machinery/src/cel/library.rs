@@ -133,7 +133,7 @@ pub enum Opaque {
     Quantity(Quantity),
     Ip(std::net::IpAddr),
     Cidr(ipnet::IpNet),
-    Url(Box<url::Url>),
+    Url(Box<crate::url::Url>),
     Semver(semver::Semver),
     Format(&'static str),
     /// The name of the type, and the attributes that are known so far.

@@ -5,6 +5,7 @@ use super::cost::{Budget, Meter};
 use super::library::{Opaque, time};
 use super::types::{DYN, Type};
 use super::{EvalError, Outcome, failed, no_overload};
+use crate::formats::GO_BASE64;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use jiff::Timestamp;
@@ -55,12 +56,14 @@ impl<'a> Val<'a> {
                 (_, _, number) => Self::Double(number),
             },
             Value::String(text) => match of {
-                Type::Bytes => {
-                    STANDARD.decode(text).or_else(|_| URL_SAFE.decode(text)).ok().map(|bytes| Self::Bytes(bytes.into()))
-                }
+                Type::Bytes => GO_BASE64
+                    .decode(text)
+                    .or_else(|_| URL_SAFE.decode(text))
+                    .ok()
+                    .map(|bytes| Self::Bytes(bytes.into())),
                 Type::Duration => time::parse_duration_field(text).map(Self::Duration),
                 Type::Timestamp => {
-                    crate::time::parse_clamped(text).or_else(|| time::parse_date(text)).map(Self::Timestamp)
+                    crate::time::parse_clamped(text).or_else(|| crate::time::parse_date(text)).map(Self::Timestamp)
                 }
                 _ => None,
             }

@@ -5,20 +5,17 @@
 //! the form that kube-apiserver stores: no nulls, no optional fields that are empty or zero (unless the Go field is a
 //! pointer), canonical quantities, times in UTC. So equal objects are stored as equal bytes.
 
-use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
-use base64::{DecodeError, Engine, alphabet};
+use base64::engine::general_purpose::STANDARD;
+use base64::{DecodeError, Engine};
 use serde_json::{Map, Value};
 
 use super::facts::Embedded;
 use super::{Definition, Field, SCHEMA_OF_FIELDS, Scalar, Schema, Shape};
 use crate::codec::{PROBLEMS_MAX, append_name};
+use crate::formats::GO_BASE64;
 use crate::quantity::Quantity;
 use crate::time::{self, Layout};
 use crate::value::type_of;
-
-/// Accepts what Go's `base64.StdEncoding` accepts: the unused bits of the last character can have any value.
-const GO_BASE64: GeneralPurpose =
-    GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 /// The Go decoder whose behaviour is reproduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! The formats of strings that kube-apiserver checks. All others are ignored.
 
+use crate::formats::{is_base64, is_date, is_datetime, is_uuid};
+use crate::url::Url;
 use crate::value::{items_at, str_or_empty};
-use crate::{duration, names, time};
-use base64::Engine;
+use crate::{duration, names};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -15,11 +16,11 @@ const UNIT_WORDS: [&str; 9] = ["nano", "micro", "milli", "sec", "min", "hour", "
 pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
     Some(match format.replace('-', "").as_str() {
         "bsonobjectid" => |text| is_hex(text, 24),
-        "byte" => |text| base64::engine::general_purpose::STANDARD.decode(text).is_ok(),
+        "byte" => is_base64,
         "cidr" => is_cidr,
         "creditcard" => is_card,
-        "date" => |text| text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
-        "datetime" => |text| time::parse_clamped(&text.to_ascii_uppercase()).is_some(),
+        "date" => is_date,
+        "datetime" => is_datetime,
         "duration" => is_duration,
         "email" => |text| {
             text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && is_host(host.trim_end_matches('>')))
@@ -36,8 +37,8 @@ pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
         "mac" => is_mac,
         "rgbcolor" => is_rgb,
         "ssn" => |text| text.split(['-', ' ']).map(str::len).eq([3, 2, 4]) && digits(text).len() == 9,
-        "uri" => is_uri,
-        "uuid" => |text| uuid_version(text).is_some(),
+        "uri" => |text| Url::parse_request(text).is_ok(),
+        "uuid" => is_uuid,
         "uuid3" => |text| uuid_version(text) == Some('3'),
         "uuid4" => |text| uuid_version(text) == Some('4'),
         "uuid5" => |text| uuid_version(text) == Some('5'),
@@ -100,16 +101,6 @@ fn is_mac(text: &str) -> bool {
     })
 }
 
-/// An absolute URI or an absolute path.
-fn is_uri(text: &str) -> bool {
-    let is_scheme = |scheme: &str| {
-        scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-            && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
-    };
-    !text.contains(char::is_control)
-        && (text.starts_with('/') || text.split_once(':').is_some_and(|(scheme, _)| is_scheme(scheme)))
-}
-
 fn is_duration(text: &str) -> bool {
     let is_unit = |word: &str| UNITS.contains(&word) || UNIT_WORDS.iter().any(|unit| word.starts_with(unit));
     duration::parse(text).is_some()
@@ -122,8 +113,7 @@ fn is_rgb(text: &str) -> bool {
 }
 
 fn uuid_version(text: &str) -> Option<char> {
-    let digits = text.replacen('-', "", 4);
-    digits.chars().nth(12).filter(|_| is_hex(&digits, 32))
+    text.chars().filter(|c| *c != '-').nth(12).filter(|_| is_uuid(text))
 }
 
 /// The digits of a number with separators; none if it has other characters.

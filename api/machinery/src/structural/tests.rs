@@ -201,3 +201,24 @@ fn paths_in_a_custom_object_truncate_long_keys() {
     let missing_kind = root.validate(&object, None).aggregate().unwrap();
     assert!(missing_kind.len() < 2_000 && missing_kind.contains("kkk...].kind"));
 }
+
+#[test]
+fn formats_accept_the_same_strings_as_in_cel() {
+    for (format, text, is_valid) in [
+        ("uri", "https://a:1/b?c", true),
+        ("uri", "*", true),
+        ("uri", "http://a:b/", false),
+        ("uri", "/%zz", false),
+        ("byte", "YR==", true),
+        ("byte", "", false),
+        ("uuid", "01234567-89ab0123-456789abcdef0123", true),
+        ("uuid", "0-123456789ab0123456789abcdef0123", false),
+        ("date", "2024-02-29", true),
+        ("date", "2023-02-29", false),
+    ] {
+        let found = errors(&format!("{{type: string, format: {format}}}"), &format!("'{text}'"), None);
+        assert_eq!(found.is_empty(), is_valid, "{format} {text}: {found}");
+    }
+    let with_rule = r#"{type: string, format: byte, x-validations: [{rule: "self == b'a'"}]}"#;
+    assert_eq!(errors(with_rule, "'YR=='", None), "");
+}

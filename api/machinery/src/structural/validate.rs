@@ -129,6 +129,8 @@ impl<'a> Walk<'a> {
             Constraint::Pattern(pattern, lengths) if lengths.end().saturating_mul(4) >= bytes as u64 => {
                 1 + pattern.regex().map_or(0, |regex| regex.search_bytes(bytes)).max(bytes / STEP_BYTES)
             }
+            // Parsing a URL takes longer than the other checks.
+            Constraint::Format(name, _) if name == "uri" => 1 + bytes,
             _ => 1 + bytes / STEP_BYTES,
         };
         let nodes = match constraint {

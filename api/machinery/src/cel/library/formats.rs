@@ -2,7 +2,9 @@
 
 use super::{Args, Opaque, Table};
 use crate::cel::{Outcome, Val, no_overload};
+use crate::formats::{is_base64, is_date, is_datetime, is_uuid};
 use crate::names;
+use crate::url::Url;
 
 pub(super) const TYPE: &str = "kubernetes.NamedFormat";
 
@@ -29,11 +31,11 @@ const FORMATS: &[(&str, Check)] = &[
     ("dns1123SubdomainPrefix", |text| names::name_is_dns_subdomain(text, true)),
     ("dns1035LabelPrefix", |text| names::name_is_dns1035_label(text, true)),
     ("labelValue", names::is_label_value),
-    ("uri", |text| super::url::Url::parse_request(text).err().into_iter().collect()),
+    ("uri", |text| Url::parse_request(text).err().into_iter().collect()),
     ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
     ("byte", |text| unless(is_base64(text), "invalid base64")),
-    ("date", |text| unless(super::time::parse_date(text).is_some(), "invalid date")),
-    ("datetime", |text| unless(crate::time::parse_clamped(&text.to_ascii_uppercase()).is_some(), "invalid datetime")),
+    ("date", |text| unless(is_date(text), "invalid date")),
+    ("datetime", |text| unless(is_datetime(text), "invalid datetime")),
 ];
 
 fn named<'a>(name: &str) -> Option<Val<'a>> {
@@ -54,22 +56,4 @@ fn validate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 
 fn unless(is_valid: bool, error: &str) -> Vec<String> {
     if is_valid { Vec::new() } else { vec![error.to_owned()] }
-}
-
-/// Unlike a decoder, this rejects the empty string and ignores unused bits.
-fn is_base64(text: &str) -> bool {
-    let digits = text.strip_suffix("==").or_else(|| text.strip_suffix('=')).unwrap_or(text);
-    !text.is_empty()
-        && text.len().is_multiple_of(4)
-        && digits.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
-}
-
-/// Each of the four hyphens is optional.
-fn is_uuid(text: &str) -> bool {
-    let rest = [8, 4, 4, 4, 12].into_iter().try_fold(text, |rest, length| {
-        let rest = rest.strip_prefix('-').filter(|_| length != 8).unwrap_or(rest);
-        let (digits, rest) = rest.split_at_checked(length)?;
-        digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(rest)
-    });
-    rest == Some("")
 }

@@ -50,10 +50,6 @@ pub(in crate::cel) fn parse_duration_field(mut text: &str) -> Option<i64> {
     nanos.checked_add(parse_duration(text)?)
 }
 
-pub(in crate::cel) fn parse_date(text: &str) -> Option<Timestamp> {
-    crate::time::parse_clamped(&format!("{text}T00:00:00Z"))
-}
-
 pub(in crate::cel) fn format_duration(nanos: i64) -> String {
     format!("{}s", nanos as f64 / SECOND as f64)
 }
