@@ -78,13 +78,17 @@ fn an_unknown_authority_is_reported_as_by_go() {
     }
 }
 
+fn addresses(service: &Value, slices: &[Value], port: u16) -> Vec<Address> {
+    target::preferred(slices.iter().flat_map(|slice| target::endpoints(service, slice, port)).collect())
+}
+
 #[test]
 fn a_service_resolves_to_the_ready_endpoints_of_its_port() {
     let service = json!({"spec": {"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, {"name": "b", "port": 443, "protocol": "TCP"}]}});
     let slices = [json!({"ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 8443}], "endpoints": [
         {"addresses": ["10.0.0.1"], "conditions": {"ready": false}}, {"addresses": ["10.0.0.2"], "nodeName": "n"}]})];
-    assert_eq!(target::endpoints(&service, &slices, 443), [("10.0.0.2".to_owned(), 8443, Some("n".to_owned()))]);
-    assert_eq!(target::endpoints(&service, &slices, 444), []);
+    assert_eq!(addresses(&service, &slices, 443), [("10.0.0.2".to_owned(), 8443, Some("n".to_owned()))]);
+    assert_eq!(addresses(&service, &slices, 444), []);
 }
 
 #[test]
@@ -101,7 +105,7 @@ fn terminating_endpoints_and_those_of_the_secondary_family_are_used_last() {
         slice("IPv4", "10.0.0.1", json!({"ready": true})),
     ];
     for (count, wanted) in [(1, ""), (2, "10.0.0.2"), (3, "fd00::1"), (4, "10.0.0.1")] {
-        let found = target::endpoints(&service, &slices[..count], 443);
+        let found = addresses(&service, &slices[..count], 443);
         assert_eq!(found.into_iter().map(|(address, ..)| address).collect::<Vec<_>>().join(" "), wanted);
     }
 }

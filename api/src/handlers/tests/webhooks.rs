@@ -310,6 +310,30 @@ async fn a_service_is_called_at_its_endpoint() {
 }
 
 #[tokio::test]
+async fn large_endpoint_slices_are_decoded_once_and_in_turns() {
+    const SLICES: usize = 16;
+    let server = Server::start().await;
+    let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
+    server.post("/api/v1/namespaces/default/services", &service).await.expect(201);
+    for number in 0..SLICES {
+        let metadata = json!({"name": format!("s{number}"), "labels": {"kubernetes.io/service-name": "hook"},
+            "annotations": {"a": "x".repeat(40_000)}});
+        let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []});
+        server.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await.expect(201);
+    }
+    let registry = server.handlers.registry();
+    for (group, resource) in [("", "services"), ("discovery.k8s.io", "endpointslices")] {
+        registry.kinds().stored(group, resource).unwrap().store().unwrap().catch_up().await.unwrap();
+    }
+    let client = crate::outbound::Client::of(&json!({"service": {"namespace": "default", "name": "hook"}}));
+    for takes_turns in [true, false] {
+        let (connected, polls) = count_polls(client.connect(registry)).await;
+        assert_eq!(connected.map(drop).unwrap_err().to_string(), r#"no endpoints available for service "hook""#);
+        assert_eq!(polls >= SLICES, takes_turns, "{polls} polls");
+    }
+}
+
+#[tokio::test]
 async fn a_webhook_can_deny_connections() {
     let (server, backend) = (Server::start().await, backend().await);
     server.hooks("validating", &[hook(&backend, "deny", "pods/*")]).await;
