@@ -81,7 +81,7 @@ impl Discovery {
         health: &[String],
         advertise: Option<SocketAddr>,
     ) -> Self {
-        Self::of(kinds.iter().map(|kind| &*kind.info), extensions, health, advertise)
+        Self::of(kinds.published().map(|kind| &*kind.info), extensions, health, advertise)
     }
 
     fn of<'a>(

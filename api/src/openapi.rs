@@ -64,7 +64,7 @@ pub(crate) struct Document {
 impl OpenApi {
     /// Documents for these kinds, generated on demand.
     pub(crate) fn new(kinds: &Kinds, extensions: &Extensions) -> Self {
-        let local = kinds.iter().map(|kind| Arc::clone(&kind.info));
+        let local = kinds.published().map(|kind| Arc::clone(&kind.info));
         let mut all = Self::of(
             Schema::built_in(),
             local.filter(|info| !info.is_metrics() && !extensions.hide(&info.group, &info.version)),

@@ -5,6 +5,7 @@ use super::DEFINITIONS;
 use super::resource::{self, Objects};
 use super::schemas::Schemas;
 use super::spec::Spec;
+use super::status::is_published;
 use crate::metrics;
 use crate::registry::alloc::PORTS_GROUP;
 use crate::registry::{Kind, Registry};
@@ -177,11 +178,22 @@ impl Registry {
         let has_names =
             names.get("listKind").is_some() && (is_true(&status, "NamesAccepted") || is_true(&status, "Established"));
         let served = objects.as_ref().filter(|_| has_names).map(|objects| {
-            let kept = previous.filter(|entry| entry.definition.status["acceptedNames"] == *names);
+            let published = is_published(&spec, &status);
+            let kept = previous.filter(|entry| {
+                let old = &entry.definition.status;
+                old["acceptedNames"] == *names && is_published(&spec, old) == published
+            });
             kept.and_then(|entry| entry.served.clone()).unwrap_or_else(|| {
                 let retired = CancellationToken::new();
                 Arc::new(Served {
-                    kinds: resource::kinds(&spec, names, objects, &self.definitions().schemas, retired.clone()),
+                    kinds: resource::kinds(
+                        &spec,
+                        names,
+                        published,
+                        objects,
+                        &self.definitions().schemas,
+                        retired.clone(),
+                    ),
                     _retire: retired.drop_guard(),
                 })
             })

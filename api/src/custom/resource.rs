@@ -45,6 +45,8 @@ pub(super) struct Objects {
 
 pub(super) struct Resource {
     pub(super) kind: String,
+    /// See [`super::status::is_published`].
+    pub(super) is_published: bool,
     pub(super) versions: Vec<Arc<Version>>,
     /// The version in which objects are written.
     pub(super) storage: Arc<Version>,
@@ -87,6 +89,7 @@ impl Objects {
 pub(super) fn kinds(
     spec: &Arc<Spec>,
     names: &Value,
+    is_published: bool,
     objects: &Arc<Objects>,
     schemas: &Arc<Schemas>,
     retired: CancellationToken,
@@ -110,6 +113,7 @@ pub(super) fn kinds(
     };
     let resource = Arc::new(Resource {
         kind,
+        is_published,
         versions,
         storage,
         webhook: Webhook::of(&spec.conversion),

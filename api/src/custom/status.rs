@@ -1,6 +1,7 @@
 //! The status of definitions: the names that each may use in its group, and its conditions.
 
 use super::definitions::Definition;
+use super::spec::Spec;
 use crate::outbound::ca_bundle_error;
 use crate::resources::apiextensions::{Approval, Condition, is_true};
 use crate::resources::value::keep;
@@ -56,6 +57,16 @@ pub(super) fn changes(all: &[Arc<Definition>], now: Timestamp) -> Vec<(&Definiti
     changes
 }
 
+/// True if a definition with accepted names belongs into discovery and OpenAPI. kube-apiserver lists only established ones. Here those
+/// that are about to be established count too, so that a client that has waited for the condition finds them.
+pub(super) fn is_published(spec: &Spec, status: &Value) -> bool {
+    is_true(status, "Established") || !has_invalid_ca_bundle(spec)
+}
+
+fn has_invalid_ca_bundle(spec: &Spec) -> bool {
+    ca_bundle_error(&spec.conversion["webhook"]["clientConfig"]).is_some()
+}
+
 fn status<'a>(definition: &'a Definition, owners: &mut Owners<'a>, now: Timestamp) -> Value {
     let (spec, mut status) = (&*definition.spec, definition.status.clone());
     let mut accepted = Condition::new("NamesAccepted", true, "NoConflicts", "no conflicts found");
@@ -80,7 +91,7 @@ fn status<'a>(definition: &'a Definition, owners: &mut Owners<'a>, now: Timestam
         const ACCEPTED: &str = "the initial names have been accepted";
         let (is_established, reason, message) =
             match [&definition.status, &status].map(|status| is_true(status, "NamesAccepted")) {
-                [true, true] if ca_bundle_error(&spec.conversion["webhook"]["clientConfig"]).is_some() => {
+                [true, true] if has_invalid_ca_bundle(spec) => {
                     (false, "InvalidCABundle", "The conversion webhook CABundle is invalid")
                 }
                 [true, true] => (true, "InitialNamesAccepted", ACCEPTED),

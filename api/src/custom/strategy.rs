@@ -49,6 +49,10 @@ impl Custom {
         self.version.spec().served
     }
 
+    pub(crate) fn is_published(&self) -> bool {
+        self.resource.is_published
+    }
+
     /// Cancelled when the definition has changed or is gone.
     pub(crate) fn retired(&self) -> &CancellationToken {
         &self.resource.retired

@@ -217,6 +217,11 @@ impl Kinds {
         self.kinds.iter().map(Arc::as_ref)
     }
 
+    /// The kinds that discovery and OpenAPI list.
+    pub(crate) fn published(&self) -> impl Iterator<Item = &Kind> {
+        self.iter().filter(|kind| kind.custom().is_none_or(Custom::is_published))
+    }
+
     pub(crate) fn all(&self) -> &[Arc<Kind>] {
         &self.kinds
     }

@@ -238,6 +238,25 @@ async fn a_placeholder_cannot_replace_the_ca_bundle_of_an_established_definition
     assert_eq!(rejected["details"]["causes"][0]["field"], "spec.conversion.webhookClientConfig.caBundle");
 }
 
+#[tokio::test]
+async fn a_definition_that_cannot_be_established_is_not_in_discovery() {
+    let server = Server::start().await;
+    let is_listed = || {
+        let discovery = Discovery::new(server.handlers.registry().snapshot().kinds(), &Default::default(), &[], None);
+        discovery.reply("/apis/example.com/v1", &HeaderMap::new()).unwrap().is_some()
+    };
+    let mut definition = definition("example.com", "hats");
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
+        "clientConfig": {"url": "https://example.com/", "caBundle": "Cg=="}}});
+    server.define(&definition).await;
+    assert!(!is_listed());
+    // kube-apiserver serves the objects as soon as the names are accepted.
+    server.get(HATS).await.expect(200);
+    server.redefine("/spec/conversion", json!({"strategy": "None"})).await.expect(200);
+    server.sync_definitions().await;
+    assert!(is_listed());
+}
+
 // proves: EX-08, CT-32
 #[tokio::test]
 async fn a_deleted_definition_waits_for_its_objects_and_then_releases_its_names() {
