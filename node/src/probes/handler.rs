@@ -17,8 +17,9 @@ use tokio::net::TcpStream;
 
 /// Longest output of a probe in an event.
 const TEXT_BYTES_MAX: usize = 10 << 10;
-/// The kubelet's user agent, by which servers recognize probes.
-const USER_AGENT: &str = "kube-probe/1.37";
+/// The kubelet's user agents, by which servers recognize probes and hooks.
+const PROBE_USER_AGENT: &str = "kube-probe/1.37";
+const HOOK_USER_AGENT: &str = "kube-lifecycle/1.37";
 /// Attempts to run a probe (kubelet: `maxProbeRetries`).
 const ATTEMPTS_MAX: u32 = 3;
 /// Concurrent lookups of host names by all probes and hooks.
@@ -70,7 +71,7 @@ async fn attempt(target: &Target, container: &Container, probe: &Probe, timeout:
             Ok(port) => port,
             Err(error) => return Outcome::Unknown(error),
         };
-        return match http::fetch(target, get, port, timeout).await {
+        return match http::fetch(target, get, port, PROBE_USER_AGENT, timeout).await {
             Ok((200..=299, _)) => Outcome::Success,
             Ok((300..=399, body)) => Outcome::Warning(format!("Probe terminated redirects, Response body: {body}")),
             Ok((code, _)) => Outcome::Failure(format!("HTTP probe failed with statuscode: {code}")),
@@ -128,7 +129,7 @@ pub async fn http_get(
     get: &HTTPGetAction,
     timeout: Duration,
 ) -> Result<(), String> {
-    http::fetch(target, get, port(&get.port, container)?, timeout).await.map(drop)
+    http::fetch(target, get, port(&get.port, container)?, HOOK_USER_AGENT, timeout).await.map(drop)
 }
 
 async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
@@ -381,6 +382,25 @@ mod tests {
         let (target, container) = (target(), Container::default());
         let (outcome, ()) = tokio::join!(http_get(&target, &container, &get, limit), serve);
         assert_eq!(outcome, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn hooks_and_probes_have_different_user_agents() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let get: HTTPGetAction =
+            serde_json::from_value(json!({"port": listener.local_addr().unwrap().port()})).unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = vec![0; 1024];
+            let read = stream.read(&mut request).await.unwrap();
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            String::from_utf8_lossy(&request[..read]).into_owned()
+        };
+        let (target, container) = (target(), Container::default());
+        let (_, request) = tokio::join!(http_get(&target, &container, &get, Duration::from_secs(60)), serve);
+        assert!(request.contains("User-Agent: kube-lifecycle/1."), "{request}");
+        let (_, request) = probe_server(json!({}), "HTTP/1.1 204 No Content\r\n\r\n").await;
+        assert!(request.contains("User-Agent: kube-probe/1."), "{request}");
     }
 
     /// Returns the outcome of an HTTP probe and its request. The server does not close the connection.

@@ -92,7 +92,8 @@ pub(super) async fn health(host: &str, port: u16, service: &str, timeout: Durati
 }
 
 async fn connect(address: &str, tasks: Tasks) -> Result<Channel, tonic::transport::Error> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.user_agent(super::USER_AGENT)?.executor(tasks);
+    let endpoint =
+        Endpoint::from_shared(format!("http://{address}"))?.user_agent(super::PROBE_USER_AGENT)?.executor(tasks);
     loop {
         match endpoint.connect().await {
             Ok(channel) => return Ok(channel),

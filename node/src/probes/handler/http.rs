@@ -32,6 +32,7 @@ pub(super) async fn fetch(
     target: &Target,
     get: &HTTPGetAction,
     port: u16,
+    user_agent: &str,
     timeout: Duration,
 ) -> Result<(u16, String), String> {
     let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip);
@@ -44,7 +45,8 @@ pub(super) async fn fetch(
     let deadline = Instant::now() + timeout;
     for _ in 0..REQUESTS_MAX {
         let failed = |error: &str| format!("Get \"{url}\": {error}");
-        let mut response = match tokio::time::timeout_at(deadline, send(target, get, &url, timeout)).await {
+        let request = request(get, &url, user_agent).map_err(|error| failed(&error))?;
+        let mut response = match tokio::time::timeout_at(deadline, send(target, &request, &url, timeout)).await {
             Ok(response) => response.map_err(|error| failed(&error))?,
             Err(_) => {
                 let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
@@ -63,15 +65,14 @@ pub(super) async fn fetch(
     Err(format!("Get \"{url}\": stopped after {REQUESTS_MAX} redirects"))
 }
 
-async fn send(target: &Target, get: &HTTPGetAction, url: &Url, timeout: Duration) -> Result<Response, String> {
-    let request = request(get, url)?;
+async fn send(target: &Target, request: &str, url: &Url, timeout: Duration) -> Result<Response, String> {
     let stream = connect(target, &url.host, url.port, timeout).await?;
     if !url.is_secure {
-        return exchange(stream, &request).await;
+        return exchange(stream, request).await;
     }
     let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
     let stream = api_streams::tls::UNVERIFIED.connect(name, stream).await.map_err(|error| tls_error_message(&error))?;
-    exchange(stream, &request).await
+    exchange(stream, request).await
 }
 
 type Reader = Take<BufReader<Box<dyn AsyncRead + Send + Unpin>>>;
@@ -107,7 +108,7 @@ impl Response {
 
 /// The text of the request. A line break in a header would begin another header or request: with it, a pod could send anything
 /// to any server that its node can reach.
-fn request(get: &HTTPGetAction, url: &Url) -> Result<String, String> {
+fn request(get: &HTTPGetAction, url: &Url, user_agent: &str) -> Result<String, String> {
     let mut request = format!("GET {} HTTP/1.1\r\n", url.path);
     let mut own = BTreeSet::new();
     let mut add = |name: &str, value: &str| {
@@ -130,7 +131,7 @@ fn request(get: &HTTPGetAction, url: &Url) -> Result<String, String> {
         }
         own.insert(name);
     }
-    for (name, value) in [("Host", url.authority().as_str()), ("User-Agent", super::USER_AGENT), ("Accept", "*/*")] {
+    for (name, value) in [("Host", url.authority().as_str()), ("User-Agent", user_agent), ("Accept", "*/*")] {
         if !own.contains(&name.to_ascii_lowercase()) {
             add(name, value)?;
         }
@@ -220,11 +221,8 @@ mod tests {
         let url = Url { is_secure: false, host: "h".to_owned(), port: 80, path: "/x".to_owned() };
         let headers = json!([{"name": "host", "value": "web"}, {"name": "Accept", "value": ""}]);
         assert_eq!(
-            request(&get(headers), &url).unwrap(),
-            format!(
-                "GET /x HTTP/1.1\r\nhost: web\r\nUser-Agent: {}\r\nConnection: close\r\n\r\n",
-                super::super::USER_AGENT
-            )
+            request(&get(headers), &url, "agent").unwrap(),
+            "GET /x HTTP/1.1\r\nhost: web\r\nUser-Agent: agent\r\nConnection: close\r\n\r\n"
         );
     }
 
