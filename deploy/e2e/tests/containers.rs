@@ -13,6 +13,8 @@ mod confinement;
 mod dual_stack;
 #[path = "containers/failures.rs"]
 mod failures;
+#[path = "containers/firewall.rs"]
+mod firewall;
 #[path = "containers/hooks.rs"]
 mod hooks;
 #[path = "containers/images.rs"]

@@ -14,20 +14,43 @@ const CLUSTER_DOMAIN: &str = "cluster.local";
 const DNS_PORT: u16 = 53;
 const SSH_PORT: u16 = 22;
 const DHCP_CLIENT_PORT: u16 = 68;
+const NO_FIREWALL: &str = "failed to enforce NetworkPolicies (--disable network-policy runs pods without them)";
 
-/// Starts the services that are not disabled, and returns the name servers for pods. Errors are only logged, since many pods
-/// work without these services. `servers` are the addresses of the API that an agent knows.
+/// Starts the services that are not disabled, and returns the name servers for pods. Errors of the service proxy and DNS are only
+/// logged, since many pods work without them. `servers` are the addresses of the API that an agent knows.
+///
+/// # Errors
+/// NetworkPolicies are enabled but cannot be enforced. The node must not start then.
 pub(crate) async fn start(
     client: Client,
     config: &Config,
     servers: &[SocketAddr],
     supervisor: &Supervisor,
-) -> Vec<IpAddr> {
-    let built_in = try_to_start(client, config, servers, &supervisor.child()).await.unwrap_or_else(|error| {
+) -> Result<Vec<IpAddr>> {
+    let supervisor = &supervisor.child();
+    let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
+    let started = match host::lock() {
+        Ok(lock) => {
+            if has_policies {
+                let started = start_firewall(client.clone(), config, supervisor).await;
+                started.inspect_err(|_| supervisor.shut_down()).context(NO_FIREWALL)?;
+            } else {
+                firewall::remove().await;
+            }
+            node_sockets::spawn(supervisor, "network lock", async move {
+                let _lock = lock;
+                std::future::pending::<()>().await;
+            });
+            start_proxy_and_dns(client, config, servers, supervisor).await
+        }
+        Err(error) if has_policies && error.kind() != ErrorKind::WouldBlock => return Err(error).context(NO_FIREWALL),
+        Err(error) => Err(error).context("failed to lock the network rules"),
+    };
+    let built_in = started.unwrap_or_else(|error| {
         tracing::error!(error = format!("{error:#}"), "failed to start the network services of this node");
         None
     });
-    if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() }
+    Ok(if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() })
 }
 
 /// Finds the second address of the node if Services have both IP families. A node without one has no node ports in that family.
@@ -75,25 +98,26 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     own.into_iter().chain(fixed).chain(of_etcd).collect()
 }
 
-async fn try_to_start(
+async fn start_firewall(client: Client, config: &Config, supervisor: &Supervisor) -> Result<()> {
+    if !has_foreign_cni(config) {
+        host::filter_bridges().await.context("failed to enable br_netfilter")?;
+    }
+    let api = Api::namespaced(client, isolation::NAMESPACE);
+    let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
+    Ok(firewall::start(&resolved, config.node.name.clone(), supervisor).await?)
+}
+
+fn has_foreign_cni(config: &Config) -> bool {
+    config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some()
+}
+
+async fn start_proxy_and_dns(
     client: Client,
     config: &Config,
     servers: &[SocketAddr],
     supervisor: &Supervisor,
 ) -> Result<Option<IpAddr>> {
-    let lock = host::lock().context("failed to lock the network rules")?;
-    node_sockets::spawn(supervisor, "network lock", async move {
-        let _lock = lock;
-        std::future::pending::<()>().await;
-    });
     let is_enabled = |component| !config.disabled.contains(&component);
-    if is_enabled(Component::NetworkPolicy) {
-        let api = Api::namespaced(client.clone(), isolation::NAMESPACE);
-        let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-        firewall::start(resolved, config.node.name.clone(), supervisor);
-    } else {
-        firewall::remove().await;
-    }
     if !is_enabled(Component::Proxy) {
         node_proxy::remove_rules().await;
         host::remove_link().await?;
@@ -148,7 +172,7 @@ async fn proxy_options(config: &Config, servers: &[SocketAddr]) -> node_proxy::O
         node_name: config.node.name.clone(),
         node_addresses: [primary_v4, primary_v6, Some(own), config.node.second_ip].into_iter().flatten().collect(),
         pod_cidrs: config.node.pod_cidr.iter().flat_map(|ranges| ranges.iter()).collect(),
-        has_foreign_cni: config.node.pod_network == PodNetwork::Cni || config.node.runtime_socket.is_some(),
+        has_foreign_cni: has_foreign_cni(config),
         reserved_ports: reserved_ports(config),
         api_servers: servers.to_vec(),
         local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),

@@ -115,7 +115,12 @@ async fn run_clients(
 ) -> Result<()> {
     pod_range::assign(config, api).await;
     stages.start_clients(control::start(config, pki, root_ca, api, stages)).await?;
-    stages.start_clients(nodes::start(config, pki, api, &stages.clients, &stages.heartbeats)).await?;
+    tokio::select! {
+        biased;
+        started = stages.start_clients(nodes::start(config, pki, api, &stages.clients, &stages.heartbeats)) => started?,
+        // The firewall would wait for its policies forever.
+        error = stages.store_failure() => return Err(error),
+    }
     tracing::info!(kubeconfig = %kubeconfig::path(&config.data_dir).display(), "ready");
     systemd::report_ready();
 

@@ -18,11 +18,17 @@ use tokio::time::{sleep, timeout};
 const TABLE: &str = "inet raftsman-policy";
 
 /// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
-/// is synced.
-pub fn start(resolved: Arc<Informer<ConfigMap>>, node: String, supervisor: &Supervisor) {
+/// is synced. Returns when the new rules are in effect.
+///
+/// # Errors
+/// The first transaction has failed. Later ones are retried.
+pub async fn start(resolved: &Informer<ConfigMap>, node: String, supervisor: &Supervisor) -> Result<(), Error> {
+    resolved.synced().await;
+    let mut policies = follow(resolved, node);
+    // Also without policies, to detect a machine that could not enforce later ones.
+    let first: Vec<_> = policies.borrow().values().cloned().collect();
+    apply(&first).await?;
     node_sockets::spawn(supervisor, "firewall", async move {
-        resolved.synced().await;
-        let mut policies = follow(&resolved, node);
         loop {
             let current: Vec<_> = policies.borrow_and_update().values().cloned().collect();
             if current.is_empty() {
@@ -39,6 +45,7 @@ pub fn start(resolved: Arc<Informer<ConfigMap>>, node: String, supervisor: &Supe
             {}
         }
     });
+    Ok(())
 }
 
 /// Removes the rules, so that no pod is isolated.

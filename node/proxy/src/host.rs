@@ -6,6 +6,7 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
 
 /// A bridge without ports. A dummy link would do, but not every kernel has them.
 pub(crate) const LINK: &str = "raftsman-node";
@@ -76,13 +77,27 @@ pub async fn prepare() -> Result<(), Error> {
     if let Err(error) = run(&format!("ip address replace {LOCAL_V6}/128 dev {LINK} nodad preferred_lft 0"), "").await {
         tracing::debug!(%error, "this machine has no IPv6");
     }
-    let enable = |name: &str| fs::write(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1");
-    if enable("iptables").is_err() {
-        // A failure shows in the next step.
-        let _ = run("modprobe br_netfilter", "").await;
+    if let Err(error) = filter_bridges().await {
+        tracing::error!(%error, "failed to enable br_netfilter: Services fail between pods of this node");
     }
-    if let Err(error) = enable("iptables").and_then(|()| enable("ip6tables")) {
-        tracing::error!(%error, "failed to enable br_netfilter: Services and NetworkPolicies fail between pods of this node");
+    Ok(())
+}
+
+/// Passes the packets between the ports of a bridge through netfilter.
+///
+/// # Errors
+/// The kernel has no br_netfilter, or it is off and cannot be turned on.
+pub async fn filter_bridges() -> Result<(), Error> {
+    for name in ["iptables", "ip6tables"] {
+        let path = format!("/proc/sys/net/bridge/bridge-nf-call-{name}");
+        if !Path::new(&path).exists() {
+            // A failure shows in the next step.
+            let _ = run("modprobe br_netfilter", "").await;
+        }
+        // In a container the file can be read-only.
+        if !fs::read_to_string(&path).is_ok_and(|value| value.trim() == "1") {
+            fs::write(&path, "1").map_err(|error| Error::Write { path, error })?;
+        }
     }
     Ok(())
 }

@@ -121,8 +121,19 @@ impl Cluster {
 
     /// Starts the server with the same data and further arguments.
     pub(crate) fn run_server(&mut self, further: &[&str]) -> Result<()> {
+        self.run_server_through(&[], further)
+    }
+
+    /// As [`Self::run_server`]. `wrapper` is a command that executes its remaining arguments.
+    pub(crate) fn run_server_through(&mut self, wrapper: &[&str], further: &[&str]) -> Result<()> {
         let mut command = Command::new("nsenter");
-        command.arg(self.enter()).arg(binary::raftsman()?).arg("server").arg("--data-dir").arg(self.path("data"));
+        command
+            .arg(self.enter())
+            .args(wrapper)
+            .arg(binary::raftsman()?)
+            .arg("server")
+            .arg("--data-dir")
+            .arg(self.path("data"));
         command.arg("--kubelet-config").arg(self.path("kubelet.yaml"));
         command.args(["--node-name", "real"]).args(further);
         self.started_at = text("date", &["-u", "+%FT%T.%6NZ"])?.trim().to_owned();

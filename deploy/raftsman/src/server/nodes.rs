@@ -60,13 +60,19 @@ pub(super) async fn start(
                 None
             }
         };
-    volumes::start(config, api, engine.is_some(), &hollow, supervisor)?;
-    let Some(engine) = engine else { return Ok(()) };
+    let Some(engine) = engine else { return volumes::start(config, api, false, &hollow, supervisor) };
     let mut config = config.clone();
     crate::network::add_second_family(&mut config).await?;
     let config = &config;
+    let cluster_dns = match crate::network::start(machine(api, &config.node.name), config, &[], supervisor).await {
+        Ok(cluster_dns) => cluster_dns,
+        Err(error) => {
+            tracing::error!(error = crate::message(&error), "this server runs without its node");
+            return volumes::start(config, api, false, &hollow, supervisor);
+        }
+    };
+    volumes::start(config, api, true, &hollow, supervisor)?;
     super::network::start_ingress(config, api, supervisor);
-    let cluster_dns = crate::network::start(machine(api, &config.node.name), config, &[], supervisor).await;
     let options =
         options(config, own_server(config, pki), cluster_dns).context("cannot configure the node of this machine")?;
     let client = client(&options.node_name);
