@@ -2,7 +2,7 @@
 
 use crate::config::{Component, Config, PodNetwork};
 use anyhow::{Context, Result, ensure};
-use api_client::{Informer, InformerFactory, isolation};
+use api_client::{Informer, InformerFactory, Recorder, isolation};
 use daemon::Supervisor;
 use kube::api::WatchParams;
 use kube::{Api, Client};
@@ -102,9 +102,10 @@ async fn start_firewall(client: Client, config: &Config, supervisor: &Supervisor
     if !has_foreign_cni(config) {
         host::filter_bridges().await.context("failed to enable br_netfilter")?;
     }
+    let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);
     let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-    Ok(firewall::start(&resolved, config.node.name.clone(), supervisor).await?)
+    Ok(firewall::start(&resolved, config.node.name.clone(), recorder, supervisor).await?)
 }
 
 fn has_foreign_cni(config: &Config) -> bool {

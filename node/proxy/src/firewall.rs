@@ -6,10 +6,11 @@ mod rules;
 use crate::command::Error;
 use crate::nftables::{execute, has_chain, removal};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
+use api_client::events::Level;
 use api_client::isolation::Policy;
-use api_client::{Informer, Key};
+use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -22,9 +23,14 @@ const TABLE: &str = "inet raftsman-policy";
 ///
 /// # Errors
 /// The first transaction has failed. Later ones are retried.
-pub async fn start(resolved: &Informer<ConfigMap>, node: String, supervisor: &Supervisor) -> Result<(), Error> {
+pub async fn start(
+    resolved: &Informer<ConfigMap>,
+    node: String,
+    recorder: Recorder,
+    supervisor: &Supervisor,
+) -> Result<(), Error> {
     resolved.synced().await;
-    let mut policies = follow(resolved, node);
+    let mut policies = follow(resolved, node.clone());
     // Also without policies, to detect a machine that could not enforce later ones.
     let first: Vec<_> = policies.borrow().values().cloned().collect();
     apply(&first).await?;
@@ -33,10 +39,15 @@ pub async fn start(resolved: &Informer<ConfigMap>, node: String, supervisor: &Su
             let current: Vec<_> = policies.borrow_and_update().values().cloned().collect();
             if current.is_empty() {
                 remove().await;
-            } else if let Err(error) = apply(&current).await {
-                tracing::error!(%error, "failed to enforce NetworkPolicies; retrying");
-                sleep(RETRY_DELAY).await;
-                continue;
+            } else {
+                match apply(&current).await {
+                    Ok(cut) => cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace)),
+                    Err(error) => {
+                        tracing::error!(%error, "failed to enforce NetworkPolicies; retrying");
+                        sleep(RETRY_DELAY).await;
+                        continue;
+                    }
+                }
             }
             sleep(PAUSE).await;
             // Waits for a change, or until the table and the need for it differ because of another program or an error.
@@ -56,9 +67,26 @@ pub async fn remove() {
     }
 }
 
-/// Replaces all rules in one transaction.
-pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<(), Error> {
-    execute(&(removal(TABLE) + &rules::table(policies))).await
+/// Replaces all rules in one transaction. Returns the namespaces that exceed their limit.
+pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Vec<String>, Error> {
+    let (table, cut) = rules::table(policies);
+    execute(&(removal(TABLE) + &table)).await?;
+    Ok(cut.into_iter().map(str::to_owned).collect())
+}
+
+/// The event is in the namespace itself, where its users can read it. The recorder limits the rate of repetitions.
+fn report_limit(recorder: &Recorder, node: &str, namespace: &str) {
+    tracing::warn!(namespace, "NetworkPolicies exceed the limit of a namespace; leaving out their last rules");
+    let object = ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("Namespace".to_owned()),
+        namespace: Some(namespace.to_owned()),
+        name: Some(namespace.to_owned()),
+        ..ObjectReference::default()
+    };
+    let message =
+        format!("The NetworkPolicies have too many rules for node {node}; the last ones allow no connections");
+    recorder.event_about(object, Level::Warning, "PoliciesTooLarge", message);
 }
 
 /// The policies that select pods of this node, with only these pods.

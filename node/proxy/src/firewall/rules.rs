@@ -20,15 +20,17 @@ use std::sync::Arc;
 /// The node itself reaches all its pods, which probes need. All pods reach its DNS server, which no policy can select by labels.
 /// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge. The bridge passes
 /// broadcast and multicast packets to all pods, and the rules cannot see to which one.
-pub(super) fn table(policies: &[Arc<Policy>]) -> String {
+///
+/// Also returns the namespaces whose last rules are left out because of their limit.
+pub(super) fn table(policies: &[Arc<Policy>]) -> (String, Vec<&str>) {
     let mut namespaces: BTreeMap<&str, Vec<&Policy>> = BTreeMap::new();
     for policy in policies {
         namespaces.entry(policy.namespace.as_str()).or_default().push(policy.as_ref());
     }
-    let mut builder = Builder::default();
+    let (mut builder, mut cut) = (Builder::default(), Vec::new());
     for (namespace, own) in namespaces {
         if !builder.add_namespace(&own) {
-            tracing::warn!(namespace, "NetworkPolicies exceed the limit of a namespace; leaving out their last rules");
+            cut.push(namespace);
         }
     }
     let sets = builder.declarations;
@@ -42,7 +44,7 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
         icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
         iifname raftsman0 ip6 saddr fe80::/10 drop
         iifname raftsman0 ip6 daddr fe80::/10 drop";
-    format!(
+    let table = format!(
         "table {TABLE} {{
     {sets}
     chain from-pod {{\n{from_pod}}}
@@ -80,7 +82,8 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> String {
     }}
 }}
 "
-    )
+    );
+    (table, cut)
 }
 
 /// The rules that drop the remaining packets of all pods that are isolated in a direction. `pod` is the field with their address.
