@@ -25,6 +25,8 @@ const RULE_BYTES_MIN: usize = 2000;
 const STEPS_MAX: usize = 2_000_000;
 /// Number of containers and ports that are searched for a name in the time of one comparison.
 const SEARCHES_PER_STEP: usize = 16;
+/// Maximum number of rules, peers and ports of a policy that are read for a change of a pod.
+const READ_ITEMS_MAX: usize = 200;
 
 pub(super) struct Cluster<'a> {
     pub(super) pods: &'a Index<Pod>,
@@ -173,14 +175,24 @@ impl Resolver<'_> {
     }
 }
 
-/// False if the pod has no effect on the resolved policy.
+/// False if the pod has no effect on the resolved policy. Always true for a long policy, since this runs on the thread of all
+/// informers.
 pub(super) fn may_depend_on(policy: &NetworkPolicy, pod: &Pod) -> bool {
     let is_named = |port: &NetworkPolicyPort| matches!(port.port, Some(IntOrString::String(_)));
     let crosses_namespaces = |source: Source| {
         source.peers.iter().any(|peer| peer.namespace_selector.is_some())
             || (source.has_any_destination && source.ports.iter().any(is_named))
     };
-    policy.metadata.namespace == pod.metadata.namespace || policy.spec.iter().flat_map(sources).any(crosses_namespaces)
+    policy.metadata.namespace == pod.metadata.namespace
+        || policy.spec.as_ref().is_some_and(|spec| is_long(spec) || sources(spec).any(crosses_namespaces))
+}
+
+fn is_long(spec: &NetworkPolicySpec) -> bool {
+    let mut items = 0;
+    api_rules(spec).any(|(_, peers, ports)| {
+        items += 1 + peers.len() + ports.len();
+        items > READ_ITEMS_MAX
+    })
 }
 
 /// The addresses that belong to the pod. That of a finished pod may already belong to another one.
@@ -194,12 +206,18 @@ pub(super) fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
 }
 
 fn sources(spec: &NetworkPolicySpec) -> impl Iterator<Item = Source<'_>> {
+    api_rules(spec).map(|(is_egress, peers, ports)| {
+        let has_any_destination = is_egress && (peers.is_empty() || peers.iter().any(|peer| peer.ip_block.is_some()));
+        Source { is_egress, has_any_destination, peers, ports }
+    })
+}
+
+/// The peers and ports of each rule, after a flag that is true for egress.
+fn api_rules(spec: &NetworkPolicySpec) -> impl Iterator<Item = (bool, &[NetworkPolicyPeer], &[NetworkPolicyPort])> {
     let ingress = spec.ingress.iter().flatten().map(|rule| (false, &rule.from, &rule.ports));
     let egress = spec.egress.iter().flatten().map(|rule| (true, &rule.to, &rule.ports));
     ingress.chain(egress).map(|(is_egress, peers, ports)| {
-        let peers = peers.as_deref().unwrap_or_default();
-        let has_any_destination = is_egress && (peers.is_empty() || peers.iter().any(|peer| peer.ip_block.is_some()));
-        Source { is_egress, has_any_destination, peers, ports: ports.as_deref().unwrap_or_default() }
+        (is_egress, peers.as_deref().unwrap_or_default(), ports.as_deref().unwrap_or_default())
     })
 }
 

@@ -1,6 +1,8 @@
 use super::plan::{Cluster, may_depend_on};
 use api_client::isolation::Policy;
 use api_client::{Informer, Key};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule};
 use serde_json::{Value, from_value, json};
 
 /// Resolves a policy for the pods `db` of the namespace `shop`, and checks that `may_depend_on` misses no pod.
@@ -115,4 +117,13 @@ fn one_node_cannot_make_a_policy_too_large_for_its_config_map() {
     let (resolved, is_cut) = Cluster { pods: pods.index(), namespaces: namespaces.index() }.resolve(&policy);
     assert!(serde_json::to_vec(&resolved).unwrap().len() < 1 << 20);
     assert_eq!((resolved.pods["honest"].len(), is_cut), (1, false));
+}
+
+#[test]
+fn a_long_policy_is_not_read_for_each_change_of_a_pod() {
+    let spec = json!({"podSelector": {}, "egress": [{"to": [{"namespaceSelector": {}}]}]});
+    let mut policy: NetworkPolicy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+    policy.spec.as_mut().unwrap().ingress = Some(vec![NetworkPolicyIngressRule::default(); 400_000]);
+    let pod = Pod::default();
+    assert!((0..20_000).all(|_| may_depend_on(&policy, &pod)));
 }
