@@ -27,11 +27,16 @@ pub fn matches_labels(selector: Option<&LabelSelector>, labels: Option<&Labels>)
 /// The handlers of informers use it, because they share one thread and run for each change.
 pub fn may_match_labels(selector: Option<&LabelSelector>, labels: Option<&Labels>) -> bool {
     let Some(selector) = selector else { return false };
-    has_all(labels, selector.match_labels.iter().flatten().take(CHECKED_MAX))
+    may_have_all(labels, selector.match_labels.iter().flatten())
         && selector.match_expressions.iter().flatten().take(CHECKED_MAX).all(|one| {
             let values = one.values.as_deref().unwrap_or_default();
             values.len() > CHECKED_MAX || holds(&one.operator, value(labels, &one.key), values)
         })
+}
+
+/// Like [`may_match_labels`], for the plain selector of a Service or ReplicationController.
+pub fn may_have_all<'a>(labels: Option<&Labels>, wanted: impl Iterator<Item = (&'a String, &'a String)>) -> bool {
+    has_all(labels, wanted.take(CHECKED_MAX))
 }
 
 /// True if the selector has no requirements.

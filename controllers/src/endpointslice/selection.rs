@@ -2,7 +2,7 @@
 
 use crate::Informers;
 use crate::objects::Labels;
-use api_client::selector::has_all;
+use api_client::selector::may_have_all;
 use api_client::{Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use std::sync::Arc;
@@ -28,23 +28,19 @@ pub fn queue_on_change(informers: &Arc<Informers>, queue: &Queue<Key>) {
     informers.pods.on_change(move |delta| services_of(&shared.services, delta).for_each(|key| keys.add(key)));
 }
 
-/// The Services that select a pod, or selected it before it changed.
+/// The Services that may select a pod, before or after its change.
 fn services_of(services: &Informer<Service>, delta: &Delta<Pod>) -> impl Iterator<Item = Key> {
-    let old = match delta {
-        Delta::Applied { old: Some(old), .. } => old.metadata.labels.clone(),
-        _ => None,
-    };
-    let pod = Arc::clone(delta.object());
-    let services = services.index().in_namespace(pod.metadata.namespace.as_deref().unwrap_or_default());
+    let states = delta.states();
+    let services = services.index().in_namespace(delta.object().metadata.namespace.as_deref().unwrap_or_default());
     services.into_iter().filter_map(move |service| {
-        let concerns = selects(&service, pod.metadata.labels.as_ref()) || selects(&service, old.as_ref());
+        let concerns = states.iter().flatten().any(|pod| may_select(&service, pod.metadata.labels.as_ref()));
         concerns.then(|| Key::of(service.as_ref()))
     })
 }
 
-fn selects(service: &Service, labels: Option<&Labels>) -> bool {
+fn may_select(service: &Service, labels: Option<&Labels>) -> bool {
     let Some(selector) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { return false };
-    !selector.is_empty() && has_all(labels, selector.iter())
+    !selector.is_empty() && may_have_all(labels, selector.iter())
 }
 
 #[cfg(test)]
@@ -59,5 +55,19 @@ mod tests {
         assert!(!has(json!({"selector": {"app": "web"}, "type": "ExternalName"})));
         assert!(!has(json!({"type": "ClusterIP"})));
         assert!(!has(json!({"selector": {}})));
+    }
+
+    #[test]
+    fn the_long_selector_of_a_service_is_not_read_for_each_change_of_a_pod() {
+        let labels: Labels = (0..60_000).map(|number| (format!("k{number}"), String::new())).collect();
+        let services = Informer::<Service>::detached();
+        let service = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": {"selector": labels}});
+        services.apply(serde_json::from_value(service).unwrap());
+        let pod = json!({"metadata": {"namespace": "shop", "name": "web", "labels": labels}});
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+        let delta = Delta::Applied { old: Some(Arc::clone(&pod)), new: pod };
+        for _ in 0..5000 {
+            assert_eq!(services_of(&services, &delta).count(), 1);
+        }
     }
 }

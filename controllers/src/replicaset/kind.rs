@@ -2,7 +2,7 @@
 
 use crate::Informers;
 use crate::objects::Labels;
-use api_client::selector::{has_all, may_match_labels};
+use api_client::selector::{may_have_all, may_match_labels};
 use api_client::{Cached, Informer};
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus};
@@ -90,7 +90,7 @@ impl Kind for ReplicationController {
     }
 
     fn may_select(&self, labels: Option<&Labels>) -> bool {
-        has_all(labels, self.spec.iter().flat_map(|spec| spec.selector.iter().flatten()))
+        may_have_all(labels, self.spec.iter().flat_map(|spec| spec.selector.iter().flatten()))
     }
 
     fn reported_pods(&self) -> i32 {
@@ -119,4 +119,19 @@ fn older(condition: ReplicaSetCondition) -> ReplicationControllerCondition {
     let ReplicaSetCondition { last_transition_time, message, reason, status, type_ } = condition;
     let (status, type_) = (status.unwrap_or_default(), type_.unwrap_or_default());
     ReplicationControllerCondition { last_transition_time, message, reason, status, type_ }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_long_selector_of_a_replication_controller_is_not_read_for_each_pod() {
+        let labels: Labels = (0..60_000).map(|number| (format!("k{number}"), String::new())).collect();
+        let controller = json!({"metadata": {}, "spec": {"selector": labels}});
+        let controller: ReplicationController = serde_json::from_value(controller).unwrap();
+        assert!((0..5000).all(|_| controller.may_select(Some(&labels))));
+        assert!(!controller.may_select(None));
+    }
 }
