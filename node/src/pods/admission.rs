@@ -239,4 +239,14 @@ mod tests {
             assert_eq!(check(&one, &[last]).unwrap().0, "NodePorts", "{ip}");
         }
     }
+
+    #[test]
+    fn only_the_requested_resources_of_the_other_pods_are_read() {
+        let names = (0..30_000).map(|number| format!("a.io/r{number}")).chain(["cpu".to_owned()]);
+        let large = pod(names.map(|name| (name, json!("1"))).collect(), json!([]));
+        let capacity = Capacity { milli_cpu: 5_000_000, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 10_000 };
+        let small = pod(json!({"cpu": "1"}), json!([]));
+        let rejected = rejection(&small, std::iter::repeat_n(&large, 5000), &capacity, None).unwrap();
+        assert!(rejected.message.ends_with("cpu, requested: 1000, used: 5000000, capacity: 5000000"));
+    }
 }

@@ -113,19 +113,28 @@ pub(crate) fn is_critical(pod: &Pod) -> bool {
 
 /// The pod's request of one resource, in the unit of [`amount`].
 pub(crate) fn request(pod: &Pod, name: &str) -> u64 {
-    pod.spec.as_ref().and_then(|spec| amount(&requests(spec), name)).unwrap_or(0)
+    // A pod can name tens of thousands of other resources.
+    let read_one = |list: Option<&List>| -> Amounts {
+        let quantity: Option<Quantity> = list.and_then(|list| list.get(name)?.0.parse().ok());
+        quantity.into_iter().map(|quantity| (name.to_owned(), quantity)).collect()
+    };
+    pod.spec.as_ref().and_then(|spec| amount(&requests_read_by(spec, read_one), name)).unwrap_or(0)
 }
 
 /// The requests of a pod with its overhead.
 pub(crate) fn requests(spec: &PodSpec) -> Amounts {
-    let mut sum = total(spec, |resources| resources.requests.as_ref());
+    requests_read_by(spec, read)
+}
+
+fn requests_read_by(spec: &PodSpec, read: impl Fn(Option<&List>) -> Amounts) -> Amounts {
+    let mut sum = total(spec, |resources| read(resources.requests.as_ref()));
     add(&mut sum, &read(spec.overhead.as_ref()));
     sum
 }
 
 /// The limits of a pod. Its overhead counts only for resources that are limited.
 pub(crate) fn limits(spec: &PodSpec) -> Amounts {
-    let mut sum = total(spec, |resources| resources.limits.as_ref());
+    let mut sum = total(spec, |resources| read(resources.limits.as_ref()));
     let mut overhead = read(spec.overhead.as_ref());
     overhead.retain(|name, _| sum.get(name).is_some_and(|limit| !limit.is_zero()));
     add(&mut sum, &overhead);
@@ -147,8 +156,8 @@ fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<u64> {
 
 /// Adds up the requests or limits. An init container counts together with the sidecars that started before it, and
 /// matters only if that is more than all long-running containers need. Values of the pod itself replace the sum.
-fn total(spec: &PodSpec, list: impl Fn(&ResourceRequirements) -> Option<&List>) -> Amounts {
-    let of = |resources: Option<&ResourceRequirements>| read(resources.and_then(&list));
+fn total(spec: &PodSpec, amounts: impl Fn(&ResourceRequirements) -> Amounts) -> Amounts {
+    let of = |resources: Option<&ResourceRequirements>| resources.map(&amounts).unwrap_or_default();
     let mut sum = Amounts::new();
     spec.containers.iter().for_each(|container| add(&mut sum, &of(container.resources.as_ref())));
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
