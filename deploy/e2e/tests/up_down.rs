@@ -118,6 +118,34 @@ fn down_stops_everything_and_up_works_again_afterwards() -> Result<()> {
     Ok(())
 }
 
+/// Runs `up` and `down` with a broken `nft`. The script needs a separate mount namespace; `$1` is the folder `deploy`.
+const WITHOUT_NFTABLES: &str = r#"set -e
+mount --bind /bin/false "$(command -v nft)"
+trap '"$1/down" --wipe' EXIT
+"$1/up" --sandbox
+"#;
+
+#[test]
+fn up_runs_the_demo_on_a_machine_without_a_firewall() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let machine = Machine::new()?;
+    let path = std::env::var("PATH").unwrap_or_default();
+    let output = Command::new("unshare")
+        .args(["--mount", "bash", "-c", WITHOUT_NFTABLES, "bash"])
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
+        .env("RAFTSMAN_BINARY", binary::raftsman()?)
+        .env("RAFTSMAN_DATA_DIR", machine.data())
+        .env("RAFTSMAN_UP_NAMESPACE", format!("{}-nft", machine.namespace))
+        .env("PATH", format!("{}:{path}", machine.folder.path().display()))
+        .output()?;
+    let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success() && text.contains("<h1>Hello from Raftsman</h1>"), "{text}");
+    ensure!(text.contains("==> NetworkPolicies will have no effect"), "{text}");
+    Ok(())
+}
+
 /// Runs `up` and `down` as an unprivileged user with the right to use sudo. The script needs root and a separate mount
 /// namespace; `$1` is a folder with a copy of `deploy`.
 const WITH_SUDO: &str = r#"set -e

@@ -4,7 +4,7 @@ mod disk;
 mod kernel;
 
 use crate::config::{Component, Config, PodNetwork, Settings};
-use crate::{agent, runtimes};
+use crate::{agent, network, runtimes};
 use anyhow::{Result, ensure};
 use clap::Args;
 use ipnet::IpNet;
@@ -108,12 +108,25 @@ pub(crate) fn require(findings: Vec<Finding>) -> Result<()> {
     Ok(())
 }
 
+async fn firewall(config: &Config) -> Finding {
+    // deploy/up searches the report for this subject.
+    const SUBJECT: &str = "network-policy";
+    if !rustix::process::geteuid().is_root() {
+        return Finding::advised(SUBJECT, Err("only root can check it".to_owned()));
+    }
+    let outcome = network::check_firewall(config).await.map(|()| "works".to_owned());
+    Finding::required(SUBJECT, outcome.map_err(|error| format!("{error:#}")))
+}
+
 /// Checks the kernel and the programs that containers need.
 pub(crate) async fn node(config: &Config) -> Vec<Finding> {
     let mut findings = kernel::findings();
     if config.proxy_mode == node_proxy::Mode::Ipvs && !config.disabled.contains(&Component::Proxy) {
         let outcome = node_proxy::check_ipvs().await.map(|()| "works".to_owned());
         findings.push(Finding::required("--proxy-mode ipvs", outcome.map_err(|error| error.to_string())));
+    }
+    if !config.disabled.contains(&Component::NetworkPolicy) {
+        findings.push(firewall(config).await);
     }
     if let Some(socket) = &config.node.runtime_socket {
         let connected = tokio::net::UnixStream::connect(socket).await;

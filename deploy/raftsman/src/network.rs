@@ -15,6 +15,7 @@ const DNS_PORT: u16 = 53;
 const SSH_PORT: u16 = 22;
 const DHCP_CLIENT_PORT: u16 = 68;
 const NO_FIREWALL: &str = "failed to enforce NetworkPolicies (--disable network-policy runs pods without them)";
+const NO_BRIDGE_FILTER: &str = "failed to enable br_netfilter";
 
 /// Starts the services that are not disabled, and returns the name servers for pods. Errors of the service proxy and DNS are only
 /// logged, since many pods work without them. `servers` are the addresses of the API that an agent knows.
@@ -51,6 +52,15 @@ pub(crate) async fn start(
         None
     });
     Ok(if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() })
+}
+
+/// Checks the machine's requirements for NetworkPolicies, without changing its network.
+pub(crate) async fn check_firewall(config: &Config) -> Result<()> {
+    host::check_lock().context(NO_FIREWALL)?;
+    if !has_foreign_cni(config) {
+        host::check_bridge_filter().await.context(NO_BRIDGE_FILTER).context(NO_FIREWALL)?;
+    }
+    firewall::check().await.context(NO_FIREWALL)
 }
 
 /// Finds the second address of the node if Services have both IP families. A node without one has no node ports in that family.
@@ -100,7 +110,7 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
 
 async fn start_firewall(client: Client, config: &Config, supervisor: &Supervisor) -> Result<()> {
     if !has_foreign_cni(config) {
-        host::filter_bridges().await.context("failed to enable br_netfilter")?;
+        host::filter_bridges().await.context(NO_BRIDGE_FILTER)?;
     }
     let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);

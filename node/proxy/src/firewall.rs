@@ -3,7 +3,7 @@
 mod allowing;
 mod rules;
 
-use crate::command::Error;
+use crate::command::{Error, run};
 use crate::nftables::{execute, has_chain, removal};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
@@ -57,6 +57,14 @@ pub async fn start(
         }
     });
     Ok(())
+}
+
+/// Checks the rules that every node needs, in a dry run.
+///
+/// # Errors
+/// `nft` is missing, or the kernel rejects the rules.
+pub async fn check() -> Result<(), Error> {
+    run("nft --check -f -", &(removal(TABLE) + &rules::table(&[]).0)).await.map(drop)
 }
 
 /// Removes the rules, so that no pod is isolated.

@@ -18,6 +18,9 @@ const RUN_FOLDER: &str = "/run/raftsman";
 const RUN_FOLDER_MODE: u32 = 0o711;
 /// A user who could open a lock file could lock it, and the node would then enforce no NetworkPolicies.
 const LOCK_MODE: u32 = 0o600;
+/// The switches of br_netfilter. In a container they can be read-only.
+const BRIDGE_FILTERS: [&str; 2] =
+    ["/proc/sys/net/bridge/bridge-nf-call-iptables", "/proc/sys/net/bridge/bridge-nf-call-ip6tables"];
 
 /// The right to change the rules of this network namespace. It ends when it is dropped, or with the process.
 #[derive(Debug)]
@@ -30,8 +33,7 @@ pub struct Lock {
 /// # Errors
 /// [`io::ErrorKind::WouldBlock`] if another process has the lock; another kind if its file cannot be opened.
 pub fn lock() -> io::Result<Lock> {
-    let file = open_lock_file()
-        .map_err(|error| io::Error::other(format!("failed to open a lock file in {RUN_FOLDER}: {error}")))?;
+    let file = open_lock_file().map_err(lock_file_error)?;
     match file.try_lock() {
         Ok(()) => Ok(Lock { _file: file }),
         Err(TryLockError::WouldBlock) => {
@@ -39,6 +41,18 @@ pub fn lock() -> io::Result<Lock> {
         }
         Err(TryLockError::Error(error)) => Err(error),
     }
+}
+
+/// Checks that [`lock`] can open its file. It takes no lock, which a starting node would mistake for that of another node.
+///
+/// # Errors
+/// The file cannot be opened.
+pub fn check_lock() -> io::Result<()> {
+    open_lock_file().map(drop).map_err(lock_file_error)
+}
+
+fn lock_file_error(error: io::Error) -> io::Error {
+    io::Error::other(format!("failed to open a lock file in {RUN_FOLDER}: {error}"))
 }
 
 fn open_lock_file() -> io::Result<File> {
@@ -88,18 +102,35 @@ pub async fn prepare() -> Result<(), Error> {
 /// # Errors
 /// The kernel has no br_netfilter, or it is off and cannot be turned on.
 pub async fn filter_bridges() -> Result<(), Error> {
-    for name in ["iptables", "ip6tables"] {
-        let path = format!("/proc/sys/net/bridge/bridge-nf-call-{name}");
-        if !Path::new(&path).exists() {
+    for path in BRIDGE_FILTERS {
+        if !Path::new(path).exists() {
             // A failure shows in the next step.
             let _ = run("modprobe br_netfilter", "").await;
         }
-        // In a container the file can be read-only.
-        if !fs::read_to_string(&path).is_ok_and(|value| value.trim() == "1") {
-            fs::write(&path, "1").map_err(|error| Error::Write { path, error })?;
+        if !is_on(path) {
+            fs::write(path, "1").map_err(|error| Error::Write { path: path.to_owned(), error })?;
         }
     }
     Ok(())
+}
+
+/// A dry run of [`filter_bridges`]. Even loading the module would change the filtering of the machine's other bridges.
+///
+/// # Errors
+/// As for [`filter_bridges`].
+pub async fn check_bridge_filter() -> Result<(), Error> {
+    for path in BRIDGE_FILTERS {
+        if !Path::new(path).exists() {
+            run("modprobe --dry-run --first-time br_netfilter", "").await?;
+        } else if !is_on(path) {
+            File::options().write(true).open(path).map_err(|error| Error::Write { path: path.to_owned(), error })?;
+        }
+    }
+    Ok(())
+}
+
+fn is_on(path: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|value| value.trim() == "1")
 }
 
 /// Removes the link with its addresses and routes.

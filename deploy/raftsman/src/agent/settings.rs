@@ -1,7 +1,7 @@
 //! Settings of `raftsman agent`: those of a server that concern its node, and the cluster to join.
 
 use super::kubeadm::KeyHash;
-use crate::config::{PodNetwork, Settings};
+use crate::config::{Component, PodNetwork, Settings};
 use crate::files;
 use crate::token::{Token, is_bearer};
 use anyhow::{Context, Result, bail, ensure};
@@ -100,6 +100,8 @@ impl Arguments {
         let cluster = self.target.or(target).cluster(settings.token.as_deref().map(str::trim))?;
         if !matches!(cluster, Cluster::Raftsman { .. }) {
             settings.pod_network.get_or_insert(PodNetwork::Cni);
+            // Another cluster has its own firewall, so the machine need not meet the requirements of the built-in one.
+            settings.disable.push(Component::NetworkPolicy);
         }
         Ok((cluster, settings))
     }
