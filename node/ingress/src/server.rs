@@ -39,9 +39,9 @@ const AGE_MAX: Duration = Duration::from_secs(120);
 /// Time after that for its remaining requests.
 const DRAIN_MAX: Duration = Duration::from_secs(3600);
 /// Limits for [`Frames::table_bytes`]. Above the first, a connection takes no new requests, as at its maximum age. Above the second it is
-/// closed. The difference is for the requests that are on their way.
+/// closed. The difference is for the requests that are on their way: [`STREAMS_MAX`] of them with 10 KiB of headers each.
 const TABLE_DRAIN_BYTES: usize = 1024 * 1024;
-const TABLE_BYTES_MAX: usize = 2 * 1024 * 1024;
+const TABLE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Shortest time between two updates of the routes.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -156,5 +156,27 @@ fn limit_table(drain: CancellationToken, close: CancellationToken) -> impl FnMut
                 token.cancel();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use daemon::frames::{HEADERS, PREFACE_BYTES};
+
+    #[test]
+    fn requests_with_large_cookies_that_are_on_their_way_do_not_close_the_connection() {
+        let (drain, close) = (CancellationToken::new(), CancellationToken::new());
+        let mut read = limit_table(drain.clone(), close.clone());
+        read(&[0; PREFACE_BYTES]);
+        // Headers of 8 KiB.
+        let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
+        while !drain.is_cancelled() {
+            read(&request);
+        }
+        for _ in 0..STREAMS_MAX {
+            read(&request);
+        }
+        assert!(!close.is_cancelled());
     }
 }
