@@ -12,13 +12,13 @@ pub mod connections;
 pub mod context;
 mod delivery;
 pub(crate) mod forward;
+mod frame_counters;
 mod metered;
 pub mod peer;
 pub mod query;
 pub mod request_body;
 pub mod respond;
 pub mod tls;
-mod trailers;
 pub(crate) mod upgrade;
 pub(crate) mod usage;
 

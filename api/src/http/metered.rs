@@ -1,7 +1,7 @@
 //! A stream that counts received and sent bytes in the [`Usage`] of its connection, and notes if the peer does not read.
 //! Input above a limit ends the connection.
 
-use crate::http::trailers::{TRAILER_BYTES_MAX, Trailers};
+use crate::http::frame_counters::{FrameCounters, TRAILER_BYTES_MAX};
 use crate::http::usage::Usage;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,24 +14,24 @@ pub(crate) struct Metered<I> {
     usage: Arc<Usage>,
     is_blocked: bool,
     /// `None` for HTTP/1.1.
-    trailers: Option<Trailers>,
+    counters: Option<FrameCounters>,
 }
 
 impl<I> Metered<I> {
     pub(crate) fn new(io: I, usage: Arc<Usage>, is_http2: bool) -> Self {
-        Self { io, usage, is_blocked: false, trailers: is_http2.then(Trailers::default) }
+        Self { io, usage, is_blocked: false, counters: is_http2.then(FrameCounters::default) }
     }
 
     fn received(&mut self, input: &[u8]) -> io::Result<()> {
         if !self.usage.received(input.len()) {
             return Err(io::Error::other("the client sent too much without authentication"));
         }
-        let Some(trailers) = &mut self.trailers else { return Ok(()) };
-        if trailers.read(input) > TRAILER_BYTES_MAX {
+        let Some(counters) = &mut self.counters else { return Ok(()) };
+        if counters.read(input) > TRAILER_BYTES_MAX {
             return Err(io::Error::other("the client sent too many trailers"));
         }
-        self.usage.set_retained_bytes(trailers.retained_bytes());
-        self.usage.set_table_bytes(trailers.table_bytes());
+        self.usage.set_retained_bytes(counters.retained_bytes());
+        self.usage.set_table_bytes(counters.table_bytes());
         Ok(())
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct Usage {
     received_bytes: AtomicUsize,
     /// The `since` of each [`UnreadBody`].
     unread_bodies: Mutex<Vec<usize>>,
-    /// Memory that HTTP/2 may keep until the connection ends; see [`trailers`](super::trailers).
+    /// Memory that HTTP/2 may keep until the connection ends; see [`frame_counters`](super::frame_counters).
     retained_bytes: AtomicUsize,
     table_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.

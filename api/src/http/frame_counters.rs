@@ -19,12 +19,12 @@ const SLOT_BYTES: usize = 512;
 
 /// Counters of the frames that a client sends.
 #[derive(Debug, Default)]
-pub(crate) struct Trailers {
+pub(crate) struct FrameCounters {
     frames: Frames,
     newest_stream: u32,
     /// True if the latest header block is not the first one of its stream.
     is_trailer: bool,
-    bytes: usize,
+    trailer_bytes: usize,
     newest_stream_with_data: u32,
     short_frames: usize,
     /// Bytes of CONTINUATION frames: in the current header block, in the largest block, and in all blocks.
@@ -33,13 +33,13 @@ pub(crate) struct Trailers {
     continued_bytes_total: usize,
 }
 
-impl Trailers {
+impl FrameCounters {
     /// Follows the input. Returns the encoded size of all trailers so far.
     pub(crate) fn read(&mut self, mut input: &[u8]) -> usize {
         while let Some(head) = self.frames.next_head(&mut input) {
             self.begin_frame(head);
         }
-        self.bytes
+        self.trailer_bytes
     }
 
     /// See [`Frames::table_bytes`].
@@ -72,7 +72,7 @@ impl Trailers {
             self.continued_bytes = 0;
         }
         if self.is_trailer && matches!(kind, HEADERS | CONTINUATION) {
-            self.bytes += payload_bytes;
+            self.trailer_bytes += payload_bytes;
         }
     }
 }
@@ -101,8 +101,8 @@ mod tests {
             frame(DATA, 5, 0),
         ]
         .concat();
-        assert_eq!(Trailers::default().read(&input), 7);
-        let mut trailers = Trailers::default();
-        assert_eq!(input.chunks(5).map(|piece| trailers.read(piece)).last(), Some(7));
+        assert_eq!(FrameCounters::default().read(&input), 7);
+        let mut counters = FrameCounters::default();
+        assert_eq!(input.chunks(5).map(|piece| counters.read(piece)).last(), Some(7));
     }
 }
