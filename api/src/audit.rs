@@ -20,6 +20,7 @@ use crate::auth::authz::Attributes;
 use crate::auth::authz::node::LEASE_NAMESPACE;
 use crate::filters::request_info::RequestInfo;
 use crate::metrics;
+use crate::registry::memory::Memory;
 use ::http::{HeaderMap, HeaderValue, Uri};
 use event::Event;
 pub use file::Limits;
@@ -35,7 +36,9 @@ use std::sync::Arc;
 pub struct Audit {
     policy: Arc<Policy>,
     log: Log,
-    /// Memory for objects of events that are not finished.
+    /// Memory for the objects in running requests. Without it a large write gets 429, so that no client can hide its content.
+    requests: Memory,
+    /// Memory for the objects in responses whose events are not finished.
     budget: Arc<Budget>,
     /// Memory for copies of responses that are being sent. It is separate, because clients decide how long they occupy it.
     copies: Arc<Budget>,
@@ -52,7 +55,7 @@ pub(crate) struct Arrival<'a> {
 
 impl Audit {
     pub(crate) fn new(policy: Arc<Policy>, log: Log) -> Self {
-        Self { policy, log, budget: Arc::default(), copies: Arc::default() }
+        Self { policy, log, requests: Memory::default(), budget: Arc::default(), copies: Arc::default() }
     }
 
     /// The record of a request, or `None` if the policy ignores it. `user` is `None` if the authentication failed.

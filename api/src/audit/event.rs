@@ -10,6 +10,7 @@ use api_machinery::gotext::quote;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::time::format_micros;
+use bytes::Bytes;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -59,14 +60,14 @@ pub(super) struct Event {
     id: String,
     uri: String,
     verb: &'static str,
-    user: Arc<UserInfo>,
+    pub(super) user: Arc<UserInfo>,
     pub(super) impersonated: Option<Arc<UserInfo>>,
     sources: Vec<IpAddr>,
     user_agent: String,
     target: Option<Target>,
     /// The status of the response. `None` until it is known.
     pub(super) status: Option<Status>,
-    pub(super) request_object: Option<Held>,
+    pub(super) request_object: Option<Bytes>,
     pub(super) response_object: Option<Held>,
     received: Timestamp,
     pub(super) annotations: BTreeMap<std::borrow::Cow<'static, str>, String>,
@@ -146,9 +147,10 @@ impl Event {
         }
     }
 
-    /// Length of the URL, and of the name that a field selector in it selects.
-    pub(super) fn url_bytes(&self) -> usize {
-        self.uri.len() + self.target.as_ref().map_or(0, |target| target.name.len())
+    /// Length of the URL, of the name that a field selector in it selects, and of the object in the request.
+    pub(super) fn request_bytes(&self) -> usize {
+        let name_bytes = self.target.as_ref().map_or(0, |target| target.name.len());
+        self.uri.len() + name_bytes + self.request_object.as_ref().map_or(0, Bytes::len)
     }
 
     /// Completes the target with the metadata of the object in the request.
@@ -186,7 +188,8 @@ impl Event {
 
     /// One line of JSON.
     pub(super) fn to_json(&self, stage: Stage, now: Timestamp) -> Vec<u8> {
-        let objects = [&self.request_object, &self.response_object].into_iter().flatten().map(|held| held.json().len());
+        let (request, response) = (self.request_object.as_deref(), self.response_object.as_ref().map(Held::json));
+        let objects = [request, response].into_iter().flatten().map(<[u8]>::len);
         let mut out = Object(Vec::with_capacity(1024 + objects.sum::<usize>()));
         out.field("kind", "Event");
         out.field("apiVersion", "audit.k8s.io/v1");
@@ -224,9 +227,9 @@ impl Event {
             fields.field("code", &status.code);
             out.0.append(&mut fields.end());
         }
-        for (name, object) in [("requestObject", &self.request_object), ("responseObject", &self.response_object)] {
+        for (name, object) in [("requestObject", request), ("responseObject", response)] {
             if let Some(object) = object {
-                out.raw(name, object.json());
+                out.raw(name, object);
             }
         }
         out.field("requestReceivedTimestamp", &format_micros(self.received));

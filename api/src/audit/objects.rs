@@ -12,14 +12,14 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Length of one object in an event. Longer ones are left out.
+/// Length of one object in an event. A request with a longer one gets 413; that of a response is left out.
 pub(super) const OBJECT_BYTES_MAX: usize = 16 << 20;
-/// Length of all objects of events that are not finished. Above this, further objects are left out.
+/// Length of all responses in events that are not finished. Above this, further ones are left out.
 const OBJECTS_BYTES_MAX: usize = 128 << 20;
 /// The kind of a Status or a discovery document is within this many bytes of its beginning.
 const HEAD_BYTES: usize = 64;
 
-/// Memory for the objects of all unfinished events.
+/// Memory for the responses in all unfinished events.
 #[derive(Debug, Default)]
 pub(super) struct Budget(AtomicUsize);
 

@@ -1,12 +1,13 @@
 //! The record of one request, from its arrival to the end of its response.
 
 use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, cut};
-use super::objects::{self, Collected};
+use super::objects::{self, Collected, OBJECT_BYTES_MAX};
 use super::policy::{Level, Settings};
 use super::{Audit, Format, Mode, managed_fields};
 use crate::auth::UserInfo;
 use crate::filters::contain::Panicked;
 use crate::http::{Body, respond};
+use crate::registry::memory::Reserved;
 use ::http::{HeaderMap, Response, StatusCode};
 use api_machinery::codec;
 use api_machinery::status::{SUCCESS, Status, reason};
@@ -26,6 +27,8 @@ pub(crate) struct Record {
     audit: Arc<Audit>,
     settings: Settings,
     event: Mutex<Event>,
+    /// The memory of the object in the request, until the connection counts it.
+    memory: Mutex<Option<Reserved>>,
     /// The stage of the last event. `None` when that event is in the queue of the log.
     last: Mutex<Option<Stage>>,
     /// True if the task of a write records the response.
@@ -37,7 +40,8 @@ pub(crate) struct Record {
 impl Record {
     pub(super) fn new(audit: Arc<Audit>, settings: Settings, event: Event, is_renewal: bool) -> Self {
         let last = Mutex::new(Some(Stage::ResponseComplete));
-        Self { audit, settings, event: Mutex::new(event), last, is_left_to_task: AtomicBool::new(false), is_renewal }
+        let (event, memory) = (Mutex::new(event), Mutex::new(None));
+        Self { audit, settings, event, memory, last, is_left_to_task: AtomicBool::new(false), is_renewal }
     }
 
     /// Writes the event of the stage RequestReceived.
@@ -79,32 +83,34 @@ impl Record {
     }
 
     /// Records the object in the request. `complete` returns it with its defaults; it is called only if the event has the object.
-    pub(crate) fn request_object(&self, object: &Value, complete: impl FnOnce() -> Value) {
+    ///
+    /// # Errors
+    /// 413 or 429 if the event cannot keep the object. The request must end, or its content would be missing from the log.
+    pub(crate) fn request_object(&self, object: &Value, complete: impl FnOnce() -> Value) -> Result<(), Status> {
         self.event.lock().describe(object);
-        self.request_options(complete);
+        self.request_options(complete)
     }
 
-    /// Records a body that does not name the target of the request, such as DeleteOptions.
-    pub(crate) fn request_options(&self, complete: impl FnOnce() -> Value) {
-        if self.settings.level >= Level::Request {
-            let (json, _) = codec::encode_with_splice_point(&complete());
-            self.request_json(json);
-        }
+    /// As [`Self::request_object`], for a body that does not name the target of the request, such as DeleteOptions.
+    pub(crate) fn request_options(&self, complete: impl FnOnce() -> Value) -> Result<(), Status> {
+        if self.has_objects() { self.request_json(codec::encode_with_splice_point(&complete()).0) } else { Ok(()) }
     }
 
-    /// Records a patch.
-    pub(crate) fn patch(&self, json: impl FnOnce() -> Bytes) {
-        if self.settings.level >= Level::Request {
-            self.request_json(json());
-        }
+    /// As [`Self::request_object`], for a patch.
+    pub(crate) fn patch(&self, json: impl FnOnce() -> Bytes) -> Result<(), Status> {
+        if self.has_objects() { self.request_json(json()) } else { Ok(()) }
     }
 
-    fn request_json(&self, json: Bytes) {
-        let held = self.audit.budget.hold(self.cleaned(json));
-        if held.is_none() {
-            self.annotate(TRUNCATED, "true");
+    fn request_json(&self, json: Bytes) -> Result<(), Status> {
+        let json = self.cleaned(json);
+        if json.len() > OBJECT_BYTES_MAX {
+            return Err(Status::request_entity_too_large("the object is too large for the audit log"));
         }
-        self.event.lock().request_object = held;
+        let mut event = self.event.lock();
+        let memory = self.audit.requests.reserve(event.user.owner(), json.len())?;
+        *self.memory.lock() = Some(memory);
+        event.request_object = Some(json);
+        Ok(())
     }
 
     fn response_json(&self, json: Bytes) {
@@ -163,6 +169,8 @@ impl Record {
             self.finish(Stage::ResponseComplete).await;
             return response;
         }
+        // The client decides how long this response takes, so the object in the request now counts as memory of its connection.
+        *self.memory.lock() = None;
         let copy = wants_object.then(|| (response.headers().clone(), Collected::new(&self.audit.copies)));
         response.map(|body| body.audited(Ending { record: self, copy }))
     }
@@ -226,9 +234,9 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// Memory of the event that the client can choose, without objects, which have a budget of their own.
+    /// Memory of the event that the client can choose, without the copy of the response, which has a budget of its own.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.record.event.lock().url_bytes()
+        self.record.event.lock().request_bytes()
     }
 
     /// Collects a part of the response. The event has no object if there is no memory for it.

@@ -176,7 +176,9 @@ async fn unread_lists_leave_memory_for_the_objects_of_writes() {
 async fn long_texts_of_a_body_are_cut_outside_of_the_objects_of_an_event() {
     let (fixture, long) = (Fixture::new(Mode::Blocking), "x".repeat(200_000));
     let record = fixture.record();
-    record.request_object(&json!({"metadata": {"name": long, "uid": long, "resourceVersion": long}}), || json!({}));
+    record
+        .request_object(&json!({"metadata": {"name": long, "uid": long, "resourceVersion": long}}), || json!({}))
+        .unwrap();
     record.annotate("quoted", long.clone());
     let errors: ErrorList =
         ["short", long.as_str()].into_iter().map(|value| Error::invalid(&Path::root("a"), value, "wrong")).collect();
@@ -305,4 +307,50 @@ async fn large_responses_are_parsed_for_their_events_in_turns() {
         assert!(responses.into_iter().all(|response| response.unwrap().status() == 200));
         assert!(polls >= REQUESTS, "{level}: {polls} polls");
     }
+}
+
+// proves: SE-14
+#[tokio::test]
+async fn unread_responses_of_writes_do_not_keep_the_objects_of_other_writes_out_of_the_log() {
+    let fixture = Fixture::new(Mode::Blocking);
+    let (large, mut unread) = (Bytes::from(vec![b' '; OBJECT_BYTES_MAX]), Vec::new());
+    for _ in 0..8 {
+        let record = fixture.record();
+        record.patch(|| large.clone()).unwrap();
+        let body = Body::boxed(Full::new(Bytes::new()).map_err(|never| match never {}));
+        unread.push(record.respond(false, respond::with_body(StatusCode::OK, body)).await);
+    }
+    let (record, patch) = (fixture.record(), json!({"data": {"a": "x".repeat(300_000)}}));
+    record.patch(|| patch.to_string().into()).unwrap();
+    drop(record.respond(false, respond::text(StatusCode::OK, "ok")).await);
+    assert!(fixture.events().await[0]["requestObject"] == patch, "the event has no object");
+    assert!(unread.iter().all(|response| response.body().occupied_bytes() >= OBJECT_BYTES_MAX));
+}
+
+/// A field of a protobuf message with a string or another message.
+fn field(number: u8, content: &[u8]) -> Vec<u8> {
+    let (mut out, mut length) = (vec![(number << 3) | 2], content.len());
+    while length >= 0x80 {
+        out.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    out.push(length as u8);
+    out.extend_from_slice(content);
+    out
+}
+
+// proves: SE-14
+#[tokio::test]
+async fn a_write_whose_object_is_too_large_for_its_event_is_rejected() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = start("Request", Mode::Blocking, folder.path().join("log"), &supervisor).await;
+    // Each of these bytes has six in JSON. A create ignores the status, so the object could be stored.
+    let status = field(1, &vec![1; OBJECT_BYTES_MAX / 6 + 1]);
+    let namespace = [field(1, &field(1, b"a")), field(3, &status)].concat();
+    let kind = [field(1, b"v1"), field(2, b"Namespace")].concat();
+    let body = [b"k8s\0".to_vec(), field(1, &kind), field(2, &namespace)].concat();
+    let request = Request::post("/api/v1/namespaces").header("content-type", "application/vnd.kubernetes.protobuf");
+    let request = request.body(Full::new(Bytes::from(body))).unwrap();
+    let response = server.local_service(UserInfo::new("admin", ["system:masters"])).oneshot(request).await.unwrap();
+    assert_eq!(response.status(), 413);
 }

@@ -23,7 +23,7 @@ impl Call<'_> {
         let decoded = decode(&self.read(body).await?)?;
         self.reserve_memory(decoded.memory_bytes)?;
         let config = decoded.value;
-        self.cx.audit.iter().for_each(|audit| audit.patch(|| codec::encode(&config)));
+        self.cx.audit.iter().try_for_each(|audit| audit.patch(|| codec::encode(&config)))?;
         self.check_config(&config)?;
         let (registry, kind, name) = (self.registry(), self.kind, self.name());
         let mut cx = self.registry_cx(options.dry_run);

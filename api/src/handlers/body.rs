@@ -33,7 +33,7 @@ impl Call<'_> {
                     self.shown.strategy.default(&mut object);
                 }
                 object
-            });
+            })?;
         }
         dedup_owners(self.cx, &mut object, false);
         if let Some(form) = self.form {

@@ -66,7 +66,7 @@ impl Call<'_> {
                 // The version that kube-apiserver logs.
                 meta::set_gvk(&mut value, "meta.k8s.io/__internal", "DeleteOptions");
                 value
-            });
+            })?;
         }
         DeleteOptions::from_body(&value)
     }

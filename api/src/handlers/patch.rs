@@ -30,7 +30,7 @@ impl Call<'_> {
         let options = WriteOptions::parse(self.query(), "PatchOptions")?;
         let bytes = self.read(body).await?;
         let patch = Patch::parse(patch_type, &bytes)?;
-        self.cx.audit.iter().for_each(|audit| audit.patch(|| bytes.clone()));
+        self.cx.audit.iter().try_for_each(|audit| audit.patch(|| bytes.clone()))?;
         // Only the decoded patch counts as memory, and the write can wait for long without seats.
         drop(bytes);
         self.reserve_memory(patch.memory_bytes())?;
