@@ -20,6 +20,7 @@ mod volume;
 
 use crate::container_setup::API_MAX;
 use crate::locks::Locks;
+use crate::tasks::blocking;
 use driver::{Ability, Driver};
 use kube::Client;
 use messages::Release;
@@ -43,22 +44,18 @@ pub(crate) struct Csi {
     drivers: Mutex<BTreeMap<String, Arc<Driver>>>,
     /// By unique name. CSI allows only one operation at a time for a volume.
     locks: Locks,
-    /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes.
+    /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes. An entry changes only
+    /// under the lock of its volume.
     in_use: watch::Sender<BTreeSet<String>>,
 }
 
 impl Csi {
     pub(crate) fn new(client: Client, root: PathBuf, node_name: String) -> Self {
-        let csi = Self {
-            client,
-            root,
-            node_name,
-            drivers: Mutex::default(),
-            locks: Locks::default(),
-            in_use: watch::Sender::default(),
-        };
-        csi.update_in_use();
-        csi
+        let records = Record::of_node(&root);
+        let records = records.inspect_err(|error| tracing::warn!(%error, "failed to list the CSI volumes in use"));
+        let attached = records.into_iter().flatten().filter(|record| record.is_attached);
+        let in_use = watch::Sender::new(attached.map(|record| record.unique_name()).collect());
+        Self { client, root, node_name, drivers: Mutex::default(), locks: Locks::default(), in_use }
     }
 
     pub(crate) fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
@@ -67,29 +64,45 @@ impl Csi {
 
     /// Releases all volumes of a pod.
     pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
-        for record in Record::of_pod(&self.root, uid).map_err(shown)? {
-            let released = self.release(&record).await;
+        let (root, uid) = (self.root.clone(), uid.to_owned());
+        let mut records = blocking(move || Record::of_pod(&root, &uid)).await.map_err(shown)?;
+        records.sort_by_cached_key(Record::unique_name);
+        for (index, record) in records.iter().enumerate() {
+            let is_last = records.get(index + 1).is_none_or(|next| next.unique_name() != record.unique_name());
+            let released = self.release(record, is_last).await;
             released
                 .map_err(|error| format!("UnmountVolume.TearDown failed for volume {:?} : {error}", record.name))?;
         }
         Ok(())
     }
 
-    async fn release(&self, record: &Record) -> Result<(), String> {
+    /// `is_last` is false if the pod has further records of the same volume.
+    async fn release(&self, record: &Record, is_last: bool) -> Result<(), String> {
         let (_lock, driver) = (self.lock(record).await, self.driver(&record.driver)?);
         let request = |path: PathBuf| Release { volume_id: record.handle.clone(), path: driver.path(&path) };
         driver.run("NodeUnpublishVolume", request(record.target())).await?;
-        let all = Record::of_node(&self.root).map_err(shown)?;
-        let is_shared = all.iter().any(|other| other != record && other.unique_name() == record.unique_name());
-        let staging = self.root.join(record.staging());
-        if !is_shared && driver.can(Ability::Stage) && staging.parent().is_some_and(|folder| folder.exists()) {
+        let (name, staging) = (record.unique_name(), self.root.join(record.staging()));
+        let is_staged = driver.can(Ability::Stage) && staging.parent().is_some_and(|folder| folder.exists());
+        let is_reported = self.in_use.borrow().contains(&name);
+        // A pod can have thousands of inline volumes, or name one claim as often. Neither causes a scan for each record.
+        let is_unused = is_last && (is_staged || is_reported) && !self.is_shared(record).await?;
+        if is_unused && is_staged {
             driver.run("NodeUnstageVolume", request(record.staging())).await?;
             // Only empty folders are removed: files in them could be those of the volume.
             staging.ancestors().take(2).for_each(|folder| drop(fs::remove_dir(folder)));
         }
         record.remove(&self.root).map_err(shown)?;
-        self.update_in_use();
+        if is_unused {
+            self.in_use.send_if_modified(|names| names.remove(&name));
+        }
         Ok(())
+    }
+
+    /// True if the volume has another record. Reads the records of all pods.
+    async fn is_shared(&self, record: &Record) -> Result<bool, String> {
+        let root = self.root.clone();
+        let all = blocking(move || Record::of_node(&root)).await.map_err(shown)?;
+        Ok(all.iter().any(|other| other != record && other.handle == record.handle && other.driver == record.driver))
     }
 
     fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {
@@ -99,13 +112,6 @@ impl Csi {
 
     fn lock(&self, record: &Record) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
         self.locks.lock(record.unique_name())
-    }
-
-    fn update_in_use(&self) {
-        self.in_use.send_modify(|names| match Record::of_node(&self.root) {
-            Ok(all) => *names = all.iter().filter(|one| one.is_attached).map(Record::unique_name).collect(),
-            Err(error) => tracing::warn!(%error, "failed to list the CSI volumes in use"),
-        });
     }
 }
 

@@ -89,7 +89,7 @@ impl Csi {
         if !record.is_attached {
             return Ok(Map::new());
         }
-        self.update_in_use();
+        self.in_use.send_modify(|names| names.extend([record.unique_name()]));
         for _ in 0..ATTACHMENT_CHECKS {
             if let Some(metadata) = self.attachment(record).await? {
                 return Ok(metadata);

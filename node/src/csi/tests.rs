@@ -164,3 +164,30 @@ async fn a_published_volume_is_expanded_when_its_claim_waits_for_the_node() {
     let status = node.api.writes().pop().unwrap().body["status"].take();
     assert_eq!((&status["capacity"]["storage"], &status["conditions"]), (&json!("2Ki"), &json!([])));
 }
+
+#[tokio::test]
+async fn the_records_of_other_pods_are_read_only_for_the_last_release_of_a_persistent_volume() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]})).await;
+    // Each attempt to read all records fails.
+    let damaged = root.path().join("pods/other/volumes/kubernetes.io~csi/v");
+    fs::create_dir_all(&damaged).unwrap();
+    fs::write(damaged.join("vol_data.json"), "damaged").unwrap();
+
+    let inline = Volume::inline(&pod("a"), "v", &from_value(json!({"driver": "disks"})).unwrap());
+    node.csi.set_up(&pod("a"), "v", &inline, false).await.unwrap();
+    node.csi.tear_down("a").await.unwrap();
+
+    for name in ["u", "v", "w"] {
+        node.csi.set_up(&pod("b"), name, &persistent(Value::Null), false).await.unwrap();
+    }
+    node.take_calls();
+    assert!(node.csi.tear_down("b").await.is_err());
+    assert_eq!(node.take_calls(), ["NodeUnpublishVolume"; 3]);
+    assert!(node.csi.in_use().borrow().contains(IN_USE));
+
+    fs::remove_dir_all(damaged).unwrap();
+    node.csi.tear_down("b").await.unwrap();
+    assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
+    assert!(node.csi.in_use().borrow().is_empty());
+}
