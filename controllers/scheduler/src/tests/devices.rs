@@ -141,6 +141,18 @@ fn a_selector_pays_for_the_worst_case_of_its_search() {
 }
 
 #[test]
+fn the_tolerations_of_a_request_are_limited() {
+    let schedule = |count: usize| {
+        let tolerations = vec![json!({"operator": "Exists"}); count];
+        let claim = json!({"requests": [request("r", json!({"tolerations": tolerations}))]});
+        bench([devices(&[1]), devices(&[])], &claim).schedule(POD)
+    };
+    assert_eq!(schedule(16), "a");
+    let message = schedule(17);
+    assert!(message.contains("request r: has more than 16 tolerations"), "{message}");
+}
+
+#[test]
 fn the_number_of_claims_of_a_pod_is_limited() {
     let mut bench = bench([devices(&[]), devices(&[])], &json!({}));
     let mut entries = Vec::new();

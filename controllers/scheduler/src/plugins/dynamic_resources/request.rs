@@ -9,6 +9,9 @@ use std::sync::Arc;
 
 /// Requests in all claims of a pod. This limits the depth of the search.
 const REQUESTS_MAX: usize = 64;
+/// Tolerations of one request, which are compared with each taint and copied for each allocated device. The API documents this
+/// limit, but kube-apiserver does not enforce it.
+const TOLERATIONS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Request {
@@ -69,6 +72,9 @@ impl Request {
     ) -> Result<Self, String> {
         if exact.capacity.is_some() || exact.derived_attributes.is_some() {
             return Err("this scheduler does not support capacity and derivedAttributes yet".to_owned());
+        }
+        if exact.tolerations.as_ref().is_some_and(|all| all.len() > TOLERATIONS_MAX) {
+            return Err(format!("has more than {TOLERATIONS_MAX} tolerations"));
         }
         let class = classes.get(&Key::new("", &exact.device_class_name));
         let class = class.ok_or_else(|| format!("device class {} does not exist", exact.device_class_name))?;
