@@ -40,8 +40,8 @@ pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
         "uri" => |text| Url::parse_request(text).is_ok(),
         "uuid" => is_uuid,
         "uuid3" => |text| uuid_version(text) == Some('3'),
-        "uuid4" => |text| uuid_version(text) == Some('4'),
-        "uuid5" => |text| uuid_version(text) == Some('5'),
+        "uuid4" => |text| uuid_version(text) == Some('4') && has_standard_variant(text),
+        "uuid5" => |text| uuid_version(text) == Some('5') && has_standard_variant(text),
         _ => return None,
     })
 }
@@ -114,6 +114,11 @@ fn is_rgb(text: &str) -> bool {
 
 fn uuid_version(text: &str) -> Option<char> {
     text.chars().filter(|c| *c != '-').nth(12).filter(|_| is_uuid(text))
+}
+
+/// True if a UUID has the variant of RFC 9562. kube-apiserver does not check it for `uuid3`.
+fn has_standard_variant(uuid: &str) -> bool {
+    uuid.chars().filter(|c| *c != '-').nth(16).is_some_and(|digit| "89abAB".contains(digit))
 }
 
 /// The digits of a number with separators; none if it has other characters.

@@ -213,6 +213,11 @@ fn formats_accept_the_same_strings_as_in_cel() {
         ("byte", "", false),
         ("uuid", "01234567-89ab0123-456789abcdef0123", true),
         ("uuid", "0-123456789ab0123456789abcdef0123", false),
+        ("uuid3", "01234567-89ab-3123-c567-89abcdef0123", true),
+        ("uuid4", "01234567-89ab-4123-B567-89abcdef0123", true),
+        ("uuid4", "01234567-89ab-4123-c567-89abcdef0123", false),
+        ("uuid5", "0123456789ab5123856789abcdef0123", true),
+        ("uuid5", "0123456789ab5123756789abcdef0123", false),
         ("date", "2024-02-29", true),
         ("date", "2023-02-29", false),
     ] {
