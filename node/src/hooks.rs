@@ -22,7 +22,7 @@ pub fn failure_message(pod: &Pod, container: &Container, hook: &LifecycleHandler
     format!("{handler} for Container {:?} in Pod {:?} failed - error: {error}", container.name, full_name(pod))
 }
 
-/// Runs a hook for at most `limit`.
+/// Runs a hook for at most `limit`. Returns the message of an event if the hook has fallen back to HTTP; see [`handler::http_get`].
 ///
 /// # Errors
 /// The hook failed or exceeded the limit.
@@ -31,15 +31,15 @@ pub async fn run(
     container: &Container,
     hook: &LifecycleHandler,
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<Option<String>, String> {
     let work = async {
         if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;
-            return Ok(());
+            return Ok(None);
         }
         if let Some(exec) = &hook.exec {
             return match handler::exec(target, exec.command.as_deref().unwrap_or_default(), limit).await {
-                Outcome::Success | Outcome::Warning(_) => Ok(()),
+                Outcome::Success | Outcome::Warning(_) => Ok(None),
                 Outcome::Failure(error) | Outcome::Unknown(error) => Err(error),
             };
         }

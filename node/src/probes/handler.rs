@@ -121,6 +121,9 @@ pub async fn exec(target: &Target, command: &[String], timeout: Duration) -> Out
 
 /// Sends the GET request of a hook. Any response is a success, whatever its status code.
 ///
+/// As in the kubelet, an HTTPS request that gets a response in plain HTTP is repeated over HTTP. If that succeeds, the result is the
+/// message of the event `LifecycleHTTPFallback`.
+///
 /// # Errors
 /// There was no valid response.
 pub async fn http_get(
@@ -128,8 +131,19 @@ pub async fn http_get(
     container: &Container,
     get: &HTTPGetAction,
     timeout: Duration,
-) -> Result<(), String> {
-    http::fetch(target, get, port(&get.port, container)?, HOOK_USER_AGENT, timeout).await.map(drop)
+) -> Result<Option<String>, String> {
+    let port = port(&get.port, container)?;
+    let error = match http::fetch(target, get, port, HOOK_USER_AGENT, timeout).await {
+        Err(error) if error.ends_with(http::PLAIN_RESPONSE) => error,
+        outcome => return outcome.map(|_| None),
+    };
+    let mut plain = HTTPGetAction { scheme: None, ..get.clone() };
+    if let Some(headers) = &mut plain.http_headers {
+        headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
+    }
+    http::fetch(target, &plain, port, HOOK_USER_AGENT, timeout).await.map_err(|_| error)?;
+    let host = bracketed(http::host(target, get));
+    Ok(Some(format!("request to HTTPS lifecycle hook {host}:{port} got HTTP response, retry with HTTP succeeded")))
 }
 
 async fn connect(target: &Target, host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
@@ -381,7 +395,7 @@ mod tests {
         };
         let (target, container) = (target(), Container::default());
         let (outcome, ()) = tokio::join!(http_get(&target, &container, &get, limit), serve);
-        assert_eq!(outcome, Ok(()));
+        assert_eq!(outcome, Ok(None));
     }
 
     #[tokio::test]
@@ -401,6 +415,37 @@ mod tests {
         assert!(request.contains("User-Agent: kube-lifecycle/1."), "{request}");
         let (_, request) = probe_server(json!({}), "HTTP/1.1 204 No Content\r\n\r\n").await;
         assert!(request.contains("User-Agent: kube-probe/1."), "{request}");
+    }
+
+    #[tokio::test]
+    async fn an_https_hook_is_repeated_over_http_without_its_credentials() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let headers = json!([{"name": "authorization", "value": "secret"}, {"name": "X", "value": "kept"}]);
+        let get: HTTPGetAction =
+            serde_json::from_value(json!({"port": port, "scheme": "HTTPS", "httpHeaders": headers})).unwrap();
+        let mut received = Vec::new();
+        let serve = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = vec![0; 1024];
+                let read = stream.read(&mut request).await.unwrap();
+                received.extend_from_slice(&request[..read]);
+                stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+                // Closing the connection with unread input would reset it.
+                let _ = stream.read_to_end(&mut received).await;
+            }
+        };
+        let (target, container) = (target(), Container::default());
+        let outcome = tokio::select! {
+            outcome = http_get(&target, &container, &get, Duration::from_secs(60)) => outcome,
+            () = serve => unreachable!(),
+        };
+        let event =
+            format!("request to HTTPS lifecycle hook 127.0.0.1:{port} got HTTP response, retry with HTTP succeeded");
+        assert_eq!(outcome, Ok(Some(event)));
+        let received = String::from_utf8_lossy(&received);
+        assert!(received.contains("GET / HTTP/1.1\r\nX: kept\r\n") && !received.contains("secret"), "{received}");
     }
 
     /// Returns the outcome of an HTTP probe and its request. The server does not close the connection.

@@ -5,8 +5,9 @@ use crate::container_setup::fields::find;
 use crate::hooks;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::termination_order::TerminationOrder;
+use crate::probes::handler::Target;
 use crate::static_pods::is_static;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use kube::api::{DeleteParams, Preconditions};
 use node_cri::{ContainerStatus, Error};
 use std::sync::Arc;
@@ -105,7 +106,7 @@ impl Worker {
         let container = find(pod, &one.name).filter(|_| is_first && self.shared.setup.is_some() && !grace.is_zero());
         let hook = container.and_then(|container| Some((container, container.lifecycle.as_ref()?.pre_stop.as_ref()?)));
         if let Some((container, hook)) = hook
-            && let Err(error) = hooks::run(&self.target(pod, observed, &one.id), container, hook, grace).await
+            && let Err(error) = self.run_hook(pod, &self.target(pod, observed, &one.id), container, hook, grace).await
         {
             tracing::debug!(pod = pod.metadata.name, container = one.name, error, "preStop hook failed");
             let message = "PreStopHook failed".to_owned();
@@ -129,7 +130,7 @@ impl Worker {
         let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
         let Some(hook) = hook.filter(|_| self.shared.setup.is_some()) else { return Ok(None) };
         let target = self.target(pod, observed, id);
-        let run = hooks::run(&target, container, hook, hooks::POST_START_MAX);
+        let run = self.run_hook(pod, &target, container, hook, hooks::POST_START_MAX);
         let Err(error) = self.unless_ending(run).await? else { return Ok(None) };
         tracing::debug!(pod = pod.metadata.name, container = container.name, error, "postStart hook failed");
         let recorder = &self.shared.recorder;
@@ -138,6 +139,20 @@ impl Worker {
         let status = self.shared.runtime.container_status(id).await?;
         self.stop(pod, observed, &[(&status, grace(pod, None))]).await?;
         Ok(Some(hooks::failure_message(pod, container, hook, &error)))
+    }
+
+    async fn run_hook(
+        &self,
+        pod: &Pod,
+        target: &Target,
+        container: &Container,
+        hook: &LifecycleHandler,
+        limit: Duration,
+    ) -> Result<(), String> {
+        if let Some(message) = hooks::run(target, container, hook, limit).await? {
+            self.shared.recorder.pod(pod, None, true, "LifecycleHTTPFallback", message);
+        }
+        Ok(())
     }
 
     /// Removes the sandboxes and folders of a stopped pod, and deletes the pod from the API server.

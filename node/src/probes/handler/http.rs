@@ -22,6 +22,8 @@ const HEAD_BYTES_MAX: u64 = 16 << 10;
 const REQUESTS_MAX: usize = 10;
 /// Status codes of redirects, which Go's HTTP client follows if the response has a `Location` header.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
+/// End of the error message if the server of an HTTPS request does not use TLS.
+pub(super) const PLAIN_RESPONSE: &str = "http: server gave HTTP response to HTTPS client";
 
 /// Sends the request and returns the status code of the response and the beginning of its body. Redirects are followed on the
 /// same host only, as by the kubelet.
@@ -35,9 +37,8 @@ pub(super) async fn fetch(
     user_agent: &str,
     timeout: Duration,
 ) -> Result<(u16, String), String> {
-    let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip);
     let is_secure = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
-    let mut url = Url { is_secure, host: host.to_owned(), port, path: "/".to_owned() };
+    let mut url = Url { is_secure, host: host(target, get).to_owned(), port, path: "/".to_owned() };
     // The kubelet parses the path as a URL, and replaces its scheme and host.
     if let Some(parsed) = url.join(get.path.as_deref().unwrap_or_default()) {
         url.path = parsed.path;
@@ -63,6 +64,10 @@ pub(super) async fn fetch(
         url = next;
     }
     Err(format!("Get \"{url}\": stopped after {REQUESTS_MAX} redirects"))
+}
+
+pub(super) fn host<'a>(target: &'a Target, get: &'a HTTPGetAction) -> &'a str {
+    get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip)
 }
 
 async fn send(target: &Target, request: &str, url: &Url, timeout: Duration) -> Result<Response, String> {
@@ -204,7 +209,7 @@ fn malformed(head: &[u8]) -> String {
 fn tls_error_message(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
-        Some(rustls::Error::InvalidMessage(_)) => "http: server gave HTTP response to HTTPS client".to_owned(),
+        Some(rustls::Error::InvalidMessage(_)) => PLAIN_RESPONSE.to_owned(),
         Some(other) => format!("remote error: tls: {other}"),
         None => error.to_string(),
     }
