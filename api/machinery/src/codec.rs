@@ -24,7 +24,7 @@ use budget::Budget;
 use bytes::Bytes;
 use serde_json::Value;
 
-pub use budget::DECODED_BYTES_MAX;
+pub use budget::{DECODED_BYTES_MAX, memory_bytes};
 pub(crate) use build::append_name;
 pub use order::in_document_order;
 pub use rename::rename_into;

@@ -79,6 +79,13 @@ impl Registry {
     }
 }
 
+impl Reserved {
+    /// False for a small object.
+    pub(super) fn is_counted(&self) -> bool {
+        self.counted.is_some()
+    }
+}
+
 impl Drop for Reserved {
     fn drop(&mut self) {
         let Some((memory, owner)) = self.counted.take() else { return };

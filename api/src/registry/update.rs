@@ -12,6 +12,7 @@ use super::strategy::{Cx, Reservation, WriteOutcome};
 use super::{Registry, Written};
 use crate::admission::{self, Charges, Operation, dynamic};
 use api_machinery::apply;
+use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError};
 use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
@@ -20,6 +21,10 @@ use api_storage::{Change, Outcome, Updated};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::sync::Arc;
+
+/// Memory above [`DECODED_BYTES_MAX`] that only subresources such as the status, and updates that remove a finalizer, may add to an
+/// object. So controllers can still handle an object that its owner has filled.
+const RESERVE_BYTES: usize = 8 * 1024 * 1024;
 
 /// The part of an object that an update may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +45,25 @@ struct Next {
     warnings: Vec<String>,
     claims: Reservation,
     charges: Charges,
+}
+
+impl Next {
+    /// Returns 413 if the update makes the decoded object larger, and the result exceeds the limit for a body. Otherwise repeated
+    /// patches could build an object that needs far more memory than requests reserve for it.
+    async fn limit_growth(mut self, cx: &Cx<'_>, part: Part, old: &Value) -> Result<Self, Status> {
+        if self.delete || part == Part::Exact || fits(part, &self.value, old) {
+            return Ok(self);
+        }
+        // The list of owners is left out first, as at the limit of the store.
+        if !cx.manager.has_applied {
+            metadata::drop_owners(&mut self.value);
+            if fits(part, &self.value, old) {
+                return Ok(self);
+            }
+        }
+        finish_claims(self.claims, WriteOutcome::Failed).await;
+        Err(Status::request_entity_too_large(DecodeError::TooLarge))
+    }
 }
 
 impl Registry {
@@ -66,6 +90,11 @@ impl Registry {
             let next = match wanted {
                 Ok(wanted) => self.next(kind, cx, name, part, wanted, &old).await,
                 Err(status) => Err(status),
+            };
+            let next = match next {
+                // A small object is not measured: one update can add only as much as a create.
+                Ok(next) if memory.is_counted() => next.limit_growth(cx, part, &old).await,
+                next => next,
             };
             drop(old);
             let Next { mut value, delete, warnings, claims, mut charges } = match next {
@@ -250,6 +279,14 @@ fn checked_finalize(kind: &Kind, name: &str, mut mutated: Value, old: &Value) ->
     crate::resources::value::keep(&mut mutated, old, "status");
     let errors = kind.strategy.validate(&mutated);
     if errors.is_empty() { Ok(mutated) } else { Err(kind.invalid(name, &errors)) }
+}
+
+/// True if the decoded form of `new` is within its limit, or not larger than that of `old`.
+fn fits(part: Part, new: &Value, old: &Value) -> bool {
+    let has_reserve = part == Part::Status || meta::finalizers(new).count() < meta::finalizers(old).count();
+    let bytes_max = DECODED_BYTES_MAX + if has_reserve { RESERVE_BYTES } else { 0 };
+    let bytes = codec::memory_bytes(new);
+    bytes <= bytes_max || bytes <= codec::memory_bytes(old)
 }
 
 /// True if an object that is being deleted has nothing left to wait for after the change.

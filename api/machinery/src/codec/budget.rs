@@ -29,6 +29,23 @@ const LIST_CAPACITY_MIN: usize = 4;
 /// Maximum number of duplicate fields that are examined. At most [`PROBLEMS_MAX`] different ones are reported.
 const DUPLICATES_MAX: usize = 10 * PROBLEMS_MAX;
 
+/// Approximate memory that a value uses, without the defaults that it can get. Allocates nothing.
+pub fn memory_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len() + TEXT_OVERHEAD_BYTES,
+        Value::Array(items) if !items.is_empty() => {
+            let capacity = items.len().next_power_of_two().max(LIST_CAPACITY_MIN);
+            capacity * size_of::<Value>() + items.iter().map(memory_bytes).sum::<usize>()
+        }
+        Value::Object(fields) if !fields.is_empty() => {
+            let node_bytes = NODE_BYTES + fields.len().saturating_sub(NODE_FIELDS) * (NODE_BYTES / NODE_FIELDS_MIN);
+            let field_bytes = fields.iter().map(|(name, field)| name.len() + TEXT_OVERHEAD_BYTES + memory_bytes(field));
+            node_bytes + field_bytes.sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
 /// A limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exceeded;

@@ -246,3 +246,10 @@ fn large_yaml_may_have_keys_that_begin_with_punctuation() {
         assert!(decode(Format::Yaml, format!("{key}: {value}").as_bytes()).is_ok(), "{key}");
     }
 }
+
+#[test]
+fn a_value_is_measured_as_by_its_decoder() {
+    let wide: Value = (0..100).map(|number| (number.to_string(), vec!["text"; number])).collect();
+    let value = json!({"wide": wide, "deep": {"": {"": [1, true]}}, "f:leaf": {}});
+    assert_eq!(memory_bytes(&value), decode_stored(&encode(&value)).unwrap().memory_bytes);
+}

@@ -82,6 +82,37 @@ impl Server {
     }
 }
 
+/// 75 kB of JSON that occupy almost 10 MB when decoded.
+fn nested_maps() -> Value {
+    let chain = (0..50).fold(json!(0), |inner, _| json!({"": inner}));
+    Value::Array(vec![chain; 300])
+}
+
+#[tokio::test]
+async fn patches_cannot_grow_an_object_beyond_the_memory_of_a_body() {
+    let server = Server::with_hats().await;
+    let mut object = hat("a", json!({"size": 1}));
+    object["metadata"]["finalizers"] = json!(["example.com/a", "example.com/b"]);
+    server.post(HATS, &object).await.expect(201);
+    let patch = async |path: &str, patch: Value| server.patch(path, "merge-patch", &patch).await.code;
+    for (name, code) in [("a", 200), ("b", 200), ("c", 200), ("d", 413)] {
+        assert_eq!(patch(HAT, json!({"spec": {"open": {name: nested_maps()}}})).await, code, "{name}");
+    }
+    let status = format!("{HAT}/status");
+    for (name, code) in [("a", 200), ("b", 413)] {
+        assert_eq!(patch(&status, json!({"status": {"open": {name: nested_maps()}}})).await, code, "{name}");
+    }
+
+    // The status has taken the object above the limit.
+    assert_eq!(patch(HAT, json!({"spec": {"size": 2}})).await, 200);
+    assert_eq!(patch(HAT, json!({"spec": {"color": "x".repeat(100_000)}})).await, 413);
+    let released = json!({"metadata": {"finalizers": ["example.com/a"]}, "spec": {"color": "x".repeat(100_000)}});
+    assert_eq!(patch(HAT, released).await, 200);
+    assert_eq!(server.delete(HAT).await.code, 200);
+    assert_eq!(patch(HAT, json!({"metadata": {"finalizers": null}})).await, 200);
+    assert_eq!(server.get(HAT).await.code, 404);
+}
+
 #[tokio::test]
 async fn the_server_owns_the_status_of_a_definition() {
     let definition = Server::with_hats().await.get(DEFINITION).await.expect(200);
