@@ -4,7 +4,7 @@
 //! arrived. Announcing a smaller table does not help, because h2 shrinks its table only when the client asks for it.
 
 pub const PREFACE_BYTES: usize = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
-const HEAD_BYTES: usize = 9;
+pub const HEAD_BYTES: usize = 9;
 /// Types of frames.
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;

@@ -1,6 +1,7 @@
 //! Passes a request to an endpoint, and its response back. Bodies are streamed.
 
 use crate::Informers;
+use crate::body::SharedBody;
 use crate::endpoints::Endpoints;
 use crate::headers::{self, Peer};
 use crate::routes::{Routes, Target};
@@ -12,17 +13,14 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_sockets::{Quota, Slot, spawn};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use std::net::IpAddr;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// Limits for requests in progress, including WebSockets. Further ones get 503.
@@ -68,7 +66,7 @@ impl Forwarder {
         }
     }
 
-    pub(crate) async fn respond(&self, request: Request<Incoming>, peer: Peer) -> Reply {
+    pub(crate) async fn respond(&self, request: Request<SharedBody>, peer: Peer) -> Reply {
         self.forward(request, peer).await.unwrap_or_else(|status| {
             let mut reply = Response::new(Full::from(format!("{status}\n")).map_err(|never| match never {}).boxed());
             *reply.status_mut() = status;
@@ -80,9 +78,10 @@ impl Forwarder {
         Some((self.clients.take(client)?, self.services.take(service.clone())?))
     }
 
-    async fn forward(&self, mut request: Request<Incoming>, peer: Peer) -> Result<Reply, StatusCode> {
+    async fn forward(&self, mut request: Request<SharedBody>, peer: Peer) -> Result<Reply, StatusCode> {
         let client = hyper::upgrade::on(&mut request);
         let (mut request, body) = request.into_parts();
+        let release = body.release_on_drop();
         let is_chunked = !body.is_end_stream() && body.size_hint().exact().is_none();
         let host = headers::prepare(&mut request, peer, is_chunked).ok_or(StatusCode::BAD_REQUEST)?;
         let target = self.routes.read().find(host.host(), request.uri.path()).cloned().ok_or(StatusCode::NOT_FOUND)?;
@@ -99,7 +98,7 @@ impl Forwarder {
         headers::remove_hop_by_hop(response.headers_mut());
         let holding_slots = move |error| {
             // The closure would otherwise own only the slot that it uses.
-            let slots = &slots;
+            let (slots, _release) = (&slots, &release);
             tracing::debug!(client = %slots.0.client(), %error, "the response of an endpoint is incomplete");
             error
         };
@@ -107,10 +106,9 @@ impl Forwarder {
     }
 
     /// Tries the next endpoint if the request was not sent, or if it is harmless to repeat.
-    async fn send(&self, request: &Parts, body: Incoming, target: &Target) -> Result<Response<Incoming>, StatusCode> {
+    async fn send(&self, request: &Parts, body: SharedBody, target: &Target) -> Result<Response<Incoming>, StatusCode> {
         let is_repeatable = request.method.is_safe() && body.is_end_stream() && !request.headers.contains_key(UPGRADE);
         let client = if is_repeatable { &self.impatient } else { &self.patient };
-        let body = SharedBody(Arc::new(Mutex::new(body)));
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let mut status = StatusCode::SERVICE_UNAVAILABLE;
         for endpoint in self.endpoints.select(target) {
@@ -154,26 +152,5 @@ async fn tunnel(client: OnUpgrade, endpoint: OnUpgrade, _slots: Slots) {
     if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
         // Both sides notice an error by the end of their connection.
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(endpoint)).await;
-    }
-}
-
-/// The body of a request, which stays available for the next attempt if a connection fails before it is read.
-#[derive(Clone)]
-struct SharedBody(Arc<Mutex<Incoming>>);
-
-impl Body for SharedBody {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        Pin::new(&mut *self.0.lock()).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.lock().is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.0.lock().size_hint()
     }
 }

@@ -3,6 +3,7 @@
 //! It reads TLS Secrets of all namespaces, so it runs on the nodes of servers only. Requests go directly to the endpoints of a
 //! Service. The ports are open only while there is an Ingress to serve.
 
+mod body;
 mod certificates;
 mod endpoints;
 mod forward;
@@ -11,6 +12,7 @@ mod routes;
 mod server;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 pub use routes::is_served;
 pub use server::start;

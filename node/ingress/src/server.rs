@@ -1,12 +1,16 @@
 //! Keeps the routes current, and serves the connections of clients.
 
+use crate::body::SharedBody;
 use crate::certificates::{Certificates, HTTP2};
 use crate::forward::{BUFFER_BYTES_MAX, Forwarder};
 use crate::headers::Peer;
 use crate::routes::{Routes, is_served};
+use crate::unread::Unread;
 use crate::{Informers, Options};
 use daemon::Supervisor;
 use daemon::frames::Frames;
+use http::Request;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -38,10 +42,11 @@ const WINDOW_BYTES: u32 = 256 * 1024;
 const AGE_MAX: Duration = Duration::from_secs(120);
 /// Time after that for its remaining requests.
 const DRAIN_MAX: Duration = Duration::from_secs(3600);
-/// Limits for [`Frames::table_bytes`]. Above the first, a connection takes no new requests, as at its maximum age. Above the second it is
-/// closed. The difference is for the requests that are on their way: [`STREAMS_MAX`] of them with 10 KiB of headers each.
-const TABLE_DRAIN_BYTES: usize = 1024 * 1024;
-const TABLE_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// Limits for [`Frames::table_bytes`] and for [`Unread::kept_bytes`]. Above the first, a connection takes no new requests, as at its maximum
+/// age. Above the second it is closed. The difference is for the requests that are on their way: [`STREAMS_MAX`] of them with 10 KiB of
+/// headers each.
+const KEPT_DRAIN_BYTES: usize = 1024 * 1024;
+const KEPT_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Shortest time between two updates of the routes.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -117,8 +122,13 @@ async fn serve(
         Some(tls) => Either::Right(timeout(HEADERS_MAX, tls.accept(stream)).await??),
     };
     let is_http2 = matches!(&stream, Either::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(HTTP2));
-    let service = service_fn(move |request| {
+    let unread = Unread::default();
+    let for_bodies = is_http2.then(|| unread.clone());
+    let service = service_fn(move |request: Request<Incoming>| {
         let forwarder = Arc::clone(&forwarder);
+        // Without a body there is no reader, so that a long download does not keep the counters from being reset.
+        let reader = for_bodies.as_ref().filter(|_| !request.body().is_end_stream()).map(Unread::reader);
+        let request = request.map(|body| SharedBody::new(body, reader));
         async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await) }
     });
     if !is_http2 {
@@ -130,7 +140,7 @@ async fn serve(
     http.timer(TokioTimer::new()).keep_alive_interval(HEADERS_MAX).max_concurrent_streams(STREAMS_MAX);
     http.initial_connection_window_size(WINDOW_BYTES).max_send_buf_size(BUFFER_BYTES_MAX);
     let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-    let stream = InspectReader::new(stream, limit_table(drain.clone(), close.clone()));
+    let stream = InspectReader::new(stream, limit_buffers(unread, drain.clone(), close.clone()));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;
@@ -141,18 +151,21 @@ async fn serve(
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
-        () = close.cancelled() => Err("the header table of the connection may keep too much memory".into()),
+        () = close.cancelled() => Err("the header table or the unread bodies of the connection may keep too much memory".into()),
         outcome = timeout(DRAIN_MAX, connection) => Ok(outcome??),
     }
 }
 
-/// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of its HPACK table.
-fn limit_table(drain: CancellationToken, close: CancellationToken) -> impl FnMut(&[u8]) {
+/// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of the input buffers that it keeps.
+fn limit_buffers(unread: Unread, drain: CancellationToken, close: CancellationToken) -> impl FnMut(&[u8]) {
     let mut frames = Frames::default();
     move |mut input: &[u8]| {
-        while frames.next_head(&mut input).is_some() {}
-        for (limit, token) in [(TABLE_DRAIN_BYTES, &drain), (TABLE_BYTES_MAX, &close)] {
-            if frames.table_bytes() > limit {
+        while let Some(head) = frames.next_head(&mut input) {
+            unread.count(head);
+        }
+        let kept_bytes = frames.table_bytes().max(unread.kept_bytes());
+        for (limit, token) in [(KEPT_DRAIN_BYTES, &drain), (KEPT_BYTES_MAX, &close)] {
+            if kept_bytes > limit {
                 token.cancel();
             }
         }
@@ -167,7 +180,7 @@ mod tests {
     #[test]
     fn requests_with_large_cookies_that_are_on_their_way_do_not_close_the_connection() {
         let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-        let mut read = limit_table(drain.clone(), close.clone());
+        let mut read = limit_buffers(Unread::default(), drain.clone(), close.clone());
         read(&[0; PREFACE_BYTES]);
         // Headers of 8 KiB.
         let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();

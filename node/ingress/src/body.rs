@@ -1,0 +1,65 @@
+//! The body of a request on its way to an endpoint.
+
+use crate::unread::Reader;
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// The body of a request, which stays available for the next attempt if a connection fails before it is read.
+#[derive(Clone)]
+pub(crate) struct SharedBody(Arc<Mutex<Option<Source>>>);
+
+struct Source {
+    body: Incoming,
+    /// Only HTTP/2 requests have one.
+    reader: Option<Reader>,
+}
+
+/// Frees the unread HTTP/2 frames of a request when it ends. hyper keeps the body for as long as the endpoint does not read, even
+/// after the client has gone.
+pub(crate) struct Release(SharedBody);
+
+impl SharedBody {
+    pub(crate) fn new(body: Incoming, reader: Option<Reader>) -> Self {
+        Self(Arc::new(Mutex::new(Some(Source { body, reader }))))
+    }
+
+    pub(crate) fn release_on_drop(&self) -> Release {
+        Release(self.clone())
+    }
+}
+
+impl Drop for Release {
+    fn drop(&mut self) {
+        drop(self.0.0.lock().take_if(|source| source.reader.is_some()));
+    }
+}
+
+impl Body for SharedBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let mut source = self.0.lock();
+        let Some(Source { body, reader }) = &mut *source else {
+            return Poll::Ready(Some(Err(io::Error::other("the request has ended before its body"))));
+        };
+        let polled = Pin::new(body).poll_frame(context).map_err(io::Error::other);
+        match reader {
+            Some(reader) => polled.map_ok(|frame| frame.map_data(|payload| reader.read(&payload))),
+            None => polled,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|source| source.body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.lock().as_ref().map(|source| source.body.size_hint()).unwrap_or_default()
+    }
+}
