@@ -42,6 +42,8 @@ pub enum Bug {
     ReadWithoutLeader,
     /// A read index is used for reads that arrived after it was requested (etcd bug 20418).
     ReuseReadIndex,
+    /// The request of any follower for a read index confirms the leader.
+    ConfirmWithoutQuorum,
     /// A forwarded command is proposed again if its message arrives again.
     ProposeRepeatedMessage,
     /// The position of an entry is written with the next one, so a restart applies the last entry again.

@@ -10,6 +10,7 @@ pub const ALL: &[Bug] = &[
     Bug::VoteForShorterLog,
     Bug::ReadWithoutLeader,
     Bug::ReuseReadIndex,
+    Bug::ConfirmWithoutQuorum,
     Bug::ProposeRepeatedMessage,
     Bug::ApplyTwice,
     Bug::PurgeUnflushed,

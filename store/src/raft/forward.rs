@@ -10,7 +10,9 @@ use store_types::{CommandResponse, Operation};
 use super::codec;
 use super::message_id::MessageId;
 use super::proposal::{Proposal, ProposalResponse, fail_all};
+use super::records::VoteRecord;
 use super::returning::ReturningClients;
+use super::types::Vote;
 use crate::peer::{CallError, Method, Target, Transport};
 use crate::state::State;
 
@@ -120,13 +122,15 @@ pub(super) async fn send(
     }
 }
 
-/// Requests an index from the leader that covers everything committed now.
+/// Requests an index from the leader that covers everything committed now. Leaders of earlier releases ignore the vote.
 pub(super) async fn request_read_index(
     transport: &dyn Transport,
     leader: &Target,
+    vote: Option<Vote>,
     limit: Duration,
 ) -> Result<u64, Error> {
-    let reply = transport.call(leader, Method::ReadIndex, Bytes::new(), limit).await;
+    let request = vote.map_or_else(Bytes::new, |vote| codec::encode(&VoteRecord::from(&vote)));
+    let reply = transport.call(leader, Method::ReadIndex, request, limit).await;
     reply.ok().and_then(|reply| codec::decode(&reply).ok()).ok_or(Error::NO_LEADER)
 }
 

@@ -20,7 +20,8 @@ use super::records::{self, LogIdRecord, VoteRecord};
 use super::types::{Entry, LogId, Payload, TypeConfig, Vote};
 use crate::probe::{Bug, planted};
 
-/// Decoded entries kept in memory, by size of their payload; older ones are read from the log and decoded again.
+/// Decoded entries kept in memory, by size of their payload; older ones are read from the log and decoded again. Applied ones are
+/// kept only for other members.
 const TAIL_BYTES_MAX: usize = 16 << 20;
 /// Bytes of one read for replication; what does not fit is sent by the next message.
 const REPLICATION_BYTES_MAX: usize = 4 << 20;
@@ -59,6 +60,8 @@ struct State {
 struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// The last index that was requested for another member. While it is in the tail, this member counts as a leader with followers.
+    replicated: u64,
 }
 
 impl LogStore {
@@ -105,6 +108,11 @@ impl LogStore {
         state.last.is_none() && state.vote.is_none()
     }
 
+    /// The vote on disk. No other member learns of a granted vote before it is stored here.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.shared.state.lock().vote
+    }
+
     /// The last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.shared.state.lock().purged
@@ -136,6 +144,12 @@ impl LogStore {
     /// True if the entry after `previous` will be purged.
     pub(crate) fn will_purge_after(&self, previous: Option<LogId>) -> bool {
         previous.map_or(0, |id| id.index) < self.shared.purge_target.load(Ordering::Relaxed)
+    }
+
+    /// Frees the entries up to `index`, which are applied. A leader keeps them for its followers, and so does a former one until
+    /// newer entries have displaced them. A new leader reads older entries from the disk.
+    pub(crate) fn release_applied(&self, index: u64) {
+        self.shared.state.lock().tail.release_applied(index);
     }
 
     /// Waits for everything that is queued and closes the files.
@@ -179,6 +193,16 @@ impl Tail {
         self.entries.push_back(entry);
         while self.bytes > TAIL_BYTES_MAX && self.entries.len() > 1 {
             self.pop_front();
+        }
+    }
+
+    fn note_replicated(&mut self, end: u64) {
+        self.replicated = self.replicated.max(end.saturating_sub(1));
+    }
+
+    fn release_applied(&mut self, index: u64) {
+        if self.first().is_some_and(|first| first > self.replicated) {
+            self.purge(index);
         }
     }
 
@@ -273,10 +297,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.shared.state.lock().vote)
+        Ok(self.vote())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        self.shared.state.lock().tail.note_replicated(end);
         self.read(start, end, REPLICATION_BYTES_MAX)
     }
 }
@@ -370,5 +395,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let payload = codec::encode(&LogIdRecord::from(upto));
         self.append_and_wait(vec![Record::Purge { upto: upto.index, payload }]).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn applied_entries_stay_in_memory_only_while_entries_are_sent_to_others() {
+        let mut tail = Tail::default();
+        (1..=9).for_each(|index| tail.push(Entry { log_id: LogId::new_term_index(1, index), payload: Payload::Blank }));
+        tail.release_applied(3);
+        assert_eq!(tail.first(), Some(4));
+        tail.note_replicated(6);
+        tail.release_applied(7);
+        assert_eq!(tail.first(), Some(4));
+        // As when newer entries have displaced those that were sent.
+        tail.purge(5);
+        tail.release_applied(8);
+        assert_eq!(tail.first(), Some(9));
     }
 }

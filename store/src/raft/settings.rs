@@ -22,7 +22,8 @@ pub(crate) fn settings(config: &Config, cluster_id: u64) -> Result<Arc<openraft:
         election_timeout_max,
         enable_pre_vote: Some(true),
         // Followers may hold, and have committed, entries that the leader sent before its own disk had them. A leader that
-        // lost those in a crash and went on in the same term would write others in their place.
+        // lost those in a crash and went on in the same term would write others in their place. Its read indexes could
+        // also be too low, since the committed position on disk is only a hint.
         enable_leader_restore: Some(planted(Bug::ResumeLeadership)),
         // A leader that lost its quorum falls silent, so that the others may elect; shortest value that is allowed.
         quorum_loss_probe_interval: Some(2 * election_timeout_max),

@@ -135,7 +135,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 continue;
             }
             self.check_order(entry.0.log_id)?;
+            let index = entry.0.log_id.index;
             self.apply_one(entry)?;
+            self.log.release_applied(index);
         }
         Ok(())
     }

@@ -10,6 +10,8 @@ use crate::probe::{Bug, planted};
 use crate::raft::codec;
 use crate::raft::forward::{ForwardRequest, ForwardResponse, LeaseRequest, VERSION_WITH_ID, WireError};
 use crate::raft::proposal::ProposalResponse;
+use crate::raft::read_index::confirmed_index;
+use crate::raft::records::VoteRecord;
 
 impl Replica {
     /// Proposes commands of another member.
@@ -43,8 +45,13 @@ impl Replica {
         self.leadership.ready_term().is_some() && self.state.cluster_version() < VERSION_WITH_ID
     }
 
-    /// An index that covers everything that is committed now.
-    pub(super) async fn handle_read_index(&self) -> Result<Bytes, String> {
+    /// An index that covers everything that is committed now. The request is the follower's vote, or empty in earlier releases.
+    pub(super) async fn handle_read_index(&self, follower: u64, request: &Bytes) -> Result<Bytes, String> {
+        if let Ok(vote) = codec::decode::<VoteRecord>(request)
+            && let Some(index) = confirmed_index(&self.raft, follower, vote.into()).await
+        {
+            return Ok(codec::encode(&index));
+        }
         let index = self.read_index().await.map_err(|error| error.message.into_owned())?;
         Ok(codec::encode(&index))
     }

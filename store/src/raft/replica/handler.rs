@@ -53,7 +53,7 @@ impl Handler for Replica {
             }
             Method::Propose => self.handle_forwarded(&request).await,
             Method::ReadIndex if self.state.is_suspended() => Err("the database of this member is damaged".into()),
-            Method::ReadIndex => self.handle_read_index().await,
+            Method::ReadIndex => self.handle_read_index(from, &request).await,
             Method::Lease => self.handle_lease(&request).await,
             Method::Describe => Ok(codec::encode(&self.client_urls)),
             Method::Compare => self.handle_compare(&request).await,

@@ -19,6 +19,8 @@ impl Replica {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             match self.read_index().await {
+                // The usual case needs no timer.
+                Ok(index) if self.state.applied().is_some_and(|applied| applied.index >= index) => return Ok(()),
                 Ok(index) => {
                     let applied = tokio::time::timeout_at(deadline, self.state.wait_applied(index)).await;
                     return applied.map_err(|_| Error::TIMEOUT);

@@ -43,6 +43,7 @@ impl PreparedReplica {
         supervisor.spawn(PROPOSER, self.proposer.run(stop()));
         let requester = ReadIndexRequester {
             raft: replica.raft.clone(),
+            log: replica.log.clone(),
             leadership: replica.leadership.clone(),
             transport: Arc::clone(&replica.transport),
             returning: Arc::clone(&replica.returning_readers),
