@@ -101,7 +101,7 @@ pub struct DiskLimits {
 pub struct ConnectionLimits {
     /// Concurrent calls.
     pub streams_max: u32,
-    /// An idle connection is checked by a ping at this interval; zero for never.
+    /// A connection is checked by a ping at this interval; zero for never.
     pub keepalive_interval: Duration,
     /// A connection ends if a ping has no response after this time.
     pub keepalive_timeout: Duration,

@@ -9,17 +9,21 @@ mod cluster;
 mod connection;
 mod dispatch;
 pub(crate) mod encoded;
+mod exchange;
+mod headers;
 mod health;
+mod http2;
 mod http_service;
+mod key_calls;
 mod listener;
 mod pages;
 mod range_stream;
 mod services;
 mod snapshot;
 mod status;
-mod streams;
 mod tls;
 mod unary;
+mod wakers;
 mod watch;
 
 #[allow(unreachable_pub, clippy::all)]

@@ -19,7 +19,7 @@ pub const GATHERED_BYTES_MAX: usize = 32 * 1024;
 /// a thread for many milliseconds.
 pub const INPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// A stream with buffered writes. Clones share the stream: hyper owns one, and the task of the connection uses the other to
+/// A stream with buffered writes. Clones share the stream: hyper or h2 owns one, and the task of the connection uses the other to
 /// begin and end turns. One task polls both, so the lock is never contended.
 pub struct Gathered<I>(Arc<Mutex<Output<I>>>);
 

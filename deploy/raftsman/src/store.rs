@@ -77,7 +77,7 @@ pub(crate) struct Arguments {
     /// Calls that one connection of a client may have at a time
     #[arg(long, default_value_t = u32::MAX)]
     max_concurrent_streams: u32,
-    /// Time after which an idle connection of a client is checked
+    /// Interval at which the connection of a client is checked by a ping
     #[arg(long, default_value = "2h")]
     grpc_keepalive_interval: String,
     /// Time that the client has to respond to the check

@@ -1,7 +1,7 @@
 //! The gRPC service for other members: checks cluster, sender and receiver of a call, then passes it to the [`Handler`].
 
 use bytes::Bytes;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::proto::{Envelope, Reply};
 use super::{Method, SharedHandler};
@@ -25,15 +25,14 @@ impl PeerService {
     }
 
     /// Handles one call. The caller limits the size of the response.
-    pub(crate) async fn call(&self, request: Request<Envelope>) -> Result<Response<Reply>, Status> {
-        let envelope = request.into_inner();
+    pub(crate) async fn call(&self, envelope: Envelope) -> Result<Reply, Status> {
         let method = Method::from_number(envelope.method)
             .ok_or_else(|| Status::unimplemented(format!("method {} is unknown", envelope.method)))?;
         if method != Method::Members {
             self.check_ids(&envelope)?;
         }
         match self.handler.handle(envelope.from, method, without_buffer(envelope.payload)).await {
-            Ok(payload) => Ok(Response::new(Reply { payload })),
+            Ok(payload) => Ok(Reply { payload }),
             Err(reason) => Err(Status::failed_precondition(reason)),
         }
     }
@@ -83,7 +82,7 @@ mod tests {
         let identity = Identity { cluster_id: 1, member_id: 2 };
         let service = PeerService { identity, handler: Arc::new(Echo) };
         let envelope = Envelope { cluster_id: 1, from: 1, to: 2, method: Method::Append as u32, payload };
-        let kept = service.call(Request::new(envelope)).await.unwrap().into_inner().payload;
+        let kept = service.call(envelope).await.unwrap().payload;
         assert_eq!((&*kept, Arc::strong_count(&buffer)), (&[7; 100][..], 1));
     }
 }

@@ -14,8 +14,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The client preface that opens every HTTP/2 connection.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+use super::connection::PREFACE;
+
 const FRAME_HEAD_BYTES: usize = 9;
 const HEADERS_FRAME: u8 = 1;
 /// Flags of a HEADERS frame: its block is preceded by a pad length, or by a priority.

@@ -58,7 +58,7 @@ struct Method {
 const CODES: usize = 17;
 
 /// A call under way; counted as handled when it is dropped.
-struct Call {
+pub(super) struct Call {
     methods: Arc<[Method]>,
     method: usize,
     code: Code,
@@ -97,22 +97,22 @@ impl CallMetrics {
         &self.handled
     }
 
-    /// Begins to count a call of `path`. The returned function must be called with the response.
-    pub(super) fn call(&self, path: &str) -> impl FnOnce(Response<Body>) -> Response<Body> + use<> {
-        let call = self.methods.iter().position(|method| method.path == path).map(|method| {
-            self.methods[method].started.inc();
-            // A call that is dropped before its end was cancelled.
-            Call { methods: Arc::clone(&self.methods), method, code: Code::Cancelled }
-        });
-        move |response| match call {
-            None => response,
-            Some(call) => call.follow(response),
-        }
+    /// Begins to count a call of `path`; `None` if no such method is served.
+    pub(super) fn begin(&self, path: &str) -> Option<Call> {
+        let method = self.methods.iter().position(|method| method.path == path)?;
+        self.methods[method].started.inc();
+        // A call that is dropped before its end was cancelled.
+        Some(Call { methods: Arc::clone(&self.methods), method, code: Code::Cancelled })
     }
 }
 
 impl Call {
-    fn follow(mut self, response: Response<Body>) -> Response<Body> {
+    pub(super) fn end(mut self, code: Code) {
+        self.code = code;
+    }
+
+    /// Ends the call with the code in the headers or trailers of its response.
+    pub(super) fn follow(mut self, response: Response<Body>) -> Response<Body> {
         if self.ends_with(response.headers()) {
             return response;
         }

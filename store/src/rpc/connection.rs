@@ -1,26 +1,25 @@
-//! Serves one connection and all its calls in one task. `/metrics` and the other pages are also served over HTTP/1.
+//! Serves one connection. gRPC needs HTTP/2; `/metrics` and the other pages are also served over HTTP/1.
 
-use daemon::gather::Gathered;
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::pin::pin;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-use super::streams::Streams;
+use super::exchange::Exchange;
+use super::http2;
 use crate::config::ConnectionLimits;
 
-/// HTTP/2 flow-control window of one connection: bytes that a client may send before the server has read them.
-const WINDOW_BYTES: u32 = 1 << 20;
-/// The largest HTTP/2 frame that another member may send. Large frames save the sender system calls, and the receiver the
-/// joining of pieces. Two fit into the window, so that one can be sent while the other is read.
-const MEMBER_FRAME_BYTES_MAX: u32 = WINDOW_BYTES / 2;
+/// Input that is read with one system call. h2 alone would read only the free part of its buffer, which is 8 KiB or less.
+const READ_BYTES: usize = 32 << 10;
+/// The beginning of every HTTP/2 connection.
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Any error of a connection.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -38,11 +37,14 @@ pub(super) enum Protocols {
 
 /// Handles the requests of a listener. Cheap to clone.
 pub(super) trait Service: Clone + Send + Sync + 'static {
-    /// Handles one request. Errors are responses too.
-    fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + use<Self>;
+    /// Handles a request of any protocol. Errors are responses too.
+    fn handle(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
+
+    /// Serves a request over HTTP/2: frequent calls directly, others by [`Self::handle`].
+    fn serve(&self, exchange: Exchange) -> BoxFuture<'static, ()>;
 }
 
-/// Serves a connection to its end. When `stop` is cancelled, no further calls are accepted, and running ones finish.
+/// Serves a connection to its end. When `stop` is cancelled, no further requests are accepted, and running ones finish.
 pub(super) async fn serve(
     io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     protocols: Protocols,
@@ -50,40 +52,31 @@ pub(super) async fn serve(
     service: impl Service,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
-    let mut streams = Streams::default();
-    let mut builder = auto::Builder::new(streams.executor());
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .auto_date_header(false)
-        .max_concurrent_streams(limits.streams_max)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .initial_stream_window_size(WINDOW_BYTES)
-        .keep_alive_interval(Some(limits.keepalive_interval).filter(|interval| !interval.is_zero()))
-        .keep_alive_timeout(limits.keepalive_timeout);
-    if protocols == Protocols::Http2 {
-        builder.http2().max_frame_size(MEMBER_FRAME_BYTES_MAX);
-        builder = builder.http2_only();
-    } else if protocols == Protocols::Http1 {
-        builder = builder.http1_only();
+    let mut io = BufReader::with_capacity(READ_BYTES, io);
+    let Some(first) = stop.run_until_cancelled(io.fill_buf()).await else { return Ok(()) };
+    let has_preface = first?.iter().zip(PREFACE).all(|(read, expected)| read == expected);
+    match protocols {
+        Protocols::Http2 => http2::serve(io, http2::MEMBER_FRAME_BYTES_MAX, limits, service, stop).await,
+        Protocols::Http1AndHttp2 if has_preface => {
+            http2::serve(io, http2::CLIENT_FRAME_BYTES_MAX, limits, service, stop).await
+        }
+        Protocols::Http1AndHttp2 | Protocols::Http1 => serve_http1(io, service, stop).await,
     }
+}
+
+async fn serve_http1(
+    io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    service: impl Service,
+    stop: CancellationToken,
+) -> Result<(), BoxError> {
     let service = service_fn(move |request: Request<Incoming>| {
         let response = service.handle(request.map(Body::new));
         async move { Ok::<_, Infallible>(response.await) }
     });
-    // Also for HTTP/1, because the protocol is not known yet.
-    let io = Gathered::new(io, true);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(io.clone()), service));
-    let mut finishing = false;
-    loop {
-        let turn = poll_fn(|context| io.poll_turn(context, |context| streams.poll(connection.as_mut(), context)));
-        tokio::select! {
-            biased;
-            outcome = turn => return outcome,
-            () = stop.cancelled(), if !finishing => {
-                finishing = true;
-                connection.as_mut().graceful_shutdown();
-            }
-        }
+    let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(io), service));
+    if let Some(outcome) = stop.run_until_cancelled(connection.as_mut()).await {
+        return Ok(outcome?);
     }
+    connection.as_mut().graceful_shutdown();
+    Ok(connection.await?)
 }

@@ -3,19 +3,17 @@
 use http::{Request, Response};
 use std::convert::Infallible;
 use std::sync::Arc;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 
 use super::health::Health;
 use super::health::proto::health_server::{self, HealthServer};
 use super::proto::cluster_server::{self, ClusterServer};
-use super::proto::kv_server::{self, Kv, KvServer};
+use super::proto::kv_server::{self, KvServer};
 use super::proto::lease_server::{self, LeaseServer};
 use super::proto::maintenance_server::{self, MaintenanceServer};
 use super::proto::watch_server::{self, WatchServer};
 use super::services::Services;
-use super::unary;
 use crate::local_store::LocalStore;
 
 /// Bytes of a message that etcd allows in addition to the largest request. Larger ones are rejected by gRPC with
@@ -25,7 +23,6 @@ pub(super) const OVERHEAD_BYTES: usize = 512 << 10;
 /// The services of etcd's API. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Dispatch {
-    services: Arc<Services>,
     kv: KvServer<Services>,
     watch: WatchServer<Services>,
     lease: LeaseServer<Services>,
@@ -51,31 +48,13 @@ impl Dispatch {
             cluster: limited!(ClusterServer),
             maintenance: limited!(MaintenanceServer),
             health: HealthServer::new(Health),
-            services,
         }
     }
 
     /// Calls the service in the path; `None` if there is no such service.
     pub(super) fn call(&self, request: Request<Body>) -> Option<BoxFuture<Response<Body>, Infallible>> {
-        let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-        macro_rules! direct {
-            ($method:ident) => {{
-                let services = Arc::clone(&self.services);
-                Box::pin(async move {
-                    let bytes_max = services.store.request_bytes_max() + OVERHEAD_BYTES;
-                    let response = unary::call(request, bytes_max, |request| services.$method(request)).await;
-                    Ok(response.unwrap_or_else(Status::into_http))
-                })
-            }};
-        }
+        let (service, _) = request.uri().path().strip_prefix('/')?.split_once('/')?;
         Some(match service {
-            kv_server::SERVICE_NAME if unary::is_plain(&request) => match method {
-                "Range" => direct!(range),
-                "Put" => direct!(put),
-                "DeleteRange" => direct!(delete_range),
-                "Txn" => direct!(txn),
-                _ => self.kv.clone().call(request),
-            },
             kv_server::SERVICE_NAME => self.kv.clone().call(request),
             watch_server::SERVICE_NAME => self.watch.clone().call(request),
             lease_server::SERVICE_NAME => self.lease.clone().call(request),

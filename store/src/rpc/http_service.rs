@@ -2,11 +2,10 @@
 //!
 //! gRPC's own errors get the messages of gRPC for Go, which clients and scripts of etcd compare.
 
-use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, Uri, header};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -14,12 +13,12 @@ use tonic::{Code, Status};
 use super::call_metrics::GRPC_STATUS;
 use super::connection::Service;
 use super::dispatch::Dispatch;
+use super::exchange::Exchange;
+use super::headers::{GRPC_TIMEOUT, deadline, is_grpc};
+use super::key_calls::KeyCall;
 use super::pages::page;
-use super::status::too_large;
+use super::status::{deadline_exceeded, too_large};
 use crate::local_store::LocalStore;
-
-const GRPC_TYPE: &[u8] = b"application/grpc";
-const GRPC_TIMEOUT: &str = "grpc-timeout";
 
 /// Handles the requests of a listener for clients. Cheap to clone.
 #[derive(Clone)]
@@ -42,30 +41,38 @@ impl HttpService {
 
     fn call(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + use<> {
         let uri = request.uri().clone();
-        let follow = self.store.metrics().calls().call(uri.path());
-        let limit = request.headers().get(GRPC_TIMEOUT).and_then(|value| timeout(value.as_bytes()));
+        let counted = self.store.metrics().calls().begin(uri.path());
         // Counted from here, so that it passes before the deadline of the gRPC library, which responds with another code.
-        let deadline = limit.map(|limit| Instant::now() + limit);
+        let deadline = request.headers().get(GRPC_TIMEOUT).and_then(deadline);
         let reply = self.dispatch.as_ref().and_then(|dispatch| dispatch.call(request));
         async move {
             let reply = match reply {
                 Some(reply) => with_deadline(deadline, reply).await,
                 None => Status::unimplemented("").into_http(),
             };
-            follow(with_message_of_go(reply, &uri))
+            let reply = with_message_of_go(reply, &uri);
+            match counted {
+                Some(counted) => counted.follow(reply),
+                None => reply,
+            }
         }
     }
 }
 
 impl Service for HttpService {
-    fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + use<> {
-        let kind = request.headers().get(header::CONTENT_TYPE);
-        if kind.is_some_and(|kind| kind.as_bytes().starts_with(GRPC_TYPE)) {
-            return self.call(request).left_future();
+    fn handle(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) {
+            return Box::pin(self.call(request));
         }
         let (store, method, uri) = (Arc::clone(&self.store), request.method().clone(), request.uri().clone());
-        // Boxed, because the future of every call would have the size of this one, and is moved several times.
-        Box::pin(async move { page(&store, &method, &uri).await }).right_future()
+        Box::pin(async move { page(&store, &method, &uri).await })
+    }
+
+    fn serve(&self, exchange: Exchange) -> BoxFuture<'static, ()> {
+        match KeyCall::of(&exchange.request).filter(|_| self.dispatch.is_some()) {
+            Some(call) => call.serve(&self.store, exchange),
+            None => exchange.serve(|request| self.handle(request)),
+        }
     }
 }
 
@@ -78,25 +85,10 @@ async fn with_deadline(
         None => reply.await,
         Some(deadline) => match tokio::time::timeout_at(deadline, reply).await {
             Ok(reply) => reply,
-            Err(_) => Ok(Status::deadline_exceeded("context deadline exceeded").into_http()),
+            Err(_) => Ok(deadline_exceeded().into_http()),
         },
     };
     reply
-}
-
-/// Reads gRPC's timeout of a call: at most eight digits and a unit.
-fn timeout(value: &[u8]) -> Option<Duration> {
-    let (unit, digits) = value.split_last().filter(|(_, digits)| digits.len() <= 8)?;
-    let count: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
-    Some(match unit {
-        b'H' => Duration::from_secs(count * 3_600),
-        b'M' => Duration::from_secs(count * 60),
-        b'S' => Duration::from_secs(count),
-        b'm' => Duration::from_millis(count),
-        b'u' => Duration::from_micros(count),
-        b'n' => Duration::from_nanos(count),
-        _ => return None,
-    })
 }
 
 /// Replaces the message of an error that the gRPC library itself returned by that of gRPC for Go.
@@ -154,20 +146,5 @@ mod tests {
         assert_eq!((status.code(), status.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
         let reply = with_deadline(Some(Instant::now()), std::future::ready(Ok(Response::new(Body::empty())))).await;
         assert!(error_status(reply.headers()).is_none(), "the response was ready in time");
-    }
-
-    #[test]
-    fn a_timeout_has_digits_and_a_unit() {
-        for (value, expected) in [
-            ("2S", Some(Duration::from_secs(2))),
-            ("150m", Some(Duration::from_millis(150))),
-            ("99999999H", Some(Duration::from_secs(99_999_999 * 3_600))),
-            ("123456789m", None),
-            ("5", None),
-            ("m", None),
-            ("", None),
-        ] {
-            assert_eq!(timeout(value.as_bytes()), expected, "{value}");
-        }
     }
 }

@@ -1,9 +1,11 @@
 //! Listening sockets: bound before anything else starts, served until the shutdown.
 
 use daemon::{OnError, Supervisor, TaskKind};
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -19,9 +21,10 @@ use tonic::body::Body;
 
 use super::authority::AuthorityShim;
 use super::connection::{self, BoxError, Protocols, Service};
+use super::exchange::Exchange;
 use super::http_service::HttpService;
 use super::tls::ServerTls;
-use super::unary;
+use super::unary::UnaryCall;
 use crate::config::{ConnectionLimits, ListenUrl};
 use crate::error::StartError;
 use crate::identity::Identity;
@@ -114,15 +117,18 @@ pub(crate) fn serve_peers(
 }
 
 impl Service for Arc<PeerService> {
-    fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + use<> {
-        let service = Arc::clone(self);
-        async move {
-            if request.uri().path() != PeerService::PATH {
-                return Status::unimplemented("").into_http();
-            }
-            let response = unary::call(request, MESSAGE_BYTES_MAX, |request| service.call(request)).await;
-            response.unwrap_or_else(Status::into_http)
+    fn handle(&self, _: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(ready(Status::unimplemented("").into_http()))
+    }
+
+    fn serve(&self, exchange: Exchange) -> BoxFuture<'static, ()> {
+        if exchange.request.uri().path() != PeerService::PATH {
+            return exchange.serve(|request| self.handle(request));
         }
+        let (service, mut call) = (Arc::clone(self), UnaryCall::new(exchange, MESSAGE_BYTES_MAX, None));
+        Box::pin(async move {
+            call.serve(|envelope| service.call(envelope)).await;
+        })
     }
 }
 

@@ -8,13 +8,11 @@ use store_client::{Error, Store};
 use store_types::etcdserverpb as pb;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::headers::REQUIRE_LEADER;
 use super::proto::{kv_server, lease_server, maintenance_server};
 use super::status::{proposal_status, status, too_large};
 use super::{range_stream, snapshot};
 use crate::local_store::LocalStore;
-
-/// etcd's metadata key of requests that must fail if there is no leader.
-const REQUIRE_LEADER: &str = "hasleader";
 
 /// All services of one member.
 #[derive(Clone)]
@@ -27,12 +25,16 @@ pub(super) type GrpcResult<T> = Result<Response<T>, Status>;
 impl Services {
     /// Fails if the client requires a leader and there is none.
     pub(super) fn check_leader<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let required = requires_leader(request);
-        if required && self.store.replica().term_and_leader().1 == 0 {
-            return Err(status(Error::NO_LEADER));
-        }
-        Ok(())
+        check_leader(&self.store, requires_leader(request))
     }
+}
+
+/// Fails if a leader is required and there is none.
+pub(super) fn check_leader(store: &LocalStore, is_required: bool) -> Result<(), Status> {
+    if is_required && store.replica().term_and_leader().1 == 0 {
+        return Err(status(Error::NO_LEADER));
+    }
+    Ok(())
 }
 
 /// True if the client requires a leader.

@@ -11,7 +11,12 @@ pub(super) fn status(error: Error) -> Status {
 
 /// The status of a failed proposal. If there was no leader in time, etcd returns the error of an expired context.
 pub(super) fn proposal_status(error: Error) -> Status {
-    if error == Error::NO_LEADER { Status::deadline_exceeded("context deadline exceeded") } else { status(error) }
+    if error == Error::NO_LEADER { deadline_exceeded() } else { status(error) }
+}
+
+/// The error of gRPC for Go when the deadline of a call has passed.
+pub(super) fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
 }
 
 fn code(code: Code) -> tonic::Code {

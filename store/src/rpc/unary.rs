@@ -5,55 +5,86 @@
 //! rejects a second message.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
-use http_body_util::BodyExt;
-use hyper::body::{Body as _, Frame};
+use futures::future::OptionFuture;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use prost::Message;
-use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use tonic::Status;
-use tonic::body::Body;
-use tonic::metadata::MetadataMap;
+use std::future::poll_fn;
+use tokio::time::{Instant, sleep_until};
+use tonic::{Code, Status};
 
 use super::call_metrics::GRPC_STATUS;
-use super::status::message_too_large;
+use super::exchange::{Exchange, poll_data};
+use super::status::{deadline_exceeded, message_too_large};
 
 /// A message begins with a flag for compression and its length.
 const PREFIX_BYTES: usize = 5;
-/// Header of a client that compresses its messages.
-const GRPC_ENCODING: &str = "grpc-encoding";
 
-/// False if the request names an encoding. It is left to tonic then, which rejects compression with the right error.
-pub(super) fn is_plain(request: &Request<Body>) -> bool {
-    !request.headers().contains_key(GRPC_ENCODING)
+/// A call without its headers.
+pub(super) struct UnaryCall {
+    body: RecvStream,
+    reply: SendResponse<Bytes>,
+    request_bytes_max: usize,
+    deadline: Option<Instant>,
 }
 
-/// Reads the request, passes it to `method` of a service, and returns its response or error.
-pub(super) async fn call<
-    Input: Message + Default,
-    Output: Message,
-    Handled: Future<Output = Result<tonic::Response<Output>, Status>>,
->(
-    request: Request<Body>,
-    request_bytes_max: usize,
-    method: impl FnOnce(tonic::Request<Input>) -> Handled,
-) -> Result<Response<Body>, Status> {
-    let (head, body) = request.into_parts();
-    let input = read(body, request_bytes_max).await?;
-    let input = Input::decode(input).map_err(|error| Status::internal(error.to_string()))?;
-    let request = tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, input);
-    respond(method(request).await?.get_ref())
+impl UnaryCall {
+    pub(super) fn new(exchange: Exchange, request_bytes_max: usize, deadline: Option<Instant>) -> Self {
+        Self { body: exchange.request.into_body(), reply: exchange.reply, request_bytes_max, deadline }
+    }
+
+    /// Reads the request, passes it to `method`, and sends its response or error. Returns the code with which the call has ended.
+    pub(super) async fn serve<Input, Output, Handled>(&mut self, method: impl FnOnce(Input) -> Handled) -> Code
+    where
+        Input: Message + Default,
+        Output: Message,
+        Handled: Future<Output = Result<Output, Status>>,
+    {
+        let handled = async {
+            let input = read(&mut self.body, self.request_bytes_max).await?;
+            let input = Input::decode(input).map_err(|error| Status::internal(error.to_string()))?;
+            encode(&method(input).await?)
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = handled => outcome,
+            _ = poll_fn(|context| self.reply.poll_reset(context)) => return Code::Cancelled,
+            Some(()) = OptionFuture::from(self.deadline.map(sleep_until)) => Err(deadline_exceeded()),
+        };
+        // Sending fails if the client has left.
+        self.send(outcome).unwrap_or(Code::Cancelled)
+    }
+
+    /// Queues the whole response. h2 sends it as fast as the client reads.
+    fn send(&mut self, outcome: Result<Bytes, Status>) -> Result<Code, h2::Error> {
+        let message = match outcome {
+            Ok(message) => message,
+            Err(status) => {
+                let code = status.code();
+                return self.reply.send_response(status.into_http(), true).map(|_| code);
+            }
+        };
+        let mut head = Response::new(());
+        *head.headers_mut() = one_header(header::CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") });
+        let mut stream = self.reply.send_response(head, false)?;
+        stream.send_data(message, false)?;
+        let ok = one_header(const { HeaderName::from_static(GRPC_STATUS) }, const { HeaderValue::from_static("0") });
+        stream.send_trailers(ok).map(|()| Code::Ok)
+    }
+}
+
+fn one_header(name: HeaderName, value: HeaderValue) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(1);
+    headers.insert(name, value);
+    headers
 }
 
 /// Reads the only message of a request, without its prefix.
-async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
+async fn read(body: &mut RecvStream, bytes_max: usize) -> Result<Bytes, Status> {
     let mut received = Bytes::new();
     let mut expected = None;
-    while !body.is_end_stream()
-        && let Some(frame) = body.frame().await
-    {
-        let Ok(data) = frame?.into_data() else { continue };
+    while let Some(data) = poll_fn(|context| poll_data(body, context)).await? {
         received = append(received, data);
         expected = length(&received, bytes_max)?.map(|length| PREFIX_BYTES + length);
         if expected.is_some_and(|expected| received.len() > expected) {
@@ -63,7 +94,8 @@ async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     if expected != Some(received.len()) {
         return Err(Status::internal("grpc: the request message is missing or incomplete"));
     }
-    Ok(received.split_off(PREFIX_BYTES))
+    received.advance(PREFIX_BYTES);
+    Ok(received)
 }
 
 /// Adds a piece of a request. A single piece is not copied. The buffer grows with what has arrived, not with the announced length.
@@ -91,7 +123,8 @@ fn length(mut received: &[u8], bytes_max: usize) -> Result<Option<usize>, Status
     }
 }
 
-fn respond(reply: &impl Message) -> Result<Response<Body>, Status> {
+/// The message with its prefix.
+fn encode(reply: &impl Message) -> Result<Bytes, Status> {
     let length = reply.encoded_len();
     let prefix = u32::try_from(length).map_err(|_| {
         Status::resource_exhausted(format!("grpc: trying to send message larger than max ({length} vs. {})", u32::MAX))
@@ -100,43 +133,18 @@ fn respond(reply: &impl Message) -> Result<Response<Body>, Status> {
     message.put_u8(0);
     message.put_u32(prefix);
     reply.encode_raw(&mut message);
-    let mut response = Response::new(Body::new(Success::Message(message.into())));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    Ok(response)
-}
-
-/// Body of a successful response: one message, then the status in the trailers. The variant is what comes next.
-enum Success {
-    Message(Bytes),
-    Status,
-    Nothing,
-}
-
-impl hyper::body::Body for Success {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(match std::mem::replace(&mut *self, Self::Nothing) {
-            Self::Message(message) => {
-                *self = Self::Status;
-                Some(Ok(Frame::data(message)))
-            }
-            Self::Status => {
-                let ok = (const { HeaderName::from_static(GRPC_STATUS) }, const { HeaderValue::from_static("0") });
-                Some(Ok(Frame::trailers(HeaderMap::from_iter([ok]))))
-            }
-            Self::Nothing => None,
-        })
-    }
+    Ok(message.into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http_body_util::StreamBody;
+    use crate::rpc::http2::tests::{Connected, read_to_end, wait_until_idle};
+    use futures::FutureExt;
+    use std::future::{pending, ready};
+    use std::time::Duration;
     use store_types::etcdserverpb::PutRequest;
-    use tonic::Code;
+    use tokio::sync::mpsc;
 
     const BYTES_MAX: usize = 100;
 
@@ -144,13 +152,19 @@ mod tests {
         [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
     }
 
-    /// Calls a method that returns its request, with frames of `frame_bytes`.
-    async fn echo(bytes: &[u8], frame_bytes: usize) -> Result<Response<Body>, Status> {
-        let frame = |piece| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(piece)));
-        let frames: Vec<_> = bytes.chunks(frame_bytes).map(frame).collect();
-        let request = Request::new(Body::new(StreamBody::new(futures::stream::iter(frames))));
-        call::<PutRequest, _, _>(request, BYTES_MAX, |request| Box::pin(async { Ok(request.into_inner().into()) }))
-            .await
+    /// Calls a method that returns its request, with frames of `frame_bytes`. Returns the response and the code.
+    async fn echo(bytes: &[u8], frame_bytes: usize) -> (Vec<u8>, Code) {
+        let mut connected = Connected::new(|exchange| {
+            let mut call = UnaryCall::new(exchange, BYTES_MAX, None);
+            async move { call.serve(|request: PutRequest| ready(Ok(request))).await }.map(drop).boxed()
+        })
+        .await;
+        let (response, mut body) = connected.request();
+        for piece in bytes.chunks(frame_bytes) {
+            body.send_data(Bytes::copy_from_slice(piece), false).unwrap();
+        }
+        body.send_data(Bytes::new(), true).unwrap();
+        read_to_end(response).await
     }
 
     #[tokio::test]
@@ -158,9 +172,7 @@ mod tests {
         let put = PutRequest { key: "key".into(), value: "value".into(), ..Default::default() };
         for message in [framed(&put.encode_to_vec()), framed(&[])] {
             for frame_bytes in 1..=message.len() {
-                let body = echo(&message, frame_bytes).await.unwrap().into_body().collect().await.unwrap();
-                assert_eq!(body.trailers().unwrap()[GRPC_STATUS], "0");
-                assert_eq!(body.to_bytes(), message);
+                assert_eq!(echo(&message, frame_bytes).await, (message.clone(), Code::Ok));
             }
         }
     }
@@ -177,8 +189,30 @@ mod tests {
             (vec![0, 0, 0, 0, BYTES_MAX as u8 + 1], Code::ResourceExhausted),
         ] {
             for frame_bytes in [1, 100] {
-                assert_eq!(echo(&bytes, frame_bytes).await.unwrap_err().code(), code, "{bytes:?}");
+                assert_eq!(echo(&bytes, frame_bytes).await, (Vec::new(), code), "{bytes:?}");
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_method_that_does_not_return_ends_at_the_deadline_or_when_the_client_cancels() {
+        let (codes, mut ended) = mpsc::channel(1);
+        let mut connected = Connected::new(move |exchange| {
+            let mut call = UnaryCall::new(exchange, BYTES_MAX, Some(Instant::now() + Duration::from_secs(2)));
+            let codes = codes.clone();
+            let never = |_: PutRequest| pending::<Result<PutRequest, Status>>();
+            async move { codes.send(call.serve(never).await).await.unwrap() }.boxed()
+        })
+        .await;
+        let (response, mut body) = connected.request();
+        body.send_data(framed(&[]).into(), true).unwrap();
+        assert_eq!(read_to_end(response).await, (Vec::new(), Code::DeadlineExceeded));
+        assert_eq!(ended.recv().await, Some(Code::DeadlineExceeded));
+
+        let (_response, mut body) = connected.request();
+        body.send_data(framed(&[]).into(), true).unwrap();
+        wait_until_idle().await;
+        body.send_reset(h2::Reason::CANCEL);
+        assert_eq!(ended.recv().await, Some(Code::Cancelled));
     }
 }

@@ -1,0 +1,112 @@
+//! Serves an HTTP/2 connection and all its requests in one task.
+//!
+//! With a task per request, a response takes two wake-ups, mostly on different threads, and has a write of its own. Here it takes one
+//! wake-up, and responses that are ready together are written together.
+//!
+//! The requests of one connection therefore share one thread, and long computations need a task of their own. A request that
+//! panics ends alone, as it would in a task.
+
+use bytes::Bytes;
+use daemon::gather::Gathered;
+use futures::future::{BoxFuture, CatchUnwind};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use h2::server::{Builder, Connection};
+use h2::{Ping, PingPong};
+use std::future::{pending, poll_fn};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::connection::{BoxError, Service};
+use super::exchange::Exchange;
+use super::wakers::{Part, Wakers};
+use crate::config::ConnectionLimits;
+
+/// Flow-control window of one connection: bytes that a client may send before the server has read them.
+const WINDOW_BYTES: u32 = 1 << 20;
+/// The largest frame that a client may send; the default of HTTP/2.
+pub(super) const CLIENT_FRAME_BYTES_MAX: u32 = 16 << 10;
+/// The largest frame that another member may send. Large frames save the sender system calls, and the receiver the
+/// joining of pieces. Two fit into the window, so that one can be sent while the other is read.
+pub(super) const MEMBER_FRAME_BYTES_MAX: u32 = WINDOW_BYTES / 2;
+/// Size of the headers of a request.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+
+/// The requests that run on a connection.
+type Requests = FuturesUnordered<CatchUnwind<AssertUnwindSafe<BoxFuture<'static, ()>>>>;
+
+/// Serves a connection to its end. When `stop` is cancelled, no further requests are accepted, and running ones finish.
+pub(super) async fn serve(
+    io: impl AsyncRead + AsyncWrite + Unpin,
+    frame_bytes_max: u32,
+    limits: ConnectionLimits,
+    service: impl Service,
+    stop: CancellationToken,
+) -> Result<(), BoxError> {
+    let io = Gathered::new(io, true);
+    let handshake = Builder::new()
+        .max_concurrent_streams(limits.streams_max)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_window_size(WINDOW_BYTES)
+        .max_frame_size(frame_bytes_max)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .handshake(io.clone());
+    let Some(connection) = stop.run_until_cancelled(handshake).await else { return Ok(()) };
+    let mut connection = connection?;
+    let mut unresponsive = pin!(until_unresponsive(connection.ping_pong(), limits));
+    let mut stopped = pin!(stop.cancelled().fuse());
+    let mut requests = Requests::new();
+    let wakers = Wakers::new();
+
+    let mut poll_part = |part, context: &mut Context<'_>| {
+        match part {
+            Part::Requests => while let Poll::Ready(Some(_)) = requests.poll_next_unpin(context) {},
+            Part::Socket => return poll_socket(&mut connection, &service, &requests, &wakers, context),
+            Part::End => {
+                if stopped.poll_unpin(context).is_ready() {
+                    connection.graceful_shutdown();
+                    wakers.of(Part::Socket).wake_by_ref();
+                }
+                ready!(unresponsive.poll_unpin(context));
+                return Poll::Ready(Err("the client did not respond to a ping".into()));
+            }
+        }
+        Poll::Pending
+    };
+    // Every turn ends by sending the gathered output. If the client does not read, that waits with the waker of the socket.
+    let socket = wakers.of(Part::Socket);
+    poll_fn(|task| io.poll_turn(&mut Context::from_waker(socket), |_| wakers.poll(task, &mut poll_part))).await
+}
+
+/// Reads and writes frames, and starts the new requests. Ready when the connection has ended.
+fn poll_socket(
+    connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
+    service: &impl Service,
+    requests: &Requests,
+    wakers: &Wakers,
+    context: &mut Context<'_>,
+) -> Poll<Result<(), BoxError>> {
+    while let Some((request, reply)) = ready!(connection.poll_accept(context)).transpose()? {
+        requests.push(AssertUnwindSafe(service.serve(Exchange { request, reply })).catch_unwind());
+        wakers.of(Part::Requests).wake_by_ref();
+    }
+    Poll::Ready(Ok(()))
+}
+
+/// Sends pings, and returns when one has no response in time.
+async fn until_unresponsive(pings: Option<PingPong>, limits: ConnectionLimits) {
+    let Some(mut pings) = pings.filter(|_| !limits.keepalive_interval.is_zero()) else { return pending().await };
+    loop {
+        sleep(limits.keepalive_interval).await;
+        if !matches!(timeout(limits.keepalive_timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;
