@@ -22,8 +22,8 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Memory above [`DECODED_BYTES_MAX`] that only subresources such as the status, and updates that remove a finalizer, may add to an
-/// object. So controllers can still handle an object that its owner has filled.
+/// Memory above [`DECODED_BYTES_MAX`] that only updates of the status, and updates that remove a finalizer, may add to an object.
+/// So controllers can still handle an object that its owner has filled.
 const RESERVE_BYTES: usize = 8 * 1024 * 1024;
 
 /// The part of an object that an update may change.
@@ -54,7 +54,7 @@ impl Next {
         if self.delete || part == Part::Exact || fits(part, &self.value, old) {
             return Ok(self);
         }
-        // The list of owners is left out first, as at the limit of the store.
+        // `managedFields` is left out first, as for an object that is too large for the store.
         if !cx.manager.has_applied {
             metadata::drop_owners(&mut self.value);
             if fits(part, &self.value, old) {

@@ -14,7 +14,7 @@ use super::status::{proposal_status, status};
 use super::unary::UnaryCall;
 use crate::local_store::LocalStore;
 
-/// The path and headers of such a call.
+/// The method and the options of a call that reads or writes keys.
 pub(super) struct KeyCall {
     method: Method,
     deadline: Option<Instant>,
