@@ -72,6 +72,24 @@ fn contains(object: &Value, config: &Value) -> bool {
     }
 }
 
+/// The owners after each step are those of kube-apiserver 1.34.
+#[test]
+fn an_empty_map_that_is_not_stored_is_added_by_each_apply() {
+    let mut live = None;
+    for (manager, labels, owners) in [
+        ("two", json!({"a": "x"}), json!(["two"])),
+        ("one", json!({}), json!(["one", "two"])),
+        ("two", json!({}), json!(["one", "two"])),
+        ("two", json!({}), json!(["two"])),
+    ] {
+        let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"labels": labels}});
+        let object = applied(live.as_ref(), manager, &config);
+        let entries = value::items_at(&object, &["metadata", "managedFields"]);
+        assert_eq!(entries.iter().map(|entry| entry["manager"].clone()).collect::<Value>(), owners);
+        live = Some(object);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -92,8 +110,15 @@ proptest! {
             }
             let object = applied(live.as_ref(), manager, &config);
             prop_assert!(contains(&object, &config), "{object} lacks fields of {config}");
-            let again = applied(Some(&object), manager, &config);
-            prop_assert!(value::semantic_eq(Some(&again), Some(&object)), "{again}\n{object}");
+            let mut expected = object.clone();
+            let mut again = applied(Some(&object), manager, &config);
+            // See `an_empty_map_that_is_not_stored_is_added_by_each_apply`: only the owners may change, and only once.
+            let has_labels = |object: &Value| object["metadata"]["labels"].is_object();
+            if live.as_ref().is_some_and(has_labels) && !has_labels(&object) {
+                expected["metadata"]["managedFields"] = again["metadata"]["managedFields"].clone();
+                again = applied(Some(&again), manager, &config);
+            }
+            prop_assert!(value::semantic_eq(Some(&again), Some(&expected)), "{again}\n{expected}");
             live = Some(object);
         }
     }
