@@ -13,9 +13,10 @@ use der::{explicit, integer, oid, sequence, tlv};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{KeyPair, SigningKey};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::der_parser::der::der_read_element_header;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
-use x509_parser::x509::X509Name;
+use x509_parser::x509::{SubjectPublicKeyInfo, X509Name};
 
 /// A certificate is valid from this time before its creation, because clocks differ.
 const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
@@ -121,7 +122,7 @@ impl Authority {
             self.name.clone(),
             validity,
             sequence(&subject),
-            info.subject_pki.raw.to_vec(),
+            public_key(&info.subject_pki)?,
             explicit(3, sequence(&extensions)),
         ]);
         let signature = self.key.sign(&body)?;
@@ -166,6 +167,14 @@ fn subject(name: &X509Name<'_>) -> Result<Vec<Vec<u8>>, IssueError> {
         attributes.extend(values[skipped..].iter().map(|value| der::attribute(&id, value)));
     }
     Ok(attributes)
+}
+
+/// The key with a new header. `raw` ends after the key, but the length in its header includes any padding in the request. With that
+/// length, verifiers would skip the extensions of the certificate, and read others from its alternative names.
+fn public_key(key: &SubjectPublicKeyInfo<'_>) -> Result<Vec<u8>, IssueError> {
+    let (contents, _) =
+        der_read_element_header(key.raw).map_err(|error| IssueError::Request(format!("unreadable key: {error}")))?;
+    Ok(sequence(&[contents.to_vec()]))
 }
 
 /// A random positive number.

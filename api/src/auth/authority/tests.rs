@@ -105,3 +105,22 @@ fn the_attributes_of_a_subject_have_the_order_of_go() {
     let certificate = pem.parse_x509().expect("a certificate");
     assert_eq!(certificate.subject().to_string(), "ST=s, L=l, O=system:nodes, CN=system:node:a");
 }
+
+#[test]
+fn padding_after_the_key_of_a_request_hides_no_extensions() {
+    let key = KeyPair::generate().expect("a key");
+    let public = rcgen::PublicKeyData::subject_public_key_info(&key);
+    // The header of a P-256 key has two bytes.
+    let padded = sequence(&[public[2..].to_vec(), vec![0; 16]]);
+    let name = sequence(&[der::attribute(&[0x55, 0x04, COMMON_NAME], "a")]);
+    let info = sequence(&[integer(&[0]), name, padded, explicit(0, Vec::new())]);
+    let signature = der::bit_string(&key.sign(&info).expect("signs"), 0);
+    let signed = sequence(&[info, der::algorithm(key.algorithm()).expect("known"), signature]);
+    let request = pem(&signed).replace(" CERTIFICATE", " CERTIFICATE REQUEST");
+    let hour = SignedDuration::from_hours(1);
+    let issued = authority().0.issue(request.as_bytes(), ["client auth"], hour, Timestamp::now()).expect("issued");
+    let (_, block) = x509_parser::pem::parse_x509_pem(issued.as_bytes()).expect("PEM");
+    let certificate = block.parse_x509().expect("a certificate");
+    assert_eq!(certificate.public_key().raw, public.as_slice());
+    assert!(certificate.extended_key_usage().expect("readable").expect("usages").value.client_auth);
+}
