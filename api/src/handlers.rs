@@ -193,6 +193,10 @@ impl Call<'_> {
     async fn dispatch(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let (info, verbs) = (&self.cx.info, self.kind.info.verbs);
         let verb = info.verb();
+        // No subresource can be watched, and that verb must not open a proxy.
+        if verb == Verb::Watch && !info.subresource().is_empty() {
+            return Err(Status::unknown_resource());
+        }
         if self.is_in_scope() && self.kind.info.subresource(info.subresource()).is_some_and(|sub| sub.connects()) {
             return Box::pin(self.connect(body)).await;
         }

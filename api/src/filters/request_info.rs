@@ -176,7 +176,7 @@ impl RequestInfo {
                     return Err(BadPath::SpecialVerbAlone);
                 }
                 self.verb = if special == "watch" { Verb::Watch } else { Verb::Proxy };
-                whole_name = true;
+                whole_name = self.verb == Verb::Proxy;
                 rest = &rest[1..];
             }
             _ => self.verb = resource_verb(method),

@@ -76,3 +76,12 @@ async fn the_first_of_several_impersonation_headers_counts() {
     let reply = admin.ask(Method::POST, review, &headers, b"{}".to_vec()).await;
     assert_eq!(reply.json()["status"]["userInfo"]["username"], "a");
 }
+
+#[tokio::test]
+async fn subresources_are_not_served_below_watch() {
+    let server = server().await;
+    let mut admin = server.admin().await;
+    // The proxy would reject this name with 400.
+    let path = "/api/v1/watch/namespaces/default/pods/a:b:c:d/proxy";
+    assert_eq!(admin.ask(Method::POST, path, &[], Vec::new()).await.code, 404);
+}

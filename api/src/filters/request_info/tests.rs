@@ -98,3 +98,9 @@ fn selectors_are_not_parsed_before_authorization_needs_them() {
     assert_eq!(info.selected_name.get(), None);
     assert_eq!(info.authorized_name(), "a");
 }
+
+#[test]
+fn a_path_below_watch_has_a_subresource() {
+    assert_eq!(show(Method::GET, "/apis/g/v1/watch/things/t/log"), "watch g/v1 ns= things name=t sub=log for=t");
+    assert_eq!(show(Method::GET, "/apis/g/v1/proxy/things/t/log"), "proxy g/v1 ns= things name=t sub= for=t");
+}
