@@ -125,9 +125,10 @@ async fn write_current<O: Resource<DynamicType = ()>>(
             Err(kube::Error::Api(error)) if error.code == 409 => {
                 // Either this controller created it and the informer does not show it yet, or another template has this hash.
                 let existing = api.get(name(&new.metadata)).await?;
-                let is_ours =
-                    controller_of(&existing.metadata).is_some_and(|reference| reference.uid == uid(owner.meta()));
-                if is_ours && existing.data.0 == new.data.0 {
+                // A selector that excludes the label with the hash releases each new revision, so another hash would not help.
+                let is_usable =
+                    controller_of(&existing.metadata).is_none_or(|reference| reference.uid == uid(owner.meta()));
+                if is_usable && existing.data.0 == new.data.0 {
                     return Ok(Ok(History { current: Arc::new(existing), old }));
                 }
                 Ok(Err(Collision))
@@ -186,6 +187,8 @@ fn data(template: &PodTemplateSpec) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::typed;
+    use api_client::testing::Server;
     use k8s_openapi::api::apps::v1::DaemonSet;
 
     fn template(image: &str) -> PodTemplateSpec {
@@ -227,6 +230,22 @@ mod tests {
         let mut old = ControllerRevision::clone(&revision("a", 1));
         old.data.0["spec"]["template"]["metadata"]["creationTimestamp"] = Value::Null;
         assert!(matches!(search("a", &[Arc::new(old)]), Found::Current(_, None)));
+    }
+
+    #[tokio::test]
+    async fn a_revision_that_the_selector_does_not_match_is_no_collision() {
+        let server = Server::default();
+        let (owners, api) = (Api::namespaced(server.client(), "a"), Api::namespaced(server.client(), "a"));
+        let informers = crate::Informers::detached();
+        let owner: DaemonSet = typed(json!({"metadata": {"name": "d", "namespace": "a", "uid": "u"}}));
+        let selector: LabelSelector = typed(json!({"matchExpressions": [{"key": "hash", "operator": "DoesNotExist"}]}));
+        let template = template("a");
+        let source = Source { selector: &selector, template: &template, collisions: 0, hash_label: "hash" };
+        for _ in 0..3 {
+            let found = current(&owner, &owners, &source, informers.revisions.index(), &api).await.unwrap();
+            informers.revisions.apply(ControllerRevision::clone(&found.unwrap().current));
+        }
+        assert_eq!(server.objects().len(), 1);
     }
 
     #[test]
