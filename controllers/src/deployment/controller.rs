@@ -21,6 +21,9 @@ use std::time::Duration;
 /// Deployments reconciled at a time (kube-controller-manager: `--concurrent-deployment-syncs`).
 const WORKERS: usize = 5;
 const NAME: &str = "deployment-controller";
+/// Hash collisions of one Deployment; a further one is an error with an event. Every new set collides if the selector excludes its
+/// hash, or if the API server or a webhook changes its template. kube-controller-manager then creates sets without end.
+const COLLISIONS_MAX: i32 = 100;
 
 pub fn start(context: &Context) {
     let controller = Arc::new(Controller {
@@ -190,9 +193,16 @@ impl Controller {
                 let ours =
                     controller_of(&existing.metadata).is_some_and(|owner| owner.uid == uid(&deployment.metadata));
                 let same = template::split(deployment, &[Arc::new(existing)]).0.is_some();
-                if !(ours && same) {
-                    status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
+                if ours && same {
+                    return Ok(());
                 }
+                let collisions = status.collision_count.unwrap_or(0);
+                if collisions >= COLLISIONS_MAX {
+                    let message = format!("Failed to create new replica set {set_name:?}: too many hash collisions");
+                    self.recorder.event(deployment.as_ref(), Level::Warning, progress::reason::CREATE_ERROR, message);
+                    return Err(kube::Error::Api(error));
+                }
+                status.collision_count = Some(collisions + 1);
                 Ok(())
             }
             Err(error) if is_namespace_terminating(&error) => Ok(()),
@@ -256,4 +266,38 @@ impl Controller {
 
 fn namespace(deployment: &Deployment) -> &str {
     deployment.metadata.namespace.as_deref().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{self, typed};
+    use api_client::testing::Server;
+
+    #[tokio::test]
+    async fn a_deployment_that_does_not_recognize_its_sets_stops_creating_them() {
+        let path = "/apis/apps/v1/namespaces/a/deployments/web";
+        let labels = json!({"pod-template-hash": "other"});
+        let deployment = json!({"metadata": {"name": "web", "namespace": "a"}, "status": {"collisionCount": 98},
+            "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
+        let server = Server::with([(path, deployment)]);
+        let context = testing::context(&server.client());
+        let informers = Arc::clone(&context.informers);
+        let controller = Controller {
+            client: server.client(),
+            context,
+            recorder: testing::recorder(),
+            queue: Queue::new("deployment"),
+        };
+        let sets = || server.objects().into_iter().filter(|(own, _)| own.contains("/replicasets/"));
+        let mut has_failed = false;
+        for _ in 0..10 {
+            informers.deployments.apply(typed(server.get(path).unwrap()));
+            for (_, set) in sets() {
+                informers.replica_sets.apply(typed(set));
+            }
+            has_failed = controller.reconcile(Key::new("a", "web")).await.is_err();
+        }
+        assert_eq!((sets().count(), has_failed), (3, true));
+    }
 }
