@@ -38,8 +38,10 @@ pub fn split(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> (Option<Arc<R
     sorted.sort_by(|left, right| {
         (created(&left.metadata), name(&left.metadata)).cmp(&(created(&right.metadata), name(&right.metadata)))
     });
+    let wanted = template(deployment);
+    let metadata = metadata_without_hash(wanted);
     let has_template = |set: &&Arc<ReplicaSet>| {
-        set.spec.template.as_ref().is_some_and(|own| are_equal_without_hash(own, template(deployment)))
+        set.spec.template.as_ref().is_some_and(|own| own.spec == wanted.spec && metadata_without_hash(own) == metadata)
     };
     let new = sorted.iter().find(has_template).cloned();
     let new_name = new.as_ref().map(|set| set.metadata.name.clone());
@@ -147,13 +149,10 @@ fn template(deployment: &Deployment) -> &PodTemplateSpec {
     &deployment.spec.template
 }
 
-fn are_equal_without_hash(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
-    let without_hash = |template: &PodTemplateSpec| {
-        let mut metadata = template.metadata.clone().unwrap_or_default();
-        metadata.labels.get_or_insert_default().remove(POD_TEMPLATE_HASH);
-        metadata
-    };
-    one.spec == other.spec && without_hash(one) == without_hash(other)
+fn metadata_without_hash(template: &PodTemplateSpec) -> ObjectMeta {
+    let mut metadata = template.metadata.clone().unwrap_or_default();
+    metadata.labels.get_or_insert_default().remove(POD_TEMPLATE_HASH);
+    metadata
 }
 
 fn copied_annotations(deployment: &Deployment) -> Labels {

@@ -335,3 +335,13 @@ fn a_rollback_ends_the_timeout_in_its_first_status() {
     assert_eq!(describe(&step), "annotate v1 revision=3");
     assert_eq!(progress::find(&status, "Progressing").unwrap().reason.as_deref(), Some("ReplicaSetUpdated"));
 }
+
+#[test]
+fn a_large_template_is_not_copied_for_each_set() {
+    let mut deployment = deployment("");
+    let sets = vec![set(&deployment, "v1"); 10_000];
+    let labels = (0..100_000).map(|number| (format!("l{number}"), String::new()));
+    deployment.spec.template.metadata.as_mut().unwrap().labels = Some(labels.collect());
+    let (new, old) = template::split(&deployment, &sets);
+    assert_eq!((new.is_some(), old.len()), (false, sets.len()));
+}
