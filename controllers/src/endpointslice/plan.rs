@@ -20,6 +20,11 @@ pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Maximum number of endpoints in a slice (kube-controller-manager: `--max-endpoints-per-slice`).
 pub const ENDPOINTS_MAX: usize = 100;
+/// Memory of a Service's labels, times the number of its [`Groups`]. Further groups get no slices. Each slice has a copy of the
+/// labels, and with a named port each pod can be a group of its own.
+const COPIED_LABELS_BYTES_MAX: usize = 32 << 20;
+/// Approximate memory of a label without its key and value.
+const LABEL_OVERHEAD_BYTES: usize = 128;
 
 /// Changes to the slices of a Service.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,7 +49,7 @@ pub(super) fn plan(service: &Service, wanted: Groups, existing: &[Arc<EndpointSl
     };
     let (mut left, foreign): (Vec<_>, Vec<_>) = existing.iter().cloned().partition(is_own);
     plan.delete.extend(foreign.iter().map(|slice| name(&slice.metadata).to_owned()));
-    for ((family, ports), endpoints) in wanted {
+    for ((family, ports), endpoints) in wanted.into_iter().take(groups_max(service)) {
         let ports: Vec<EndpointPort> = ports.into_iter().map(|port| port.0).collect();
         let (same, others) = left.into_iter().partition(|slice: &Arc<EndpointSlice>| {
             slice.address_type == family && slice.ports.as_deref().unwrap_or_default() == ports
@@ -64,6 +69,13 @@ pub(super) fn plan(service: &Service, wanted: Groups, existing: &[Arc<EndpointSl
         plan.create.clear();
     }
     plan
+}
+
+/// Number of groups within [`COPIED_LABELS_BYTES_MAX`].
+pub(super) fn groups_max(service: &Service) -> usize {
+    let labels = service.metadata.labels.iter().flatten();
+    let bytes: usize = labels.map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD_BYTES).sum();
+    COPIED_LABELS_BYTES_MAX / bytes.clamp(1, COPIED_LABELS_BYTES_MAX)
 }
 
 /// A port with an order, so that ports can be part of a map's key.

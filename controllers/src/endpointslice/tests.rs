@@ -209,3 +209,18 @@ fn a_deleted_pod_changes_the_topology_hints_of_few_slices() {
     let updated = with_hints(&pods[1..], &slices).update.len();
     assert!(updated <= 3, "{updated} of {} slices", slices.len());
 }
+
+#[test]
+fn slices_that_repeat_many_labels_are_limited() {
+    let with_own_port = |number: u16| {
+        let mut pod = Pod::clone(&pod(number.into(), true));
+        pod.spec.as_mut().unwrap().containers[0].ports.as_mut().unwrap()[0].container_port = number.into();
+        Arc::new(pod)
+    };
+    let pods: Vec<_> = (1..=20).map(with_own_port).collect();
+    for (labels, slices) in [(1_000, 20), (50_000, 5)] {
+        let mut service = service();
+        service.metadata.labels = Some((0..labels).map(|number| (format!("{number:05}"), String::new())).collect());
+        assert_eq!(planned(&service, &pods, &[], |_| None).create.len(), slices);
+    }
+}
