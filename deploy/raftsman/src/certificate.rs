@@ -44,7 +44,7 @@ enum Command {
         #[arg(long)]
         lifetime: Option<String>,
     },
-    /// Replace the CAs of a running cluster. Clients with the old ones are served until you repeat this with --remove-old
+    /// Replace the CAs of the API and the store. Clients with the old ones are served until you repeat this with --remove-old
     RotateCa {
         /// Time for which the new CAs are valid, such as 43800h [default: ten years]
         #[arg(long)]
@@ -67,7 +67,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         }
         Command::RotateCa { remove_old: true, .. } => {
             follow(&data_dir, Change::Finish, |progress| progress.is_none())?;
-            println!("the old CAs are not trusted any more");
+            println!("the old CAs of the API and the store are not trusted any more");
+            println!("the front-proxy CA is unchanged; deploy/MACHINES.md explains how to replace it");
             Ok(())
         }
         Command::RotateCa { lifetime: text, .. } => {

@@ -80,7 +80,7 @@ const AUTHORITIES: [&str; 2] = ["ca", "store-ca"];
 
 /// The authority that extension API servers trust to name the user of a request. Each server publishes its own in a ConfigMap, so
 /// it is not exchanged between servers.
-const FRONT_PROXY_CA: &str = "front-proxy-ca";
+pub(crate) const FRONT_PROXY_CA: &str = "front-proxy-ca";
 
 /// A certificate chain and its key, PEM.
 #[derive(Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Reports certificates that expire soon: by a metric, warnings in the log, and events of the node.
 
 use super::clients;
-use crate::pki::Facts;
+use crate::pki::{FRONT_PROXY_CA, Facts};
 use anyhow::Result;
 use api::auth::UserInfo;
 use api::server::Handle;
@@ -79,10 +79,11 @@ fn warning(name: &str, facts: &Facts) -> Option<String> {
     }
     let end = jiff::Timestamp::from_second(facts.not_after).map(|end| end.to_string()).unwrap_or_default();
     let action = match facts.usage {
-        Some(_) => format!("raftsman certificate renew {name}"),
-        None => "raftsman certificate rotate-ca".to_owned(),
+        Some(_) => format!("run `raftsman certificate renew {name}`"),
+        None if name == FRONT_PROXY_CA => "delete it, and the server creates a new one".to_owned(),
+        None => "run `raftsman certificate rotate-ca`".to_owned(),
     };
-    Some(format!("the certificate {name}.crt expires at {end}: run `{action}`"))
+    Some(format!("the certificate {name}.crt expires at {end}: {action}"))
 }
 
 /// The end of each certificate, in seconds since the epoch.
@@ -105,6 +106,22 @@ fn ends() -> Result<&'static GaugeVec> {
 mod tests {
     use super::*;
     use crate::pki::Pki;
+
+    #[test]
+    fn the_warning_for_the_front_proxy_ca_names_the_step_that_replaces_it() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let pki = Pki::create(folder.path()).expect("keys");
+        let old = pki.front_proxy().expect("an identity");
+        let mut facts = Facts::of(&pki.pair("front-proxy-ca").expect("a CA").certificate).expect("readable");
+        facts.not_after = 0;
+        let message = warning("front-proxy-ca", &facts).expect("a warning");
+        assert!(message.contains("delete it"), "{message}");
+
+        std::fs::remove_file(pki.certificate_file("front-proxy-ca")).expect("removed");
+        pki.renew_due().expect("renewed");
+        let new = pki.front_proxy().expect("an identity");
+        assert!(new.ca_pem != old.ca_pem && new.cert_pem != old.cert_pem && new.key_pem != old.key_pem);
+    }
 
     // proves: DI-15
     #[test]
