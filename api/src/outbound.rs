@@ -77,6 +77,17 @@ pub enum Error {
     Post { url: String, source: Box<Error> },
 }
 
+impl Error {
+    /// True if the server has responded with success, but with more bytes than the caller allows.
+    pub(crate) fn is_too_large(&self) -> bool {
+        match self {
+            Self::TooLarge(_) => true,
+            Self::Post { source, .. } => source.is_too_large(),
+            _ => false,
+        }
+    }
+}
+
 /// The cause of a failed connection as Go reports it, which clients such as `cmctl check api` match.
 ///
 /// It is taken from the message, because errors from the tunnel of an agent have no code.

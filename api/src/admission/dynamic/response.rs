@@ -1,7 +1,8 @@
 //! Checks the response of an admission webhook.
 
 use super::request::Request;
-use api_machinery::codec::{self, Format};
+use crate::outbound;
+use api_machinery::codec::{self, DecodeError, Format};
 use api_machinery::names::is_qualified_name;
 use api_machinery::status::Status;
 use api_machinery::value::{i64_at, items_at, map_at, str_or_empty};
@@ -20,39 +21,64 @@ pub(super) struct Response {
     patch: Option<Value>,
 }
 
+/// The reason why a call has no valid response.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub message: String,
+    /// True if the response exceeds a limit that kube-apiserver does not have. It may be a denial that a client has made large on
+    /// purpose, so the failure policy `Ignore` does not apply.
+    pub is_too_large: bool,
+}
+
+impl Failure {
+    fn invalid(cause: impl std::fmt::Display) -> Self {
+        Self { message: format!("received invalid webhook response: {cause}"), is_too_large: false }
+    }
+}
+
+impl From<DecodeError> for Failure {
+    fn from(error: DecodeError) -> Self {
+        Self { is_too_large: error == DecodeError::TooLarge, ..Self::invalid(&error) }
+    }
+}
+
+impl From<outbound::Error> for Failure {
+    fn from(error: outbound::Error) -> Self {
+        Self { message: format!("failed to call webhook: {error}"), is_too_large: error.is_too_large() }
+    }
+}
+
 impl Response {
     /// Reads an AdmissionReview. As in kube-apiserver, one of version v1beta1 needs no uid, kind and patch type.
-    pub(super) fn read(bytes: &[u8], version: &str, uid: &str, may_patch: bool) -> Result<Self, String> {
-        let decode = |bytes: &[u8]| {
-            codec::decode(Format::Json, bytes).map(|decoded| decoded.value).map_err(|error| error.to_string())
-        };
+    pub(super) fn read(bytes: &[u8], version: &str, uid: &str, may_patch: bool) -> Result<Self, Failure> {
+        let decode = |bytes: &[u8]| codec::decode(Format::Json, bytes).map(|decoded| decoded.value);
         let mut review = decode(bytes)?;
         let fields = review
             .get_mut("response")
             .map(Value::take)
             .filter(Value::is_object)
-            .ok_or("webhook response was absent")?;
+            .ok_or_else(|| Failure::invalid("webhook response was absent"))?;
         let [own_uid, patch, patch_type] = ["uid", "patch", "patchType"].map(|name| str_or_empty(&fields, &[name]));
         if version.ends_with("/v1") {
             let [own_version, kind] = ["apiVersion", "kind"].map(|name| str_or_empty(&review, &[name]));
             if own_uid != uid {
-                return Err(format!("expected response.uid={uid:?}, got {own_uid:?}"));
+                return Err(Failure::invalid(format!("expected response.uid={uid:?}, got {own_uid:?}")));
             }
             if (own_version, kind) != (version, "AdmissionReview") {
-                return Err(format!(
+                return Err(Failure::invalid(format!(
                     "expected webhook response of {version}, Kind=AdmissionReview, got {own_version}, Kind={kind}"
-                ));
+                )));
             }
-            check_patch(patch, patch_type, may_patch)?;
+            check_patch(patch, patch_type, may_patch).map_err(Failure::invalid)?;
         }
         // A denial counts even if its patch is invalid.
         if patch.is_empty() || !may_patch || fields["allowed"] != true {
             return Ok(Self { fields, patch: None });
         }
-        let patch = match decode(&STANDARD.decode(patch).map_err(|error| error.to_string())?)? {
+        let patch = match decode(&STANDARD.decode(patch).map_err(Failure::invalid)?)? {
             Value::Array(operations) => (!operations.is_empty()).then(|| operations.into()),
             Value::Null => None,
-            _ => return Err("response.patch is not a list of operations".to_owned()),
+            _ => return Err(Failure::invalid("response.patch is not a list of operations")),
         };
         Ok(Self { fields, patch })
     }
@@ -106,7 +132,8 @@ mod tests {
         const V1: &str = "admission.k8s.io/v1";
         let read = |version, response: Value, may_patch| {
             let review = json!({"apiVersion": V1, "kind": "AdmissionReview", "response": response});
-            Response::read(review.to_string().as_bytes(), version, "u", may_patch).err().unwrap_or_default()
+            let failure = Response::read(review.to_string().as_bytes(), version, "u", may_patch).err();
+            failure.map(|one| one.message.replace("received invalid webhook response: ", "")).unwrap_or_default()
         };
         assert_eq!(read(V1, json!(null), true), "webhook response was absent");
         assert_eq!(read(V1, json!({"uid": "x"}), true), r#"expected response.uid="u", got "x""#);

@@ -4,7 +4,7 @@ use super::activation::Scope;
 use super::environment::Environment;
 use super::matching::{Matcher, strings};
 use super::request::Request;
-use super::response::Response;
+use super::response::{Failure, Response};
 use super::view::View;
 use crate::admission::webhook_users::Users;
 use crate::{fairness, metrics, outbound};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Size of a response: enough for a patch that replaces the largest object, in base64. A larger one is a failed call.
+/// Size of a response: enough for a patch that replaces the largest object, in base64. A larger one fails the request.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 const TIMEOUT_SECONDS_DEFAULT: u64 = 10;
 
@@ -149,20 +149,21 @@ impl Webhook {
         let call = self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX);
         let is_overloaded = || self.client.is_overloaded(Instant::now());
         let response = match fairness::wait_for_webhook(request.http, review_bytes, is_overloaded, call).await {
-            Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating)
-                .map_err(|error| format!("received invalid webhook response: {error}")),
-            Err(error) => Err(format!("failed to call webhook: {error}")),
+            Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating),
+            Err(error) => Err(Failure::from(error)),
         };
         let outcome = match response {
             Ok(response) => response.apply(request, name),
-            Err(error) if self.ignores_failure => {
+            Err(Failure { message: error, is_too_large: false }) if self.ignores_failure => {
                 tracing::warn!(webhook = name, error, "failed to call an admission webhook; ignoring it");
                 metrics::admission::failed_open(name, self.is_mutating);
                 let prefix = if self.is_mutating { "failed-open.mutation" } else { "failed-open.validating" };
                 request.annotate(|| (annotation_key(prefix, position), name.clone()));
                 Ok(None)
             }
-            Err(error) => Err(Status::internal_error(format_args!("failed calling webhook {name:?}: {error}"))),
+            Err(Failure { message, .. }) => {
+                Err(Status::internal_error(format_args!("failed calling webhook {name:?}: {message}")))
+            }
         };
         metrics::admission::webhook(
             name,

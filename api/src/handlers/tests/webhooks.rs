@@ -253,6 +253,26 @@ async fn selectors_conditions_and_the_failure_policy_decide_the_outcome() {
     }
 }
 
+#[tokio::test]
+async fn a_denial_that_is_too_large_to_read_is_not_ignored() {
+    let backend = testing::Server::start(|path, review| {
+        let status = match path {
+            "/long" => json!({"message": "x".repeat(8 << 20)}),
+            _ => json!({"details": {"causes": vec![json!({"field": "a"}); 100_000]}}),
+        };
+        json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview",
+            "response": {"uid": review["request"]["uid"], "allowed": false, "status": status}})
+    })
+    .await;
+    let server = Server::start().await;
+    for (name, cause) in [("long", "the response is larger than"), ("causes", "bytes of memory")] {
+        let optional = with(hook(&backend, name, "configmaps"), json!({"failurePolicy": "Ignore"}));
+        server.hooks("validating", &[optional]).await;
+        let reply = server.post(MAPS, &map("m")).await.expect(500);
+        assert!(reply["message"].as_str().unwrap().contains(cause), "{reply}");
+    }
+}
+
 // proves: EX-26
 #[tokio::test]
 async fn a_webhook_gets_the_credentials_for_its_host_and_phase() {
