@@ -387,18 +387,6 @@ async fn bug_20221_a_watch_in_the_future_is_silent_until_its_start() {
     assert_eq!(revisions_until(&mut watch, last).await, (start..=last).collect::<Vec<_>>());
 }
 
-// proves: ST-06
-#[tokio::test]
-async fn a_follower_of_three_members_reads_the_latest_write_without_a_round_of_heartbeats() {
-    let cluster = Cluster::start(|config| config.election_timeout = std::time::Duration::from_secs(3)).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let written = put_at(&cluster.client(leader), "k", "new").await;
-    let read = async || cluster.client(follower).range(get("k")).await.unwrap().kvs[0].mod_revision;
-    assert_eq!(read().await, written);
-    let _held = cluster.net.hold(Method::Append, None, false, 0);
-    assert_eq!(read().await, written);
-}
-
 /// etcd 20418: the response to a request for a read index was used for a later read, which then returned old data.
 // proves: ST-40
 // proves: ST-06

@@ -4,6 +4,7 @@
 
 mod damage;
 mod members;
+mod reads;
 
 use std::time::Duration;
 
