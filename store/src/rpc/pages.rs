@@ -139,8 +139,11 @@ fn has(query: &str, name: &str, value: &str) -> bool {
 }
 
 fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(body.into())));
+    let body: Bytes = body.into();
+    let length = header::HeaderValue::from(body.len());
+    let mut response = Response::new(Body::new(Full::new(body)));
     *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_LENGTH, length);
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
     response
 }

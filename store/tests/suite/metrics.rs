@@ -154,6 +154,21 @@ async fn health_and_version_are_served_as_in_etcd() {
 }
 
 #[tokio::test]
+async fn pages_have_a_content_length_over_http2() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = serve(directory.path()).await;
+    let socket = TcpStream::connect(member.client_addresses()[0]).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(socket).await.unwrap();
+    let (response, _) = client.send_request(http::Request::get("http://store/livez").body(()).unwrap(), true).unwrap();
+    let response = tokio::select! {
+        response = response => response.unwrap(),
+        outcome = connection => panic!("the connection has ended: {outcome:?}"),
+    };
+    assert_eq!(response.headers()["content-length"], "3");
+    member.shut_down().await;
+}
+
+#[tokio::test]
 async fn the_open_port_for_metrics_does_not_serve_http2() {
     let directory = tempfile::tempdir().unwrap();
     let member = serve(directory.path()).await;
