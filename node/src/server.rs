@@ -310,7 +310,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let client = async {
             let mut stream = connect(&authority, None, address).await;
-            stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+            stream.write_all(daemon::frames::PREFACE).await.unwrap();
             assert_ne!(stream.read_u8().await.ok(), Some(0), "the server has sent the beginning of a frame");
         };
         tokio::select! {

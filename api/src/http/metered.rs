@@ -123,7 +123,7 @@ mod tests {
 
     /// The memory of a connection after frames of these types and lengths. Each HEADERS frame opens a new stream.
     async fn memory_after(frames: &[(u8, u16)]) -> usize {
-        let mut input = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        let mut input = daemon::frames::PREFACE.to_vec();
         let mut stream = 1_u32;
         for (kind, length) in frames {
             stream += 2 * u32::from(*kind == HEADERS);

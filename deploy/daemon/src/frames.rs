@@ -3,7 +3,9 @@
 //! h2 does not copy the values of pseudo-headers such as `:path`, so each entry of the table can keep the whole buffer in which it
 //! arrived. Announcing a smaller table does not help, because h2 shrinks its table only when the client asks for it.
 
-pub const PREFACE_BYTES: usize = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
+/// The beginning of every HTTP/2 connection.
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub const PREFACE_BYTES: usize = PREFACE.len();
 pub const HEAD_BYTES: usize = 9;
 /// Types of frames.
 pub const DATA: u8 = 0;

@@ -136,7 +136,7 @@ async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
     };
-    let mut input = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
+    let mut input = [daemon::frames::PREFACE.to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
     for request in 0..500 {
         input.extend(frame(UNKNOWN, 0, 0, &[0; 16 * 1024]));
         // `GET`, `https`, and a new entry of the table for the path `/`.

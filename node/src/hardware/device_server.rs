@@ -4,13 +4,13 @@
 //! This server does not decode request headers at all, since the socket has no other method.
 
 use super::device_api::RegisterRequest;
+use daemon::frames::PREFACE;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A connection is closed after this many bytes. It is the initial window of flow control, which therefore needs no updates.
 const CONNECTION_BYTES_MAX: u64 = 65_535;
 /// The default of `SETTINGS_MAX_FRAME_SIZE`.
@@ -45,9 +45,9 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) async fn open(mut socket: UnixStream) -> io::Result<Self> {
         socket.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
-        let mut preface = [0; PREFACE.len()];
+        let mut preface = [0u8; PREFACE.len()];
         socket.read_exact(&mut preface).await?;
-        if preface != *PREFACE {
+        if preface != PREFACE {
             return Err(io::Error::other("the client does not use HTTP/2"));
         }
         Ok(Self { socket: socket.take(CONNECTION_BYTES_MAX), bodies: BTreeMap::new() })

@@ -8,13 +8,12 @@
 //! Only the first header block of a connection is changed: Go's client sends the value literally once and then by its index in
 //! the header table. Everything else passes unchanged, also bytes that cannot be parsed.
 
+use daemon::frames::PREFACE;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-
-use super::connection::PREFACE;
 
 const FRAME_HEAD_BYTES: usize = 9;
 const HEADERS_FRAME: u8 = 1;

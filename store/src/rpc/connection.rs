@@ -1,5 +1,6 @@
 //! Serves one connection. gRPC needs HTTP/2; `/metrics` and the other pages are also served over HTTP/1.
 
+use daemon::frames::PREFACE;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -18,8 +19,6 @@ use crate::config::ConnectionLimits;
 
 /// Input that is read with one system call. h2 alone would read only the free part of its buffer, which is 8 KiB or less.
 const READ_BYTES: usize = 32 << 10;
-/// The beginning of every HTTP/2 connection.
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Any error of a connection.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -173,7 +173,7 @@ async fn the_open_port_for_metrics_does_not_serve_http2() {
     let directory = tempfile::tempdir().unwrap();
     let member = serve(directory.path()).await;
     let mut connection = TcpStream::connect(member.metrics_addresses()[0]).await.unwrap();
-    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    connection.write_all(daemon::frames::PREFACE).await.unwrap();
     let first = tokio::time::timeout(LIMIT, connection.read_u8()).await.expect("no response in time");
     assert_ne!(first.ok(), Some(0), "the member has sent the beginning of a frame");
     member.shut_down().await;

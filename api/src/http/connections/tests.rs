@@ -144,7 +144,7 @@ async fn the_header_tables_of_one_client_at_one_address_are_limited() {
     // A HEADERS frame and a DATA frame of 16 KiB each.
     let frame = |kind: u8, stream: u8| [vec![0, 0x40, 0, kind, 0, 0, 0, 0, stream], vec![0; 0x4000]].concat();
     let requests = (0..120).flat_map(|number| [frame(1, 2 * number + 1), frame(0, 2 * number + 1)]);
-    let input = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec()].into_iter().chain(requests).collect::<Vec<_>>().concat();
+    let input = [daemon::frames::PREFACE.to_vec()].into_iter().chain(requests).collect::<Vec<_>>().concat();
     let connections = Arc::new(Connections::default());
     let quiet = open(&connections, address(1), Some("a"), 200);
     let greedy = open(&connections, address(1), Some("a"), 160);

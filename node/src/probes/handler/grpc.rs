@@ -152,7 +152,7 @@ mod tests {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut preface = [0; 24];
         stream.read_exact(&mut preface).await.unwrap();
-        assert_eq!(&preface, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+        assert_eq!(preface, daemon::frames::PREFACE);
         frame(&mut stream, 4, 0, 0, &[]).await;
         loop {
             let mut head = [0; 9];

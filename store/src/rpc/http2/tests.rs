@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::rpc::call_metrics::GRPC_STATUS;
-use crate::rpc::connection::PREFACE;
+use daemon::frames::PREFACE;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use http::{Request, Response};
