@@ -8,6 +8,14 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 pub(crate) const GO_BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
+/// The kind of work that the check of a format does. It determines the charge per byte.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cost {
+    Scan,
+    /// Builds a value, such as a URL, which takes several times as long as a scan.
+    Parse,
+}
+
 /// Unlike a decoder, this rejects the empty string and ignores unused bits.
 pub(crate) fn is_base64(text: &str) -> bool {
     let digits = text.strip_suffix("==").or_else(|| text.strip_suffix('=')).unwrap_or(text);

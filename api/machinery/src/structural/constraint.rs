@@ -3,6 +3,7 @@
 use super::pattern::{Pattern, Patterns};
 use super::{At, Node, format, texts};
 use crate::field::Error;
+use crate::formats::Cost;
 use crate::gotext::quote;
 use crate::value::{items_at, str_or_empty};
 use serde_json::Value;
@@ -22,7 +23,7 @@ pub(super) enum Constraint {
     MinLength(usize),
     /// With the allowed lengths. Other strings are not searched: a long one could take minutes.
     Pattern(Arc<Pattern>, RangeInclusive<u64>),
-    Format(String, fn(&str) -> bool),
+    Format(String, format::Check, Cost),
     Int32,
     MultipleOf(f64),
     Minimum {
@@ -65,7 +66,7 @@ impl Constraint {
                     Some(Self::Pattern(patterns.get(text), min.unwrap_or(0)..=max.unwrap_or(u64::MAX)))
                 }
                 "format" if text == "int32" && schema["type"] == "integer" => Some(Self::Int32),
-                "format" => format::check_of(text).map(|check| Self::Format(text.to_owned(), check)),
+                "format" => format::check_of(text).map(|(check, cost)| Self::Format(text.to_owned(), check, cost)),
                 "multipleOf" => number.map(Self::MultipleOf),
                 "minimum" => {
                     number.map(|limit| Self::Minimum { limit, is_exclusive: schema["exclusiveMinimum"] == true })
@@ -104,7 +105,7 @@ impl Constraint {
             {
                 invalid(value.clone(), format!("should match '{}'", pattern.text))
             }
-            (Self::Format(name, check), Value::String(text)) if !check(text) => wrong_type(at, name, text),
+            (Self::Format(name, check, _), Value::String(text)) if !check(text) => wrong_type(at, name, text),
             (Self::MinItems(min), Value::Array(items)) if items.len() < *min => {
                 invalid(items.len().into(), format!("should have at least {min} items"))
             }

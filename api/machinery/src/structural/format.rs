@@ -1,6 +1,6 @@
 //! The formats of strings that kube-apiserver checks. All others are ignored.
 
-use crate::formats::{is_base64, is_date, is_datetime, is_uuid};
+use crate::formats::{Cost, is_base64, is_date, is_datetime, is_uuid};
 use crate::url::Url;
 use crate::value::{items_at, str_or_empty};
 use crate::{duration, names};
@@ -12,9 +12,12 @@ use std::net::{IpAddr, Ipv6Addr};
 const UNITS: [&str; 10] = ["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w"];
 const UNIT_WORDS: [&str; 9] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week", "wk"];
 
-/// The check of a format, if it has one.
-pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
-    Some(match format.replace('-', "").as_str() {
+/// Returns true if a string has the format.
+pub(super) type Check = fn(&str) -> bool;
+
+/// The check of a format, if it has one, and its cost.
+pub(super) fn check_of(format: &str) -> Option<(Check, Cost)> {
+    let scan: Check = match format.replace('-', "").as_str() {
         "bsonobjectid" => |text| is_hex(text, 24),
         "byte" => is_base64,
         "cidr" => is_cidr,
@@ -37,13 +40,14 @@ pub(super) fn check_of(format: &str) -> Option<fn(&str) -> bool> {
         "mac" => is_mac,
         "rgbcolor" => is_rgb,
         "ssn" => |text| text.split(['-', ' ']).map(str::len).eq([3, 2, 4]) && digits(text).len() == 9,
-        "uri" => |text| Url::parse_request(text).is_ok(),
+        "uri" => return Some((is_uri as Check, Cost::Parse)),
         "uuid" => is_uuid,
         "uuid3" => |text| uuid_version(text) == Some('3'),
         "uuid4" => |text| uuid_version(text) == Some('4') && has_standard_variant(text),
         "uuid5" => |text| uuid_version(text) == Some('5') && has_standard_variant(text),
         _ => return None,
-    })
+    };
+    Some((scan, Cost::Scan))
 }
 
 /// Adds the formats in a schema, at any depth, that kube-apiserver does not know for their type.
@@ -65,6 +69,10 @@ pub fn add_unrecognized_formats<'a>(schema: &'a Value, found: &mut BTreeSet<&'a 
     for child in properties.chain(single).chain(alternatives) {
         add_unrecognized_formats(child, found);
     }
+}
+
+fn is_uri(text: &str) -> bool {
+    Url::parse_request(text).is_ok()
 }
 
 fn is_hex(text: &str, digits: usize) -> bool {

@@ -53,6 +53,16 @@ fn a_long_list_multiplies_neither_defaults_nor_constraints_without_limit() {
     assert!(root.validate(&vec![0; 10_000].into(), None).aggregate().unwrap().contains("too many steps"));
 }
 
+#[test]
+fn the_cost_of_a_format_does_not_depend_on_its_spelling() {
+    let text = json!("/a".repeat(30_000));
+    for (format, is_brief) in [("byte", true), ("uri", false), ("u-ri", false)] {
+        let root = Node::root(&json!({"properties": {"f": {"type": "string", "format": format}}}));
+        let errors = root.validate_briefly(Scope::Object, &json!({"f": text}), None);
+        assert_eq!(errors.is_some(), is_brief, "{format}");
+    }
+}
+
 // proves: EX-04
 #[test]
 fn values_are_checked_against_their_schema() {

@@ -5,6 +5,7 @@ use super::constraint::{Constraint, wrong_type};
 use super::{At, INTEGER_OR_STRING, Node, ROOT_PATH, rules};
 use crate::cel::{BRIEF_COST_MAX, Budget};
 use crate::field::{Error, ErrorKind, ErrorList};
+use crate::formats::Cost;
 use crate::gotext::quote;
 use crate::gvk::GroupVersion;
 use crate::{meta, names};
@@ -129,8 +130,7 @@ impl<'a> Walk<'a> {
             Constraint::Pattern(pattern, lengths) if lengths.end().saturating_mul(4) >= bytes as u64 => {
                 1 + pattern.regex().map_or(0, |regex| regex.search_bytes(bytes)).max(bytes / STEP_BYTES)
             }
-            // Parsing a URL takes longer than the other checks.
-            Constraint::Format(name, _) if name == "uri" => 1 + bytes,
+            Constraint::Format(_, _, Cost::Parse) => 1 + bytes,
             _ => 1 + bytes / STEP_BYTES,
         };
         let nodes = match constraint {

@@ -2,7 +2,7 @@
 
 use super::{Args, Opaque, Table};
 use crate::cel::{Outcome, Val, no_overload};
-use crate::formats::{is_base64, is_date, is_datetime, is_uuid};
+use crate::formats::{Cost, is_base64, is_date, is_datetime, is_uuid};
 use crate::names;
 use crate::url::Url;
 
@@ -22,24 +22,24 @@ pub(super) const TABLE: Table = &[
 /// Returns the errors of a string.
 type Check = fn(&str) -> Vec<String>;
 
-const FORMATS: &[(&str, Check)] = &[
-    ("dns1123Label", names::is_dns1123_label),
-    ("dns1123Subdomain", names::is_dns1123_subdomain),
-    ("dns1035Label", names::is_dns1035_label),
-    ("qualifiedName", names::is_qualified_name),
-    ("dns1123LabelPrefix", |text| names::name_is_dns_label(text, true)),
-    ("dns1123SubdomainPrefix", |text| names::name_is_dns_subdomain(text, true)),
-    ("dns1035LabelPrefix", |text| names::name_is_dns1035_label(text, true)),
-    ("labelValue", names::is_label_value),
-    ("uri", |text| Url::parse_request(text).err().into_iter().collect()),
-    ("uuid", |text| unless(is_uuid(text), "does not match the UUID format")),
-    ("byte", |text| unless(is_base64(text), "invalid base64")),
-    ("date", |text| unless(is_date(text), "invalid date")),
-    ("datetime", |text| unless(is_datetime(text), "invalid datetime")),
+const FORMATS: &[(&str, Cost, Check)] = &[
+    ("dns1123Label", Cost::Scan, names::is_dns1123_label),
+    ("dns1123Subdomain", Cost::Scan, names::is_dns1123_subdomain),
+    ("dns1035Label", Cost::Scan, names::is_dns1035_label),
+    ("qualifiedName", Cost::Scan, names::is_qualified_name),
+    ("dns1123LabelPrefix", Cost::Scan, |text| names::name_is_dns_label(text, true)),
+    ("dns1123SubdomainPrefix", Cost::Scan, |text| names::name_is_dns_subdomain(text, true)),
+    ("dns1035LabelPrefix", Cost::Scan, |text| names::name_is_dns1035_label(text, true)),
+    ("labelValue", Cost::Scan, names::is_label_value),
+    ("uri", Cost::Parse, |text| Url::parse_request(text).err().into_iter().collect()),
+    ("uuid", Cost::Scan, |text| unless(is_uuid(text), "does not match the UUID format")),
+    ("byte", Cost::Scan, |text| unless(is_base64(text), "invalid base64")),
+    ("date", Cost::Scan, |text| unless(is_date(text), "invalid date")),
+    ("datetime", Cost::Scan, |text| unless(is_datetime(text), "invalid datetime")),
 ];
 
 fn named<'a>(name: &str) -> Option<Val<'a>> {
-    FORMATS.iter().find(|(known, _)| *known == name).map(|(name, _)| Opaque::Format(name).into())
+    FORMATS.iter().find(|(known, ..)| *known == name).map(|(name, ..)| Opaque::Format(name).into())
 }
 
 fn constant<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
@@ -48,8 +48,13 @@ fn constant<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 
 fn validate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let format = a.opaque(0)?;
-    let (name, check) = FORMATS.iter().find(|(name, _)| Opaque::Format(name) == *format).ok_or_else(no_overload)?;
-    let errors = check(if *name == "uri" { super::url::charged_text(a, 1)? } else { a.str(1)? });
+    let (_, cost, check) = FORMATS.iter().find(|(name, ..)| Opaque::Format(name) == *format).ok_or_else(no_overload)?;
+    let text = a.uncharged_str(1)?;
+    match cost {
+        Cost::Scan => a.meter.bytes(text.len())?,
+        Cost::Parse => a.meter.parse(text.len())?,
+    }
+    let errors = check(text);
     a.meter.bytes(errors.iter().map(String::len).sum())?;
     Ok(Val::optional((!errors.is_empty()).then(|| Val::list(errors.iter().map(Val::string).collect()))))
 }

@@ -23,7 +23,7 @@ pub(super) const TABLE: Table = &[
 ];
 
 /// The text of a URL, after the cost of parsing it has been charged.
-pub(super) fn charged_text<'c>(a: &Args<'c, '_>, at: usize) -> Outcome<&'c str> {
+fn charged_text<'c>(a: &Args<'c, '_>, at: usize) -> Outcome<&'c str> {
     let text = a.uncharged_str(at)?;
     a.meter.parse(text.len()).map(|()| text)
 }
