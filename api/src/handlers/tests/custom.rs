@@ -1,21 +1,16 @@
 //! Custom resources.
 
+mod conversion;
+mod limits;
+
 use super::watches::Events;
-use super::webhooks::rules;
 use super::{Reply, Server};
-use crate::auth::UserInfo;
 use crate::custom::controller;
 use crate::discovery::Discovery;
-use crate::handlers::pace::Pace;
-use crate::handlers::table::Rows;
-use crate::outbound::testing;
 use ::http::{HeaderMap, HeaderValue, Method};
-use api_machinery::partial::MetaVersion;
-use api_machinery::table::IncludeObject;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
 use store_client::MemoryStore;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -55,15 +50,6 @@ impl Server {
         server
     }
 
-    async fn with_converted_hats(webhook: &testing::Server) -> Self {
-        let mut definition = definition("example.com", "hats");
-        definition["spec"]["conversion"] = json!({"strategy": "Webhook",
-            "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": webhook.config("/")}});
-        let server = Self::start().await;
-        server.define(&definition).await;
-        server
-    }
-
     async fn define(&self, definition: &Value) {
         self.post(DEFINITIONS, definition).await.expect(201);
         self.sync_definitions().await;
@@ -80,37 +66,6 @@ impl Server {
     async fn redefine(&self, path: &str, value: Value) -> Reply {
         self.patch(DEFINITION, "json-patch", &json!([{"op": "add", "path": path, "value": value}])).await
     }
-}
-
-/// 75 kB of JSON that occupy almost 10 MB when decoded.
-fn nested_maps() -> Value {
-    let chain = (0..50).fold(json!(0), |inner, _| json!({"": inner}));
-    Value::Array(vec![chain; 300])
-}
-
-#[tokio::test]
-async fn patches_cannot_grow_an_object_beyond_the_memory_of_a_body() {
-    let server = Server::with_hats().await;
-    let mut object = hat("a", json!({"size": 1}));
-    object["metadata"]["finalizers"] = json!(["example.com/a", "example.com/b"]);
-    server.post(HATS, &object).await.expect(201);
-    let patch = async |path: &str, patch: Value| server.patch(path, "merge-patch", &patch).await.code;
-    for (name, code) in [("a", 200), ("b", 200), ("c", 200), ("d", 413)] {
-        assert_eq!(patch(HAT, json!({"spec": {"open": {name: nested_maps()}}})).await, code, "{name}");
-    }
-    let status = format!("{HAT}/status");
-    for (name, code) in [("a", 200), ("b", 413)] {
-        assert_eq!(patch(&status, json!({"status": {"open": {name: nested_maps()}}})).await, code, "{name}");
-    }
-
-    // The status has taken the object above the limit.
-    assert_eq!(patch(HAT, json!({"spec": {"size": 2}})).await, 200);
-    assert_eq!(patch(HAT, json!({"spec": {"color": "x".repeat(100_000)}})).await, 413);
-    let released = json!({"metadata": {"finalizers": ["example.com/a"]}, "spec": {"color": "x".repeat(100_000)}});
-    assert_eq!(patch(HAT, released).await, 200);
-    assert_eq!(server.delete(HAT).await.code, 200);
-    assert_eq!(patch(HAT, json!({"metadata": {"finalizers": null}})).await, 200);
-    assert_eq!(server.get(HAT).await.code, 404);
 }
 
 #[tokio::test]
@@ -201,74 +156,6 @@ async fn a_new_schema_applies_to_stored_objects_and_ends_only_their_watches() {
     assert_eq!(events.next().await, None);
 }
 
-fn convert(_: &str, review: &Value) -> Value {
-    let request = &review["request"];
-    let [from, to] =
-        if request["desiredAPIVersion"] == "example.com/v2" { ["color", "colour"] } else { ["colour", "color"] };
-    let mut objects = request["objects"].clone();
-    for object in objects.as_array_mut().unwrap() {
-        object["spec"][to] = object["spec"][from].clone();
-        object["apiVersion"] = request["desiredAPIVersion"].clone();
-    }
-    json!({"kind": review["kind"], "apiVersion": review["apiVersion"],
-        "response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": objects}})
-}
-
-// proves: EX-06
-// proves: EX-07
-#[tokio::test]
-async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_version() {
-    let (server, webhook) = (Server::with_hats().await, testing::Server::start(convert).await);
-    let conversion = |path| {
-        json!({"strategy": "Webhook",
-        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": webhook.config(path)}})
-    };
-    server.redefine("/spec/conversion", conversion("/")).await.expect(200);
-    let red = format!("{HATS_V2}?fieldSelector=spec.colour=red");
-    let mut events = Events::open(&server, &format!("{red}&watch=1"), "*/*").await;
-    server.post(HATS, &hat("a", json!({"color": "blue"}))).await.expect(201);
-    assert!(webhook.take().is_empty());
-    server.post(HATS_V2, &hat("b", json!({"colour": "red"}))).await.expect(201);
-    assert_eq!(server.get(&format!("{HATS}/b")).await.expect(200)["spec"], json!({"color": "red"}));
-    events.expect("ADDED", "b").await;
-    for (color, event) in [("red", "ADDED"), ("green", "DELETED")] {
-        server.patch(HAT, "merge-patch", &json!({"spec": {"color": color}})).await.expect(200);
-        assert_eq!(events.expect(event, "a").await["spec"], json!({"colour": "red"}));
-    }
-    webhook.take();
-    assert_eq!(server.get(&red).await.expect(200)["items"].as_array().unwrap().len(), 1);
-    assert!(webhook.take().is_empty(), "each state is converted once");
-    server.get(&format!("{HATS}?fieldSelector=spec.colour=red")).await.expect(400);
-    server.delete(&red).await.expect(200);
-    events.expect("DELETED", "b").await;
-    server.get(HAT).await.expect(200);
-
-    server.redefine("/spec/conversion", conversion("/fail")).await.expect(200);
-    assert!(
-        server.get(HATS_V2).await.rejection().2.starts_with("conversion webhook for example.com/v1, Kind=Hat failed")
-    );
-    let mut only = version("v2", "colour");
-    only["storage"] = true.into();
-    assert!(server.redefine("/spec/versions", json!([only])).await.rejection().2.contains("status.storedVersions[0]"));
-}
-
-#[tokio::test]
-async fn a_placeholder_cannot_replace_the_ca_bundle_of_an_established_definition() {
-    const BUNDLE: &str = "/spec/conversion/webhook/clientConfig/caBundle";
-    let (server, webhook) = (Server::start().await, testing::Server::start(convert).await);
-    let mut definition = definition("example.com", "hats");
-    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
-        "clientConfig": {"url": webhook.url("/"), "caBundle": "Cg=="}}});
-    server.define(&definition).await;
-    server.redefine("/metadata/labels", json!({"a": "b"})).await.expect(200);
-    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Established"), "InvalidCABundle");
-    server.redefine(BUNDLE, webhook.config("/")["caBundle"].clone()).await.expect(200);
-    server.sync_definitions().await;
-    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Established"), "InitialNamesAccepted");
-    let rejected = server.redefine(BUNDLE, "Cg==".into()).await.expect(422);
-    assert_eq!(rejected["details"]["causes"][0]["field"], "spec.conversion.webhookClientConfig.caBundle");
-}
-
 #[tokio::test]
 async fn a_definition_that_cannot_be_established_is_not_in_discovery() {
     let server = Server::start().await;
@@ -349,23 +236,6 @@ async fn an_object_whose_owners_would_be_too_deep_to_read_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_policy_sees_objects_and_parameters_in_its_own_version() {
-    let (server, webhook) = (Server::with_hats().await, testing::Server::start(convert).await);
-    let config = json!({"conversionReviewVersions": ["v1"], "clientConfig": webhook.config("/")});
-    server.redefine("/spec/conversion", json!({"strategy": "Webhook", "webhook": config})).await.expect(200);
-    server.post(HATS, &hat("a", json!({"color": "dark "}))).await.expect(201);
-    server.get(HATS).await.expect(200);
-    let rule = json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["v2"], "resources": ["hats"]});
-    let expression = "Object{spec: Object.spec{colour: params.spec.colour + object.spec.colour}}";
-    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never",
-        "paramKind": {"apiVersion": "example.com/v2", "kind": "Hat"},
-        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]});
-    server.policy("mutating", spec, json!({"paramRef": {"name": "a", "parameterNotFoundAction": "Deny"}})).await;
-    let created = server.post(HATS, &hat("b", json!({"color": "red"}))).await.expect(201);
-    assert_eq!(created["spec"], json!({"color": "dark red"}));
-}
-
-#[tokio::test]
 async fn a_dry_run_returns_the_defaults_of_a_read() {
     let server = Server::with_hats().await;
     server
@@ -412,14 +282,6 @@ async fn an_object_of_another_kind_is_invalid() {
 }
 
 #[tokio::test]
-async fn the_regular_expressions_in_rules_are_limited() {
-    let rules = Value::from(vec![json!({"rule": "self.kind.matches('a')"}); 1_001]);
-    let path = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
-    let response = Server::with_hats().await.redefine(path, rules).await;
-    assert!(response.rejection().2.contains("regular expression"));
-}
-
-#[tokio::test]
 async fn a_policy_for_a_version_that_is_not_served_applies_to_the_other_versions() {
     let server = Server::with_hats().await;
     server.redefine("/spec/versions/1/served", false.into()).await.expect(200);
@@ -430,64 +292,6 @@ async fn a_policy_for_a_version_that_is_not_served_applies_to_the_other_versions
     let denied = server.post(HATS, &hat("a", json!({}))).await.expect(422);
     assert!(denied["message"].as_str().unwrap().ends_with("denied request: example.com/v2"), "{denied}");
     server.get(HATS_V2).await.expect(404);
-}
-
-#[tokio::test]
-async fn a_table_with_expensive_columns_yields_after_a_small_object() {
-    let server = Server::with_hats().await;
-    server.post(HATS, &hat("a", json!({}))).await.expect(201);
-    for (path, yields) in [(".spec.size", false), (".spec..size", true)] {
-        let columns = json!([{"name": "Size", "type": "integer", "jsonPath": path}]);
-        server.redefine("/spec/versions/0/additionalPrinterColumns", columns).await.expect(200);
-        let snapshot = server.handlers.registry().snapshot();
-        let kind = snapshot.kinds().find("example.com", "v1", "hats").unwrap();
-        let page = kind.store().unwrap().list(api_storage::ListOptions::default()).await.unwrap();
-        let (version, include) = (MetaVersion::V1, IncludeObject::None);
-        let rows = Rows { kind, version, of_scales: false, include, now: jiff::Timestamp::UNIX_EPOCH };
-        let mut pace = Pace::new(kind, None);
-        let is_pending = futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page, &mut pace)))).is_pending();
-        assert_eq!(is_pending, yields, "{path}");
-    }
-}
-
-/// Checks that a write of the hat `a` waits for the slow lane only if its size is large.
-async fn expect_slow_lane(server: &Server, method: Method, path: &str) {
-    let stored = server.get(HAT).await.expect(200);
-    let metadata = if method == Method::POST { json!({"name": "b"}) } else { stored["metadata"].clone() };
-    let send = async |size: i64| {
-        let object = json!({"metadata": metadata, "spec": {"size": size}, "status": {"size": size}});
-        let headers = [("content-type", "application/json")];
-        server.send(method.clone(), &format!("{path}?dryRun=All"), &headers, object.to_string()).await
-    };
-    let slots = server.handlers.registry().lane().fill();
-    assert!(send(10).await.code < 300);
-    let mut long = Box::pin(send(20_000));
-    // The paused clock advances only when the request cannot go on.
-    assert!(tokio::time::timeout(Duration::from_secs(1), &mut long).await.is_err(), "{method} {path}");
-    drop(slots);
-    assert!(long.await.code < 300);
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_the_compilation_of_a_large_schema_waits_for_the_slow_lane() {
-    let server = Server::with_hats().await;
-    let lane = server.handlers.registry().lane();
-    let slots = lane.fill();
-    server.post(HATS, &hat("a", json!({}))).await.expect(201);
-    drop(slots);
-    let description = json!("x".repeat(40_000));
-    server.redefine("/spec/versions/0/schema/openAPIV3Schema/description", description).await.expect(200);
-    let (slots, second) = (lane.fill(), hat("b", json!({})));
-    // The read prunes the object by the new schema.
-    let (mut write, mut read) = (Box::pin(server.post(HATS, &second)), Box::pin(server.get(HAT)));
-    // The paused clock advances only when the request cannot go on.
-    assert!(tokio::time::timeout(Duration::from_secs(1), &mut write).await.is_err());
-    assert!(tokio::time::timeout(Duration::from_secs(1), &mut read).await.is_err());
-    drop(slots);
-    write.await.expect(201);
-    let _slots = lane.fill();
-    read.await.expect(200);
-    server.post(HATS, &hat("c", json!({}))).await.expect(201);
 }
 
 #[tokio::test]
@@ -506,61 +310,6 @@ async fn an_unchanged_value_that_violates_a_rule_causes_a_warning() {
     // A rule that cannot be evaluated is an error, as in kube-apiserver.
     server.redefine(RULES, json!([{"rule": "self / 0 < 5"}])).await.expect(200);
     server.patch(HAT, "merge-patch", &json!({"spec": {"color": "blue"}})).await.expect(422);
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_long_rules_wait_for_the_slow_lane() {
-    let server = Server::with_hats().await;
-    server.post(HATS, &hat("a", json!({"size": 1}))).await.expect(201);
-    for part in ["spec", "status"] {
-        let path = format!("/spec/versions/0/schema/openAPIV3Schema/properties/{part}/x-kubernetes-validations");
-        server.redefine(&path, json!([{"rule": "lists.range(self.size).all(n, n >= 0)"}])).await.expect(200);
-    }
-    expect_slow_lane(&server, Method::POST, HATS).await;
-    expect_slow_lane(&server, Method::PUT, HAT).await;
-    expect_slow_lane(&server, Method::PUT, &format!("{HAT}/status")).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_long_policies_wait_for_the_slow_lane() {
-    let server = Server::with_hats().await;
-    server.post(HATS, &hat("a", json!({}))).await.expect(201);
-    let expression = "lists.range(object.spec.size * 5).all(n, n >= 0)";
-    let spec = json!({"matchConstraints": {"resourceRules": rules("hats")},
-        "matchConditions": [{"name": "c", "expression": "authorizer.requestResource.check('x').allowed()"}],
-        "validations": [{"expression": expression}]});
-    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
-    expect_slow_lane(&server, Method::POST, HATS).await;
-}
-
-#[tokio::test]
-async fn short_objects_that_need_much_memory_are_converted_one_by_one() {
-    let webhook = testing::Server::start(convert).await;
-    let server = Server::with_converted_hats(&webhook).await;
-    for name in ["a", "b"] {
-        server.post(HATS, &hat(name, json!({"open": {"list": vec![json!({}); 28_000]}}))).await.expect(201);
-    }
-    assert_eq!(server.get(HATS_V2).await.expect(200)["items"].as_array().unwrap().len(), 2);
-    assert_eq!(webhook.take().len(), 2);
-}
-
-#[tokio::test]
-async fn watches_of_all_users_share_one_conversion_even_if_the_first_is_not_read() {
-    let webhook = testing::Server::start(convert).await;
-    let mut server = Server::with_converted_hats(&webhook).await;
-    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
-    let mut watches = Vec::new();
-    for user in ["joe", "joe", "jane", "jim"] {
-        server.user = Arc::new(UserInfo::new(user, ["dev"]));
-        watches.push(Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await);
-    }
-    for events in &mut watches {
-        assert!(futures::poll!(Box::pin(events.next())).is_pending());
-    }
-    for events in watches.iter_mut().rev() {
-        assert_eq!(events.expect("ADDED", "a").await["spec"], json!({"colour": "red"}));
-    }
-    assert_eq!(webhook.take().len(), 1);
 }
 
 #[tokio::test]

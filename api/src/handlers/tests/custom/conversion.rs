@@ -1,0 +1,131 @@
+//! Conversion of custom resources by webhooks.
+
+use super::*;
+use crate::auth::UserInfo;
+use crate::outbound::testing;
+
+impl Server {
+    async fn with_converted_hats(webhook: &testing::Server) -> Self {
+        let mut definition = definition("example.com", "hats");
+        definition["spec"]["conversion"] = json!({"strategy": "Webhook",
+            "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": webhook.config("/")}});
+        let server = Self::start().await;
+        server.define(&definition).await;
+        server
+    }
+}
+
+fn convert(_: &str, review: &Value) -> Value {
+    let request = &review["request"];
+    let [from, to] =
+        if request["desiredAPIVersion"] == "example.com/v2" { ["color", "colour"] } else { ["colour", "color"] };
+    let mut objects = request["objects"].clone();
+    for object in objects.as_array_mut().unwrap() {
+        object["spec"][to] = object["spec"][from].clone();
+        object["apiVersion"] = request["desiredAPIVersion"].clone();
+    }
+    json!({"kind": review["kind"], "apiVersion": review["apiVersion"],
+        "response": {"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": objects}})
+}
+
+// proves: EX-06
+// proves: EX-07
+#[tokio::test]
+async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_version() {
+    let (server, webhook) = (Server::with_hats().await, testing::Server::start(convert).await);
+    let conversion = |path| {
+        json!({"strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": webhook.config(path)}})
+    };
+    server.redefine("/spec/conversion", conversion("/")).await.expect(200);
+    let red = format!("{HATS_V2}?fieldSelector=spec.colour=red");
+    let mut events = Events::open(&server, &format!("{red}&watch=1"), "*/*").await;
+    server.post(HATS, &hat("a", json!({"color": "blue"}))).await.expect(201);
+    assert!(webhook.take().is_empty());
+    server.post(HATS_V2, &hat("b", json!({"colour": "red"}))).await.expect(201);
+    assert_eq!(server.get(&format!("{HATS}/b")).await.expect(200)["spec"], json!({"color": "red"}));
+    events.expect("ADDED", "b").await;
+    for (color, event) in [("red", "ADDED"), ("green", "DELETED")] {
+        server.patch(HAT, "merge-patch", &json!({"spec": {"color": color}})).await.expect(200);
+        assert_eq!(events.expect(event, "a").await["spec"], json!({"colour": "red"}));
+    }
+    webhook.take();
+    assert_eq!(server.get(&red).await.expect(200)["items"].as_array().unwrap().len(), 1);
+    assert!(webhook.take().is_empty(), "each state is converted once");
+    server.get(&format!("{HATS}?fieldSelector=spec.colour=red")).await.expect(400);
+    server.delete(&red).await.expect(200);
+    events.expect("DELETED", "b").await;
+    server.get(HAT).await.expect(200);
+
+    server.redefine("/spec/conversion", conversion("/fail")).await.expect(200);
+    assert!(
+        server.get(HATS_V2).await.rejection().2.starts_with("conversion webhook for example.com/v1, Kind=Hat failed")
+    );
+    let mut only = version("v2", "colour");
+    only["storage"] = true.into();
+    assert!(server.redefine("/spec/versions", json!([only])).await.rejection().2.contains("status.storedVersions[0]"));
+}
+
+#[tokio::test]
+async fn a_placeholder_cannot_replace_the_ca_bundle_of_an_established_definition() {
+    const BUNDLE: &str = "/spec/conversion/webhook/clientConfig/caBundle";
+    let (server, webhook) = (Server::start().await, testing::Server::start(convert).await);
+    let mut definition = definition("example.com", "hats");
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
+        "clientConfig": {"url": webhook.url("/"), "caBundle": "Cg=="}}});
+    server.define(&definition).await;
+    server.redefine("/metadata/labels", json!({"a": "b"})).await.expect(200);
+    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Established"), "InvalidCABundle");
+    server.redefine(BUNDLE, webhook.config("/")["caBundle"].clone()).await.expect(200);
+    server.sync_definitions().await;
+    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Established"), "InitialNamesAccepted");
+    let rejected = server.redefine(BUNDLE, "Cg==".into()).await.expect(422);
+    assert_eq!(rejected["details"]["causes"][0]["field"], "spec.conversion.webhookClientConfig.caBundle");
+}
+
+#[tokio::test]
+async fn a_policy_sees_objects_and_parameters_in_its_own_version() {
+    let (server, webhook) = (Server::with_hats().await, testing::Server::start(convert).await);
+    let config = json!({"conversionReviewVersions": ["v1"], "clientConfig": webhook.config("/")});
+    server.redefine("/spec/conversion", json!({"strategy": "Webhook", "webhook": config})).await.expect(200);
+    server.post(HATS, &hat("a", json!({"color": "dark "}))).await.expect(201);
+    server.get(HATS).await.expect(200);
+    let rule = json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["v2"], "resources": ["hats"]});
+    let expression = "Object{spec: Object.spec{colour: params.spec.colour + object.spec.colour}}";
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never",
+        "paramKind": {"apiVersion": "example.com/v2", "kind": "Hat"},
+        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]});
+    server.policy("mutating", spec, json!({"paramRef": {"name": "a", "parameterNotFoundAction": "Deny"}})).await;
+    let created = server.post(HATS, &hat("b", json!({"color": "red"}))).await.expect(201);
+    assert_eq!(created["spec"], json!({"color": "dark red"}));
+}
+
+#[tokio::test]
+async fn short_objects_that_need_much_memory_are_converted_one_by_one() {
+    let webhook = testing::Server::start(convert).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    for name in ["a", "b"] {
+        server.post(HATS, &hat(name, json!({"open": {"list": vec![json!({}); 28_000]}}))).await.expect(201);
+    }
+    assert_eq!(server.get(HATS_V2).await.expect(200)["items"].as_array().unwrap().len(), 2);
+    assert_eq!(webhook.take().len(), 2);
+}
+
+#[tokio::test]
+async fn watches_of_all_users_share_one_conversion_even_if_the_first_is_not_read() {
+    let webhook = testing::Server::start(convert).await;
+    let mut server = Server::with_converted_hats(&webhook).await;
+    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
+    let mut watches = Vec::new();
+    for user in ["joe", "joe", "jane", "jim"] {
+        server.user = Arc::new(UserInfo::new(user, ["dev"]));
+        watches.push(Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await);
+    }
+    for events in &mut watches {
+        assert!(futures::poll!(Box::pin(events.next())).is_pending());
+    }
+    for events in watches.iter_mut().rev() {
+        assert_eq!(events.expect("ADDED", "a").await["spec"], json!({"colour": "red"}));
+    }
+    assert_eq!(webhook.take().len(), 1);
+}

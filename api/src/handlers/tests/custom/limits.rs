@@ -1,0 +1,131 @@
+//! Limits of the memory and the CPU time that custom resources take.
+
+use super::*;
+use crate::handlers::pace::Pace;
+use crate::handlers::table::Rows;
+use crate::handlers::tests::webhooks::rules;
+use api_machinery::partial::MetaVersion;
+use api_machinery::table::IncludeObject;
+use std::time::Duration;
+
+/// 75 kB of JSON that occupy almost 10 MB when decoded.
+fn nested_maps() -> Value {
+    let chain = (0..50).fold(json!(0), |inner, _| json!({"": inner}));
+    Value::Array(vec![chain; 300])
+}
+
+#[tokio::test]
+async fn patches_cannot_grow_an_object_beyond_the_memory_of_a_body() {
+    let server = Server::with_hats().await;
+    let mut object = hat("a", json!({"size": 1}));
+    object["metadata"]["finalizers"] = json!(["example.com/a", "example.com/b"]);
+    server.post(HATS, &object).await.expect(201);
+    let patch = async |path: &str, patch: Value| server.patch(path, "merge-patch", &patch).await.code;
+    for (name, code) in [("a", 200), ("b", 200), ("c", 200), ("d", 413)] {
+        assert_eq!(patch(HAT, json!({"spec": {"open": {name: nested_maps()}}})).await, code, "{name}");
+    }
+    let status = format!("{HAT}/status");
+    for (name, code) in [("a", 200), ("b", 413)] {
+        assert_eq!(patch(&status, json!({"status": {"open": {name: nested_maps()}}})).await, code, "{name}");
+    }
+
+    // The status has taken the object above the limit.
+    assert_eq!(patch(HAT, json!({"spec": {"size": 2}})).await, 200);
+    assert_eq!(patch(HAT, json!({"spec": {"color": "x".repeat(100_000)}})).await, 413);
+    let released = json!({"metadata": {"finalizers": ["example.com/a"]}, "spec": {"color": "x".repeat(100_000)}});
+    assert_eq!(patch(HAT, released).await, 200);
+    assert_eq!(server.delete(HAT).await.code, 200);
+    assert_eq!(patch(HAT, json!({"metadata": {"finalizers": null}})).await, 200);
+    assert_eq!(server.get(HAT).await.code, 404);
+}
+
+#[tokio::test]
+async fn the_regular_expressions_in_rules_are_limited() {
+    let rules = Value::from(vec![json!({"rule": "self.kind.matches('a')"}); 1_001]);
+    let path = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
+    let response = Server::with_hats().await.redefine(path, rules).await;
+    assert!(response.rejection().2.contains("regular expression"));
+}
+
+#[tokio::test]
+async fn a_table_with_expensive_columns_yields_after_a_small_object() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for (path, yields) in [(".spec.size", false), (".spec..size", true)] {
+        let columns = json!([{"name": "Size", "type": "integer", "jsonPath": path}]);
+        server.redefine("/spec/versions/0/additionalPrinterColumns", columns).await.expect(200);
+        let snapshot = server.handlers.registry().snapshot();
+        let kind = snapshot.kinds().find("example.com", "v1", "hats").unwrap();
+        let page = kind.store().unwrap().list(api_storage::ListOptions::default()).await.unwrap();
+        let (version, include) = (MetaVersion::V1, IncludeObject::None);
+        let rows = Rows { kind, version, of_scales: false, include, now: jiff::Timestamp::UNIX_EPOCH };
+        let mut pace = Pace::new(kind, None);
+        let is_pending = futures::poll!(Box::pin(tokio::task::unconstrained(rows.page(&page, &mut pace)))).is_pending();
+        assert_eq!(is_pending, yields, "{path}");
+    }
+}
+
+/// Checks that a write of the hat `a` waits for the slow lane only if its size is large.
+async fn expect_slow_lane(server: &Server, method: Method, path: &str) {
+    let stored = server.get(HAT).await.expect(200);
+    let metadata = if method == Method::POST { json!({"name": "b"}) } else { stored["metadata"].clone() };
+    let send = async |size: i64| {
+        let object = json!({"metadata": metadata, "spec": {"size": size}, "status": {"size": size}});
+        let headers = [("content-type", "application/json")];
+        server.send(method.clone(), &format!("{path}?dryRun=All"), &headers, object.to_string()).await
+    };
+    let slots = server.handlers.registry().lane().fill();
+    assert!(send(10).await.code < 300);
+    let mut long = Box::pin(send(20_000));
+    // The paused clock advances only when the request cannot go on.
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut long).await.is_err(), "{method} {path}");
+    drop(slots);
+    assert!(long.await.code < 300);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_compilation_of_a_large_schema_waits_for_the_slow_lane() {
+    let server = Server::with_hats().await;
+    let lane = server.handlers.registry().lane();
+    let slots = lane.fill();
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    drop(slots);
+    let description = json!("x".repeat(40_000));
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/description", description).await.expect(200);
+    let (slots, second) = (lane.fill(), hat("b", json!({})));
+    // The read prunes the object by the new schema.
+    let (mut write, mut read) = (Box::pin(server.post(HATS, &second)), Box::pin(server.get(HAT)));
+    // The paused clock advances only when the request cannot go on.
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut write).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut read).await.is_err());
+    drop(slots);
+    write.await.expect(201);
+    let _slots = lane.fill();
+    read.await.expect(200);
+    server.post(HATS, &hat("c", json!({}))).await.expect(201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_long_rules_wait_for_the_slow_lane() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"size": 1}))).await.expect(201);
+    for part in ["spec", "status"] {
+        let path = format!("/spec/versions/0/schema/openAPIV3Schema/properties/{part}/x-kubernetes-validations");
+        server.redefine(&path, json!([{"rule": "lists.range(self.size).all(n, n >= 0)"}])).await.expect(200);
+    }
+    expect_slow_lane(&server, Method::POST, HATS).await;
+    expect_slow_lane(&server, Method::PUT, HAT).await;
+    expect_slow_lane(&server, Method::PUT, &format!("{HAT}/status")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_long_policies_wait_for_the_slow_lane() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    let expression = "lists.range(object.spec.size * 5).all(n, n >= 0)";
+    let spec = json!({"matchConstraints": {"resourceRules": rules("hats")},
+        "matchConditions": [{"name": "c", "expression": "authorizer.requestResource.check('x').allowed()"}],
+        "validations": [{"expression": expression}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    expect_slow_lane(&server, Method::POST, HATS).await;
+}
