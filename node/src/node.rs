@@ -1,5 +1,6 @@
 //! The Node object: registration, heartbeats and conditions.
 
+pub(crate) mod firewall;
 pub mod heartbeat;
 mod lease;
 pub mod object;

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Settings of one agent.
 #[derive(Clone, Debug)]
@@ -34,6 +35,12 @@ impl Options {
     /// The addresses of the node, one for each of its IP families.
     pub(crate) fn node_ips(&self) -> Vec<String> {
         std::iter::once(self.node_ip).chain(self.second_ip).map(|ip| ip.to_string()).collect()
+    }
+
+    /// True if NetworkPolicies would not apply to a new pod: their rules are out of date, or the task that updates them has ended.
+    pub(crate) fn is_firewall_failing(&self) -> bool {
+        let firewall = self.real.as_ref().and_then(|real| real.firewall.as_ref());
+        firewall.is_some_and(|is_current| is_current.has_changed().is_err() || !*is_current.borrow())
     }
 
     /// Resources that pods may request together.
@@ -96,6 +103,8 @@ pub struct Real {
     pub cluster_domain: String,
     /// Name servers of the cluster; if empty, pods use those of the host.
     pub cluster_dns: Vec<IpAddr>,
+    /// True while the rules of NetworkPolicies are up to date; `None` if this process does not enforce them.
+    pub firewall: Option<watch::Receiver<bool>>,
     /// True to keep secrets and tokens in memory file systems. False only if the process is not allowed to mount.
     pub secrets_in_memory: bool,
 }

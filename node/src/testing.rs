@@ -20,6 +20,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         credential_providers: Default::default(),
         cluster_domain: "cluster.local".to_owned(),
         cluster_dns: Vec::new(),
+        firewall: None,
         secrets_in_memory: false,
     };
     let options = Options {

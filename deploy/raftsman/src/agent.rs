@@ -110,15 +110,15 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     } else {
         Peers::None(client.clone())
     };
-    let cluster_dns = match &peers {
+    let network = match &peers {
         Peers::All(machine) => {
             let addresses = servers::resolve_all(given_server, &known_servers).await;
             crate::network::start(machine.clone(), &config, &addresses, supervisor).await?
         }
         // Another cluster has its own service proxy and DNS.
-        Peers::None(_) => config.cluster_dns.clone(),
+        Peers::None(_) => crate::network::Services { cluster_dns: config.cluster_dns.clone(), firewall: None },
     };
-    let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()), cluster_dns)?;
+    let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()), network)?;
     options.labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());
     node::start_real(client, options, nodes::engine(&config, peers)?, supervisor).await;
     tracing::info!(node = config.node.name, address = %config.advertise_address, "ready");

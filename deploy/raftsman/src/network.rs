@@ -9,6 +9,7 @@ use kube::{Api, Client};
 use node_proxy::{firewall, host};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use tokio::sync::watch;
 
 const CLUSTER_DOMAIN: &str = "cluster.local";
 const DNS_PORT: u16 = 53;
@@ -17,24 +18,32 @@ const DHCP_CLIENT_PORT: u16 = 68;
 const NO_FIREWALL: &str = "failed to enforce NetworkPolicies (--disable network-policy runs pods without them)";
 const NO_BRIDGE_FILTER: &str = "failed to enable br_netfilter";
 
-/// Starts the services that are not disabled, and returns the name servers for pods. Errors of the service proxy and DNS are only
-/// logged, since many pods work without them. `servers` are the addresses of the API that an agent knows.
+/// The inputs of the node agent from the network services.
+pub(crate) struct Services {
+    /// The name servers for pods.
+    pub(crate) cluster_dns: Vec<IpAddr>,
+    /// See [`node::Real::firewall`].
+    pub(crate) firewall: Option<watch::Receiver<bool>>,
+}
+
+/// Starts the services that are not disabled. Errors of the service proxy and DNS are only logged, since many pods work without
+/// them. `servers` are the addresses of the API that an agent knows.
 ///
 /// # Errors
-/// NetworkPolicies are enabled but cannot be enforced. The node must not start then.
+/// NetworkPolicies are enabled, but the machine lacks a requirement for them. The node must not start then.
 pub(crate) async fn start(
     client: Client,
     config: &Config,
     servers: &[SocketAddr],
     supervisor: &Supervisor,
-) -> Result<Vec<IpAddr>> {
-    let supervisor = &supervisor.child();
+) -> Result<Services> {
     let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
+    let mut firewall = None;
     let started = match host::lock() {
         Ok(lock) => {
             if has_policies {
                 let started = start_firewall(client.clone(), config, supervisor).await;
-                started.inspect_err(|_| supervisor.shut_down()).context(NO_FIREWALL)?;
+                firewall = Some(started.context(NO_FIREWALL)?);
             } else {
                 firewall::remove().await;
             }
@@ -51,7 +60,8 @@ pub(crate) async fn start(
         tracing::error!(error = format!("{error:#}"), "failed to start the network services of this node");
         None
     });
-    Ok(if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() })
+    let cluster_dns = if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() };
+    Ok(Services { cluster_dns, firewall })
 }
 
 /// Checks the machine's requirements for NetworkPolicies, without changing its network.
@@ -108,14 +118,14 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     own.into_iter().chain(fixed).chain(of_etcd).collect()
 }
 
-async fn start_firewall(client: Client, config: &Config, supervisor: &Supervisor) -> Result<()> {
+async fn start_firewall(client: Client, config: &Config, supervisor: &Supervisor) -> Result<watch::Receiver<bool>> {
     if !has_foreign_cni(config) {
         host::filter_bridges().await.context(NO_BRIDGE_FILTER)?;
     }
     let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);
     let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-    Ok(firewall::start(&resolved, config.node.name.clone(), recorder, supervisor).await?)
+    Ok(firewall::start(&resolved, config.node.name.clone(), recorder, supervisor).await)
 }
 
 fn has_foreign_cni(config: &Config) -> bool {

@@ -12,42 +12,43 @@ use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const TABLE: &str = "inet raftsman-policy";
+/// Duration of an update after which the rules count as out of date.
+const UPDATE_SLOW: Duration = Duration::from_secs(10);
 
 /// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
-/// is synced. Returns when the new rules are in effect.
+/// is synced. Returns when the first update has succeeded, has failed or is slow.
 ///
-/// # Errors
-/// The first transaction has failed. Later ones are retried.
+/// The result is false from a failed or slow update until the next successful one. New pods would not be isolated in that time.
 pub async fn start(
     resolved: &Informer<ConfigMap>,
     node: String,
     recorder: Recorder,
     supervisor: &Supervisor,
-) -> Result<(), Error> {
+) -> watch::Receiver<bool> {
     resolved.synced().await;
     let mut policies = follow(resolved, node.clone());
-    // Also without policies, to detect a machine that could not enforce later ones.
-    let first: Vec<_> = policies.borrow().values().cloned().collect();
-    apply(&first).await?;
+    let (is_current, mut receiver) = watch::channel(false);
     node_sockets::spawn(supervisor, "firewall", async move {
         loop {
             let current: Vec<_> = policies.borrow_and_update().values().cloned().collect();
+            // Also without policies, to detect a machine that could not enforce later ones.
+            match update(&current, &is_current).await {
+                Ok(cut) => cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace)),
+                Err(error) => {
+                    tracing::error!(%error, "failed to enforce NetworkPolicies: new pods wait; retrying");
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                }
+            }
             if current.is_empty() {
                 remove().await;
-            } else {
-                match apply(&current).await {
-                    Ok(cut) => cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace)),
-                    Err(error) => {
-                        tracing::error!(%error, "failed to enforce NetworkPolicies; retrying");
-                        sleep(RETRY_DELAY).await;
-                        continue;
-                    }
-                }
             }
             sleep(PAUSE).await;
             // Waits for a change, or until the table and the need for it differ because of another program or an error.
@@ -56,7 +57,9 @@ pub async fn start(
             {}
         }
     });
-    Ok(())
+    // If the task has ended, the value stays false.
+    let _ = receiver.changed().await;
+    receiver
 }
 
 /// Checks the rules that every node needs, in a dry run.
@@ -80,6 +83,21 @@ pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Vec<String>, Error
     let (table, cut) = rules::table(policies);
     execute(&(removal(TABLE) + &table)).await?;
     Ok(cut.into_iter().map(str::to_owned).collect())
+}
+
+/// As [`apply`], and sets `is_current`.
+async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> Result<Vec<String>, Error> {
+    let mut applying = pin!(apply(policies));
+    let outcome = match timeout(UPDATE_SLOW, &mut applying).await {
+        Ok(outcome) => outcome,
+        Err(_) => {
+            tracing::warn!("the update of NetworkPolicies is slow: new pods wait");
+            is_current.send_replace(false);
+            applying.await
+        }
+    };
+    is_current.send_replace(outcome.is_ok());
+    outcome
 }
 
 /// The event is in the namespace itself, where its users can read it. The recorder limits the rate of repetitions.

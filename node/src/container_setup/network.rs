@@ -186,6 +186,7 @@ mod tests {
             root: "/x".into(),
             cluster_domain: "cluster.local".into(),
             cluster_dns: vec!["10.0.0.10".parse().unwrap()],
+            firewall: None,
             secrets_in_memory: false,
         }
     }

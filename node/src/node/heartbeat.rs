@@ -208,6 +208,7 @@ impl Heartbeat {
         object::Health {
             runtime_error: shutdown.or_else(|| state.not_ready_reason(self.runtime.listed_at(), Instant::now())),
             pressure: own.pressure,
+            is_firewall_failing: self.options.is_firewall_failing(),
             volumes_in_use: own.volumes_in_use.clone(),
             images: state.images.clone(),
             handlers: state.handlers.clone(),

@@ -1,5 +1,6 @@
 //! Builds the metadata and the status of the Node object. Pure.
 
+use super::firewall::network_condition;
 use super::state::{Pressure, State, condition};
 use crate::options::{Capacity, Options};
 use crate::user_namespaces::handlers;
@@ -94,6 +95,7 @@ pub struct Health {
     /// Reason why the container runtime is not ready, if it is not.
     pub runtime_error: Option<String>,
     pub pressure: Pressure,
+    pub is_firewall_failing: bool,
     pub images: Vec<Image>,
     pub handlers: Vec<Handler>,
     /// True if the runtime supports `supplementalGroupsPolicy: Strict`; `None` if it reports no features.
@@ -123,6 +125,7 @@ pub fn status(options: &Options, machine: &Machine, health: &Health, current: Op
     }
     let in_use = current.and_then(|node| node.status.as_ref()?.volumes_in_use.as_ref());
     let mut conditions = health.pressure.conditions().to_vec();
+    conditions.extend(network_condition(health.is_firewall_failing, current));
     conditions.push(match &health.runtime_error {
         None => condition("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
         Some(why) => condition("Ready", "False", "KubeletNotReady", why),

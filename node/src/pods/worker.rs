@@ -24,6 +24,7 @@ use super::{config, status};
 use crate::cgroups::Cgroups;
 use crate::container_setup::{API_MAX, ContainerSetup, network, storage, usage};
 use crate::events::Recorder;
+use crate::node::firewall;
 use crate::node::state::State;
 use crate::options::Options;
 use crate::probes::handler::Target;
@@ -336,6 +337,7 @@ impl Worker {
         match action {
             Action::CreateSandbox(attempt) => {
                 self.prepare_claims(pod).await?;
+                self.require_firewall(pod)?;
                 for old in &observed.sandboxes {
                     // A sandbox that ended by itself keeps its address until it is stopped.
                     runtime.stop_pod_sandbox(&old.id).await?;
@@ -382,6 +384,17 @@ impl Worker {
             pod_ip: probes::address(observed, &self.shared.options.node_ip.to_string()),
             runtime: Arc::clone(&self.shared.runtime),
         }
+    }
+
+    /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.
+    fn require_firewall(&self, pod: &Pod) -> Result<(), Failure> {
+        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
+        if on_host || !self.shared.options.is_firewall_failing() {
+            return Ok(());
+        }
+        let message = format!("network is not ready: {}", firewall::MESSAGE);
+        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message.clone());
+        Err(Failure::Sandbox(message))
     }
 
     async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {

@@ -1,8 +1,9 @@
 //! Machines that cannot enforce NetworkPolicies.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, pod};
 use anyhow::{Context, Result, ensure};
 use e2e::{binary, containers_are_skipped};
+use std::fs;
 use std::process::Command;
 
 /// Commands that damage the machine, each with a part of the error that it causes.
@@ -12,9 +13,14 @@ const DAMAGES: [(&str, &str); 3] = [
     ("modprobe br_netfilter || true; mount -t tmpfs -o ro none /proc/sys/net/bridge", "br_netfilter"),
 ];
 
-/// Makes `nft` fail except in dry runs, so that only the start of the firewall can detect it.
-const LATE_DAMAGE: &str = r#"fake=$(mktemp); printf '#!/bin/sh\n[ "$1" = --check ]\n' >$fake; chmod +x $fake
-mount --bind $fake $(command -v nft); rm $fake"#;
+const TAINTS: &str = "kubectl get node real -o jsonpath='{range .spec.taints[*]}{.key}:{.effect}{end}'";
+const NO_NEW_PODS: &str = "node.kubernetes.io/network-unavailable:NoSchedule";
+const DENY_ALL: &str = "
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: deny}
+spec: {podSelector: {}}
+";
 
 #[test]
 fn a_node_without_a_firewall_starts_only_if_network_policies_are_disabled() -> Result<()> {
@@ -22,7 +28,7 @@ fn a_node_without_a_firewall_starts_only_if_network_policies_are_disabled() -> R
         return Ok(());
     }
     let _alone = crate::ONE_CLUSTER.lock();
-    for (damage, cause) in DAMAGES.into_iter().chain([(LATE_DAMAGE, "`nft -f -` failed")]) {
+    for (damage, cause) in DAMAGES {
         let (server, log) = start("no-firewall", damage, &[])?;
         let is_reported = log.lines().any(|line| line.contains("--disable network-policy") && line.contains(cause));
         ensure!(is_reported && server.shell("kubectl get nodes -o name")?.is_empty(), "{damage}\n{log}");
@@ -53,6 +59,59 @@ fn check_reports_a_missing_firewall_unless_network_policies_are_disabled() -> Re
         }
     }
     Ok(())
+}
+
+#[test]
+fn the_first_update_of_the_firewall_is_retried() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let _alone = crate::ONE_CLUSTER.lock();
+    let mut server = Cluster::machine("late-firewall")?;
+    fs::write(server.path("broken"), "")?;
+    run_with_breakable_firewall(&mut server)?;
+    server.until(TAINTS, NO_NEW_PODS)?;
+    fs::remove_file(server.path("broken"))?;
+    server.until(TAINTS, "")
+}
+
+#[test]
+fn new_pods_wait_while_updates_of_the_firewall_fail() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let _alone = crate::ONE_CLUSTER.lock();
+    let mut server = Cluster::start()?;
+    server.end_server()?;
+    run_with_breakable_firewall(&mut server)?;
+    let bound = |name: &str| pod(name, "Never", "command: [/bin/busybox, sleep, '3600']\n  nodeName: real");
+    let phases = "kubectl get pods old new -o jsonpath='{.items[*].status.phase}'";
+    fs::write(server.path("broken"), "")?;
+    server.apply(&(bound("old") + DENY_ALL))?;
+    server.until(TAINTS, NO_NEW_PODS)?;
+    server.apply(&bound("new"))?;
+    server.until_holds("kubectl get events", "NetworkNotReady")?;
+    server.until(phases, "Running Pending")?;
+    fs::remove_file(server.path("broken"))?;
+    server.until(phases, "Running Running")
+}
+
+/// Starts a server whose `nft` rejects updates of the firewall while the file `broken` exists, and waits for its node.
+fn run_with_breakable_firewall(server: &mut Cluster) -> Result<()> {
+    let (folder, real) = (server.shared("programs")?, server.shell("command -v nft")?);
+    let script = format!(
+        r#"#!/bin/sh
+[ "$1" = -f ] && [ -e {} ] && [ -f /dev/stdin ] && grep -q raftsman-policy /dev/stdin && exit 1
+exec {} "$@"
+"#,
+        server.path("broken").display(),
+        real.trim()
+    );
+    fs::write(folder.join("nft"), script)?;
+    server.shell(&format!("chmod +x {}/nft", folder.display()))?;
+    let path = format!("PATH={}:{}", folder.display(), std::env::var("PATH")?);
+    server.run_server_through(&["env", path.as_str()], &[])?;
+    server.until_ready()
 }
 
 /// Starts a server in a mount namespace with this damage. Returns its log when it is ready.

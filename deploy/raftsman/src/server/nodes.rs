@@ -2,6 +2,7 @@
 
 use super::{clients, volumes};
 use crate::config::{Config, PodNetwork};
+use crate::network::Services;
 use crate::pki::{Pair, Pki};
 use anyhow::{Context, Result};
 use api::auth::UserInfo;
@@ -64,8 +65,8 @@ pub(super) async fn start(
     let mut config = config.clone();
     crate::network::add_second_family(&mut config).await?;
     let config = &config;
-    let cluster_dns = match crate::network::start(machine(api, &config.node.name), config, &[], supervisor).await {
-        Ok(cluster_dns) => cluster_dns,
+    let network = match crate::network::start(machine(api, &config.node.name), config, &[], supervisor).await {
+        Ok(network) => network,
         Err(error) => {
             tracing::error!(error = crate::message(&error), "this server runs without its node");
             return volumes::start(config, api, false, &hollow, supervisor);
@@ -74,7 +75,7 @@ pub(super) async fn start(
     volumes::start(config, api, true, &hollow, supervisor)?;
     super::network::start_ingress(config, api, supervisor);
     let options =
-        options(config, own_server(config, pki), cluster_dns).context("cannot configure the node of this machine")?;
+        options(config, own_server(config, pki), network).context("cannot configure the node of this machine")?;
     let client = client(&options.node_name);
     node::start_real(client, options, engine, supervisor).await;
     Ok(())
@@ -143,7 +144,7 @@ fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
 }
 
 /// The settings of this machine's node, in a server or an agent.
-pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<IpAddr>) -> Result<Options> {
+pub(crate) fn options(config: &Config, server: ServerOptions, network: Services) -> Result<Options> {
     let mode = config.node.pod_network.to_possible_value().map(|mode| mode.get_name().to_owned());
     let kubelet = config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose()?;
     let mut kubelet = kubelet.unwrap_or_default();
@@ -152,7 +153,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
         Some((file, programs)) => node::CredentialProviders::read(file, programs)?,
         None => node::CredentialProviders::default(),
     };
-    let (cluster_dns, cluster_domain) = dns_of_pods(cluster_dns, !config.cluster_dns.is_empty(), &kubelet);
+    let (cluster_dns, cluster_domain) = dns_of_pods(network.cluster_dns, !config.cluster_dns.is_empty(), &kubelet);
     if cluster_dns.is_empty() {
         tracing::warn!("pods cannot resolve the names of Services: set --cluster-dns");
     }
@@ -171,6 +172,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, cluster_dns: Vec<I
             credential_providers: providers.into(),
             cluster_domain,
             cluster_dns,
+            firewall: network.firewall,
             secrets_in_memory: true,
         }),
     })
