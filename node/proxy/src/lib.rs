@@ -3,6 +3,7 @@
 //! `plan` computes the routes of a Service, `table` compares them with those in effect, and `sync` passes the differences to
 //! `nftables`, `iptables`, `ipvs` or `sockets`. The rules in the kernel outlast the process, as its containers do.
 
+mod affinity;
 mod command;
 mod conntrack;
 pub mod firewall;

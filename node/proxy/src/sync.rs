@@ -5,7 +5,7 @@ use crate::kernel::Kernel;
 use crate::plan::plan;
 use crate::sockets::Sockets;
 use crate::table::Table;
-use crate::{Mode, Options, metrics};
+use crate::{Mode, Options, affinity, metrics};
 use api_client::{Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
@@ -52,7 +52,8 @@ pub(crate) struct Proxy {
     options: Options,
     zone: Option<String>,
     pending: Arc<Pending>,
-    table: Table,
+    pub(crate) table: Table,
+    affinity: affinity::Budget,
     sockets: Sockets,
     pub(crate) kernel: Kernel,
 }
@@ -80,7 +81,8 @@ impl Proxy {
         informers.nodes.on_change(move |_| for_node.add([]));
         let (sockets, kernel) = (Sockets::new(&options, supervisor), Kernel::open(&options).await);
         tracing::info!(mode = ?kernel.mode, "the service proxy has started");
-        Self { informers, options, zone: None, pending, table: Table::default(), sockets, kernel }
+        let (table, affinity) = (Table::default(), affinity::Budget::default());
+        Self { informers, options, zone: None, pending, table, affinity, sockets, kernel }
     }
 
     async fn run(mut self) {
@@ -146,13 +148,22 @@ impl Proxy {
         }
     }
 
-    fn replan(&mut self, key: &Key) {
+    pub(crate) fn replan(&mut self, key: &Key) {
         let slices = slices::of_service(self.informers.slices.index(), key);
         let service = self.informers.services.index().get(key);
-        let plan =
+        let mut plan =
             service.map(|service| plan(&service, &slices, &self.options, self.zone.as_deref())).unwrap_or_default();
         if plan.is_cut() {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints: some ports are not served");
+        }
+        let sets = plan.routes.values().map(|route| affinity::sets(route, self.kernel.mode)).sum();
+        let (is_granted, admitted) = self.affinity.request(key, sets);
+        if !is_granted {
+            tracing::warn!(service = %key, "too many endpoints with session affinity in the namespace: this Service has none");
+            plan.routes.values_mut().for_each(|route| route.affinity_seconds = None);
+        }
+        if !admitted.is_empty() {
+            self.pending.add(admitted);
         }
         self.table.set(key, plan.routes);
     }

@@ -10,6 +10,28 @@ use std::collections::BTreeSet;
 pub(super) const CLUSTER_IPS: [&str; 2] = ["10.96.0.5:80", "[fd96::5]:80"];
 pub(super) const NODE_PORT: &str = "192.0.2.1:30080";
 
+/// Only plans the routes, since the kernel would need many seconds for them.
+#[test]
+fn services_beyond_the_sets_of_their_namespace_are_served_without_affinity() {
+    let Some(lab) = Lab::new("affinity") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let ports: Vec<_> = (1..=30).map(|port| json!({"port": port})).collect();
+    let endpoints: Vec<_> = (1..=100).map(|host| json!({"addresses": [format!("10.42.1.{host}")]})).collect();
+    for (number, namespace, has_affinity) in [(1, "a", true), (2, "a", true), (3, "a", false), (4, "b", true)] {
+        let name = format!("web-{number}");
+        let metadata = json!({"namespace": namespace, "name": name, "labels": {"kubernetes.io/service-name": name}});
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports, "sessionAffinity": "ClientIP"});
+        let slice =
+            json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": endpoints});
+        node.informers.services.apply(from_value(json!({"metadata": metadata, "spec": spec})).unwrap());
+        node.informers.slices.apply(from_value(slice).unwrap());
+        node.proxy.replan(&Key::new(namespace, &name));
+        let routes = node.proxy.table.take_changes().into_iter().filter_map(|change| change.new);
+        let found: Vec<_> = routes.map(|route| (route.backends.len(), route.affinity_seconds.is_some())).collect();
+        assert_eq!(found, [(100, has_affinity); 30], "{name}");
+    }
+}
+
 // proves: NW-02, NW-04, NW-05, NW-06, NW-08, NW-09
 #[test]
 fn nftables_forwards_packets() {
