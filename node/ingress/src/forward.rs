@@ -2,6 +2,7 @@
 
 use crate::Informers;
 use crate::body::SharedBody;
+use crate::connection::{self, Claim, Connector, claiming};
 use crate::endpoints::Endpoints;
 use crate::headers::{self, Peer};
 use crate::routes::{Routes, Target};
@@ -46,8 +47,8 @@ pub(crate) struct Forwarder {
     pub(crate) routes: RwLock<Routes>,
     endpoints: Endpoints,
     /// For repeatable requests: it also gives up an open connection after [`ACKNOWLEDGE_MAX`].
-    impatient: Client<HttpConnector, SharedBody>,
-    patient: Client<HttpConnector, SharedBody>,
+    impatient: Client<Connector, SharedBody>,
+    patient: Client<Connector, SharedBody>,
     clients: Quota,
     services: Quota<Key>,
     supervisor: Supervisor,
@@ -87,18 +88,22 @@ impl Forwarder {
         let target = self.routes.read().find(host.host(), request.uri.path()).cloned().ok_or(StatusCode::NOT_FOUND)?;
         let slots = self.admit(peer.address, &target.service).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let sent = tokio::time::timeout(RESPONSE_MAX, self.send(&request, body, &target)).await;
-        let mut response = sent.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
+        let (mut response, claim) = sent.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
         // The version of the endpoint must not end the client's connection.
         *response.version_mut() = http::Version::HTTP_11;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             request.headers.get(UPGRADE).ok_or(StatusCode::BAD_GATEWAY)?;
-            spawn(&self.supervisor, "Ingress WebSocket", tunnel(client, hyper::upgrade::on(&mut response), slots));
+            spawn(
+                &self.supervisor,
+                "Ingress WebSocket",
+                tunnel(client, hyper::upgrade::on(&mut response), slots, claim),
+            );
             return Ok(response.map(BodyExt::boxed));
         }
         headers::remove_hop_by_hop(response.headers_mut());
         let holding_slots = move |error| {
             // The closure would otherwise own only the slot that it uses.
-            let (slots, _release) = (&slots, &release);
+            let (slots, _release, _claim) = (&slots, &release, &claim);
             tracing::debug!(client = %slots.0.client(), %error, "the response of an endpoint is incomplete");
             error
         };
@@ -106,7 +111,12 @@ impl Forwarder {
     }
 
     /// Tries the next endpoint if the request was not sent, or if it is harmless to repeat.
-    async fn send(&self, request: &Parts, body: SharedBody, target: &Target) -> Result<Response<Incoming>, StatusCode> {
+    async fn send(
+        &self,
+        request: &Parts,
+        body: SharedBody,
+        target: &Target,
+    ) -> Result<(Response<Incoming>, Claim), StatusCode> {
         let is_repeatable = request.method.is_safe() && body.is_end_stream() && !request.headers.contains_key(UPGRADE);
         let client = if is_repeatable { &self.impatient } else { &self.patient };
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -117,9 +127,10 @@ impl Forwarder {
             *attempt.uri_mut() = uri.parse().map_err(|_| StatusCode::URI_TOO_LONG)?;
             let connection = capture_connection(&mut attempt);
             let is_connected = || connection.connection_metadata().is_some();
-            let error = match self.endpoints.observe(endpoint, is_connected, client.request(attempt)).await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
+            let response = claiming(&connection, client.request(attempt));
+            let error = match self.endpoints.observe(endpoint, is_connected, response).await {
+                (Ok(response), claim) => return Ok((response, claim)),
+                (Err(error), _) => error,
             };
             tracing::debug!(service = %target.service, %endpoint, ?error, "failed to forward a request of an Ingress");
             status = StatusCode::BAD_GATEWAY;
@@ -132,7 +143,7 @@ impl Forwarder {
     }
 }
 
-fn client(unacknowledged_max: Option<Duration>) -> Client<HttpConnector, SharedBody> {
+fn client(unacknowledged_max: Option<Duration>) -> Client<Connector, SharedBody> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(ACKNOWLEDGE_MAX));
@@ -145,10 +156,10 @@ fn client(unacknowledged_max: Option<Duration>) -> Client<HttpConnector, SharedB
         .pool_idle_timeout(IDLE_MAX)
         .pool_max_idle_per_host(IDLE_PER_ENDPOINT_MAX)
         .http1_max_buf_size(BUFFER_BYTES_MAX)
-        .build(connector)
+        .build(connection::connector(connector))
 }
 
-async fn tunnel(client: OnUpgrade, endpoint: OnUpgrade, _slots: Slots) {
+async fn tunnel(client: OnUpgrade, endpoint: OnUpgrade, _slots: Slots, _claim: Claim) {
     if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
         // Both sides notice an error by the end of their connection.
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(endpoint)).await;

@@ -5,6 +5,7 @@
 
 mod body;
 mod certificates;
+mod connection;
 mod endpoints;
 mod forward;
 mod headers;

@@ -158,6 +158,25 @@ async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
 }
 
 #[tokio::test]
+async fn the_connection_to_an_endpoint_that_does_not_read_ends_after_its_request() {
+    let (informers, Options { http, .. }, supervisor) = proxy(18120).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let metadata = json!({"namespace": "n", "name": "gone", "labels": {"kubernetes.io/service-name": "gone"}});
+    informers.services.apply(from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap());
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": listener.local_addr().unwrap().port()}],
+        "endpoints": [{"addresses": ["127.0.0.1"]}]});
+    informers.slices.apply(from_value(slice).unwrap());
+
+    let mut client = TcpStream::connect(http).await.unwrap();
+    client.write_all(b"PUT /gone HTTP/1.1\r\nHost: shop.test\r\nContent-Length: 1000000000000\r\n\r\n").await.unwrap();
+    spawn(&supervisor, "client", async move { while client.write_all(&[0; 8192]).await.is_ok() {} });
+    let (mut endpoint, _) = listener.accept().await.unwrap();
+    endpoint.read_u8().await.unwrap();
+    endpoint.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+    until(async || endpoint.take_error().unwrap()).await;
+}
+
+#[tokio::test]
 async fn both_ports_are_also_open_on_the_virtual_address() {
     let (_informers, Options { http, https, virtual_address }, _) = proxy(18100).await;
     let connect = async |port: u16| TcpStream::connect((virtual_address.unwrap(), port)).await.ok();

@@ -91,6 +91,11 @@ pub fn limit_stalls(stream: &TcpStream, limit: Duration) -> io::Result<()> {
     Ok(sockopt::set_tcp_user_timeout(stream, u32::try_from(limit.as_millis()).map_err(io::Error::other)?)?)
 }
 
+/// Makes the kernel discard unsent data when the socket is closed.
+pub fn reset_on_close(stream: &TcpStream) -> io::Result<()> {
+    Ok(sockopt::set_socket_linger(stream, Some(Duration::ZERO))?)
+}
+
 fn configure(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
