@@ -75,7 +75,7 @@ async fn attempt(target: &Target, container: &Container, probe: &Probe, timeout:
             Ok((200..=299, _)) => Outcome::Success,
             Ok((300..=399, body)) => Outcome::Warning(format!("Probe terminated redirects, Response body: {body}")),
             Ok((code, _)) => Outcome::Failure(format!("HTTP probe failed with statuscode: {code}")),
-            Err(error) => Outcome::Failure(error),
+            Err(error) => Outcome::Failure(error.to_string()),
         };
     }
     if let Some(call) = &probe.grpc {
@@ -134,8 +134,9 @@ pub async fn http_get(
 ) -> Result<Option<String>, String> {
     let port = port(&get.port, container)?;
     let error = match http::fetch(target, get, port, HOOK_USER_AGENT, timeout).await {
-        Err(error) if error.ends_with(http::PLAIN_RESPONSE) => error,
-        outcome => return outcome.map(|_| None),
+        Err(error) if error.cause == http::Cause::PlainResponse => error.to_string(),
+        Err(error) => return Err(error.to_string()),
+        Ok(_) => return Ok(None),
     };
     let mut plain = HTTPGetAction { scheme: None, ..get.clone() };
     if let Some(headers) = &mut plain.http_headers {

@@ -22,21 +22,32 @@ const HEAD_BYTES_MAX: u64 = 16 << 10;
 const REQUESTS_MAX: usize = 10;
 /// Status codes of redirects, which Go's HTTP client follows if the response has a `Location` header.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
-/// End of the error message if the server of an HTTPS request does not use TLS.
-pub(super) const PLAIN_RESPONSE: &str = "http: server gave HTTP response to HTTPS client";
+
+/// A failed request. The messages are those of Go's HTTP client.
+#[derive(Debug, thiserror::Error)]
+#[error("Get \"{url}\": {cause}")]
+pub(super) struct Error {
+    url: String,
+    pub(super) cause: Cause,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Cause {
+    #[error("http: server gave HTTP response to HTTPS client")]
+    PlainResponse,
+    #[error("{0}")]
+    Other(String),
+}
 
 /// Sends the request and returns the status code of the response and the beginning of its body. Redirects are followed on the
 /// same host only, as by the kubelet.
-///
-/// # Errors
-/// The request failed. The message is that of Go's HTTP client.
 pub(super) async fn fetch(
     target: &Target,
     get: &HTTPGetAction,
     port: u16,
     user_agent: &str,
     timeout: Duration,
-) -> Result<(u16, String), String> {
+) -> Result<(u16, String), Error> {
     let is_secure = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
     let mut url = Url { is_secure, host: host(target, get).to_owned(), port, path: "/".to_owned() };
     // The kubelet parses the path as a URL, and replaces its scheme and host.
@@ -45,13 +56,13 @@ pub(super) async fn fetch(
     }
     let deadline = Instant::now() + timeout;
     for _ in 0..REQUESTS_MAX {
-        let failed = |error: &str| format!("Get \"{url}\": {error}");
-        let request = request(get, &url, user_agent).map_err(|error| failed(&error))?;
+        let failed = |cause: Cause| Error { url: url.to_string(), cause };
+        let request = request(get, &url, user_agent).map_err(Cause::Other).map_err(failed)?;
         let mut response = match tokio::time::timeout_at(deadline, send(target, &request, &url, timeout)).await {
-            Ok(response) => response.map_err(|error| failed(&error))?,
+            Ok(response) => response.map_err(failed)?,
             Err(_) => {
                 let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-                return Err(failed(late));
+                return Err(failed(Cause::Other(late.to_owned())));
             }
         };
         let location = response.headers.get("location").filter(|_| REDIRECTS.contains(&response.code));
@@ -63,21 +74,21 @@ pub(super) async fn fetch(
         };
         url = next;
     }
-    Err(format!("Get \"{url}\": stopped after {REQUESTS_MAX} redirects"))
+    Err(Error { url: url.to_string(), cause: Cause::Other(format!("stopped after {REQUESTS_MAX} redirects")) })
 }
 
 pub(super) fn host<'a>(target: &'a Target, get: &'a HTTPGetAction) -> &'a str {
     get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.pod_ip)
 }
 
-async fn send(target: &Target, request: &str, url: &Url, timeout: Duration) -> Result<Response, String> {
-    let stream = connect(target, &url.host, url.port, timeout).await?;
+async fn send(target: &Target, request: &str, url: &Url, timeout: Duration) -> Result<Response, Cause> {
+    let stream = connect(target, &url.host, url.port, timeout).await.map_err(Cause::Other)?;
     if !url.is_secure {
-        return exchange(stream, request).await;
+        return exchange(stream, request).await.map_err(Cause::Other);
     }
-    let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
-    let stream = api_streams::tls::UNVERIFIED.connect(name, stream).await.map_err(|error| tls_error_message(&error))?;
-    exchange(stream, request).await
+    let name = ServerName::try_from(url.host.clone()).map_err(|error| Cause::Other(error.to_string()))?;
+    let stream = api_streams::tls::UNVERIFIED.connect(name, stream).await.map_err(|error| tls_cause(&error))?;
+    exchange(stream, request).await.map_err(Cause::Other)
 }
 
 type Reader = Take<BufReader<Box<dyn AsyncRead + Send + Unpin>>>;
@@ -205,13 +216,13 @@ fn malformed(head: &[u8]) -> String {
     format!("net/http: HTTP/1.x transport connection broken: malformed HTTP response {line:?}")
 }
 
-/// Returns the message of Go's HTTP client for a failed TLS handshake. A server without TLS responds in plain HTTP.
-fn tls_error_message(error: &io::Error) -> String {
+/// The cause of a failed TLS handshake. A server without TLS responds in plain HTTP.
+fn tls_cause(error: &io::Error) -> Cause {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
-        Some(rustls::Error::InvalidMessage(_)) => PLAIN_RESPONSE.to_owned(),
-        Some(other) => format!("remote error: tls: {other}"),
-        None => error.to_string(),
+        Some(rustls::Error::InvalidMessage(_)) => Cause::PlainResponse,
+        Some(other) => Cause::Other(format!("remote error: tls: {other}")),
+        None => Cause::Other(error.to_string()),
     }
 }
 
