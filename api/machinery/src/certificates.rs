@@ -29,7 +29,7 @@ pub struct Request {
 /// # Errors
 /// The message of kube-apiserver.
 pub fn request_der(text: &[u8]) -> Result<Vec<u8>, String> {
-    match pem::blocks(text).next() {
+    match pem::first_block(text) {
         Some(block) if block.label == "CERTIFICATE REQUEST" => Ok(block.der),
         _ => Err("PEM block type must be CERTIFICATE REQUEST".to_owned()),
     }
@@ -177,6 +177,31 @@ mod tests {
         ];
         for (problem, wanted) in cases {
             assert_eq!(problem.as_deref(), Some(wanted));
+        }
+    }
+
+    #[test]
+    fn a_request_is_never_another_pem_block_than_in_go() {
+        let block = |after_begin: &str, content: &str, after_end: &str| {
+            format!(
+                "-----BEGIN CERTIFICATE REQUEST-----{after_begin}\n{content}\n-----END CERTIFICATE REQUEST-----{after_end}"
+            )
+        };
+        let read = |first: &str| request_der(format!("{first}{}", block("", "AQ==", "\n")).as_bytes()).ok();
+        assert_eq!(read("comment\n"), Some(vec![1]));
+        assert_eq!(read(&block(" \r", "A A\t==\r", " \r\n")), Some(vec![0]));
+        for first in [
+            // Go skips these.
+            block("", "AA==", "x\n"),
+            block("", "AA==", ""),
+            block("\r\r", "AA==", "\n"),
+            block("", "AA\u{a0}==", "\n"),
+            block("", "\nK: v\nAA==", "\n"),
+            block("", "K: -----BEGIN x\nAA==", "\n"),
+            // Go reads this one, although its last bits are not zero.
+            block("", "AB==", "\n"),
+        ] {
+            assert_eq!(read(&first), None, "{first:?}");
         }
     }
 

@@ -28,13 +28,26 @@ pub fn blocks(text: &[u8]) -> impl Iterator<Item = Block> {
             at = end + END.len();
             let Some(start) = start else { continue };
             let (line, content) = text[start + BEGIN.len()..end].split_once('\n').unwrap_or_default();
-            let Some(label) = line.trim_end().strip_suffix(DASHES) else { continue };
-            let is_ended = text[at..].strip_prefix(label).is_some_and(|rest| rest.starts_with(DASHES));
+            let Some(label) = label_of(line.strip_suffix('\r').unwrap_or(line)) else { continue };
+            let is_ended = text[at..].lines().next().and_then(label_of) == Some(label);
             if let Some(block) = block(label, content).filter(|_| is_ended) {
                 return Some(block);
             }
         }
     })
+}
+
+/// The first block; `None` if it is malformed. Parsers differ in the blocks that they skip, so with a later block, the approver and
+/// the signer of a request could read different ones.
+pub(super) fn first_block(text: &[u8]) -> Option<Block> {
+    // Includes the second mark, which makes the first block malformed if it is on its last line.
+    let end = memchr::memmem::find_iter(text, BEGIN).nth(1).map_or(text.len(), |at| at + BEGIN.len());
+    blocks(&text[..end]).next()
+}
+
+/// The label in the rest of a line after [`BEGIN`] or [`END`].
+fn label_of(line: &str) -> Option<&str> {
+    line.trim_end_matches([' ', '\t']).strip_suffix(DASHES)
 }
 
 /// Positions of a mark at the beginning of lines.
@@ -44,12 +57,13 @@ fn lines_with<'a>(text: &'a str, mark: &'a str, from: usize, to: usize) -> impl 
 }
 
 fn block(label: &str, content: &str) -> Option<Block> {
-    let mut lines = content.lines().skip_while(|line| line.trim().is_empty()).peekable();
+    let mut lines = content.lines().peekable();
     let mut has_headers = false;
     while lines.next_if(|line| line.contains(':')).is_some() {
         has_headers = true;
     }
-    let encoded: String = lines.flat_map(str::chars).filter(|character| !character.is_whitespace()).collect();
+    let encoded: String =
+        lines.flat_map(str::chars).filter(|character| !matches!(character, ' ' | '\t' | '\r')).collect();
     let der = STANDARD.decode(encoded).ok()?;
     Some(Block { label: label.to_owned(), has_headers, der })
 }
