@@ -1,6 +1,7 @@
 //! Certificate signing requests (PKCS #10): their content, and the rules for requests of kubelets.
 
 pub mod pem;
+mod strict;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -38,10 +39,11 @@ pub fn request_der(text: &[u8]) -> Result<Vec<u8>, String> {
 /// Parses a request from DER.
 ///
 /// # Errors
-/// The bytes are no request, or others follow it.
+/// The bytes are no request, others follow it, or its names are not strict DER.
 pub fn parse_request(der: &[u8]) -> Result<X509CertificationRequest<'_>, String> {
     match X509CertificationRequest::from_der(der) {
-        Ok(([], request)) => Ok(request),
+        Ok(([], request)) if strict::check(&request.certification_request_info).is_some() => Ok(request),
+        Ok(([], _)) => Err("asn1: structure error: malformed subject or attributes".to_owned()),
         Ok(_) => Err("asn1: syntax error: trailing data".to_owned()),
         Err(error) => Err(format!("asn1: structure error: {error}")),
     }

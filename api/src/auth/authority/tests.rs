@@ -124,3 +124,40 @@ fn padding_after_the_key_of_a_request_hides_no_extensions() {
     assert_eq!(certificate.public_key().raw, public.as_slice());
     assert!(certificate.extended_key_usage().expect("readable").expect("usages").value.client_auth);
 }
+
+#[test]
+fn names_that_approvers_do_not_see_are_not_signed() {
+    const SET: u8 = 0x31;
+    const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
+    let (authority, key) = (authority().0, KeyPair::generate().expect("a key"));
+    let is_issued = |subject: &[Vec<u8>], attributes: Vec<u8>| {
+        let public = rcgen::PublicKeyData::subject_public_key_info(&key);
+        let info = sequence(&[integer(&[0]), sequence(subject), public, attributes]);
+        let signature = der::bit_string(&key.sign(&info).expect("signs"), 0);
+        let signed = sequence(&[info, der::algorithm(key.algorithm()).expect("known"), signature]);
+        let request = pem(&signed).replace(" CERTIFICATE", " CERTIFICATE REQUEST");
+        authority.issue(request.as_bytes(), ["client auth"], SignedDuration::from_hours(1), Timestamp::now()).is_ok()
+    };
+    let user = |name: &str| der::attribute(&[0x55, 0x04, COMMON_NAME], name);
+    let group = |tag: u8| tlv(SET, &sequence(&[tlv(der::OBJECT_ID, &[0x55, 0x04, 10]), tlv(tag, b"admins")]));
+    let names =
+        |tag: u8| sequence(&[der::extension(oid::SUBJECT_ALT_NAME, false, sequence(&[tlv(tag, b"kubernetes")]))]);
+    let attribute = |id_tag: u8, values: Vec<u8>| sequence(&[tlv(id_tag, EXTENSION_REQUEST), values]);
+    let with_values = |values: Vec<u8>| explicit(0, attribute(der::OBJECT_ID, values));
+    let (dns, none) = (names(0x82), || explicit(0, Vec::new()));
+
+    assert!(is_issued(&[user("a"), group(0x0c)], with_values(tlv(SET, &dns))));
+    assert!(!is_issued(&[user("a"), group(0x8c)], none()), "a string of another class");
+    assert!(!is_issued(&[user("a"), group(0x2c)], none()), "a constructed string");
+    assert!(!is_issued(&[user("admin"), tlv(SET, &[]), user("a")], none()), "the last name is after an empty set");
+    for (attributes, why) in [
+        (with_values(tlv(SET, &names(0xa2))), "a constructed name"),
+        (with_values([tlv(SET, &[]), dns.clone()].concat()), "names after the values"),
+        (with_values(tlv(SET, &[dns.clone(), vec![0]].concat())), "a malformed second value"),
+        (with_values([vec![SET, 0x81, dns.len() as u8], dns.clone()].concat()), "a length that is not minimal"),
+        (explicit(0, attribute(0x04, tlv(SET, &dns))), "an identifier of another type"),
+        ([none(), attribute(der::OBJECT_ID, tlv(SET, &dns))].concat(), "names after the attributes"),
+    ] {
+        assert!(!is_issued(&[user("a")], attributes), "{why}");
+    }
+}
