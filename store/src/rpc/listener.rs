@@ -36,6 +36,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent TLS handshakes on one listener. Above this the oldest one is ended, not the new one: anyone can connect and
 /// stall, and the other members must still get through.
 const HANDSHAKES_MAX: usize = 1_024;
+/// Connections to one port for metrics without TLS. Above this the oldest one is closed, so that stalled ones cannot keep out probes
+/// and need no timeout. Each can buffer about 450 KB of headers.
+const PLAIN_CONNECTIONS_MAX: usize = 128;
 /// Threads of a [`HandshakeThread`] that read the certificate files. Further handshakes wait for them.
 const FILE_THREADS_MAX: usize = 4;
 
@@ -185,7 +188,8 @@ impl Listener {
     }
 
     async fn accept(self, owner: &Supervisor, destination: Option<Supervisor>, service: impl Service) {
-        let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
+        let mut handshakes = Slots::new(HANDSHAKES_MAX);
+        let mut plain_connections = Slots::new(PLAIN_CONNECTIONS_MAX);
         loop {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -195,10 +199,15 @@ impl Listener {
                     continue;
                 }
             };
-            let tls = self.tls.clone().map(|tls| (tls, handshakes.begin()));
+            let tls = self.tls.clone().map(|tls| (tls, handshakes.take()));
             let (protocols, limits) = (self.protocols, self.limits);
             let (service, stop) = (service.clone(), owner.token().clone());
-            spawn_connection(owner, begin(stream, tls, destination.clone(), protocols, limits, service, stop));
+            let served = begin(stream, tls, destination.clone(), protocols, limits, service, stop);
+            if protocols == Protocols::Http1 {
+                spawn_connection(owner, serve_in_slot(plain_connections.take(), served));
+            } else {
+                spawn_connection(owner, served);
+            }
         }
     }
 }
@@ -212,10 +221,18 @@ fn spawn_connection(owner: &Supervisor, served: impl Future<Output = Result<(), 
     });
 }
 
+/// Serves a connection until it ends or loses its slot.
+async fn serve_in_slot(slot: Slot, served: impl Future<Output = Result<(), BoxError>>) -> Result<(), BoxError> {
+    tokio::select! {
+        outcome = served => outcome,
+        _ = slot => Err("closed the oldest connection because there are too many".into()),
+    }
+}
+
 /// One connection from its handshake to its end.
 async fn begin(
     stream: TcpStream,
-    tls: Option<(Arc<ServerTls>, Handshake)>,
+    tls: Option<(Arc<ServerTls>, Slot)>,
     destination: Option<Supervisor>,
     protocols: Protocols,
     limits: ConnectionLimits,
@@ -279,31 +296,32 @@ impl Drop for HandshakeThread {
     }
 }
 
-/// The TLS handshakes of a listener, oldest first.
-struct Handshakes {
+/// Limits the handshakes or connections of clients that are not authenticated.
+struct Slots {
     max: usize,
-    begun: VecDeque<oneshot::Sender<Infallible>>,
+    /// The oldest first.
+    taken: VecDeque<oneshot::Sender<Infallible>>,
 }
 
-/// A handshake, until it is dropped. Resolves if it has to end.
-type Handshake = oneshot::Receiver<Infallible>;
+/// A slot, until it is dropped. Resolves if its handshake or connection has to end.
+type Slot = oneshot::Receiver<Infallible>;
 
-impl Handshakes {
+impl Slots {
     fn new(max: usize) -> Self {
-        Self { max, begun: VecDeque::new() }
+        Self { max, taken: VecDeque::new() }
     }
 
-    /// Adds a handshake, and ends the oldest one if there are too many.
-    fn begin(&mut self) -> Handshake {
-        if self.begun.len() >= self.max {
-            self.begun.retain(|handshake| !handshake.is_closed());
+    /// Takes a free slot, or else the oldest one.
+    fn take(&mut self) -> Slot {
+        if self.taken.len() >= self.max {
+            self.taken.retain(|slot| !slot.is_closed());
         }
-        if self.begun.len() >= self.max {
-            self.begun.pop_front();
+        if self.taken.len() >= self.max {
+            self.taken.pop_front();
         }
-        let (begun, handshake) = oneshot::channel();
-        self.begun.push_back(begun);
-        handshake
+        let (taken, slot) = oneshot::channel();
+        self.taken.push_back(taken);
+        slot
     }
 }
 
@@ -314,13 +332,13 @@ mod tests {
 
     #[test]
     fn stalled_handshakes_do_not_keep_out_new_ones() {
-        let mut handshakes = Handshakes::new(3);
-        let mut stalled: Vec<Handshake> = (0..2).map(|_| handshakes.begin()).collect();
-        drop(handshakes.begin());
-        stalled.push(handshakes.begin());
-        let has_ended = |handshake: &mut Handshake| handshake.now_or_never().is_some();
+        let mut handshakes = Slots::new(3);
+        let mut stalled: Vec<Slot> = (0..2).map(|_| handshakes.take()).collect();
+        drop(handshakes.take());
+        stalled.push(handshakes.take());
+        let has_ended = |handshake: &mut Slot| handshake.now_or_never().is_some();
         assert_eq!(stalled.iter_mut().map(has_ended).collect::<Vec<_>>(), [false; 3]);
-        let mut new = handshakes.begin();
+        let mut new = handshakes.take();
         assert_eq!(stalled.iter_mut().map(has_ended).collect::<Vec<_>>(), [true, false, false]);
         assert!(!has_ended(&mut new));
     }

@@ -180,6 +180,24 @@ async fn the_open_port_for_metrics_does_not_serve_http2() {
 }
 
 #[tokio::test]
+async fn the_open_port_for_metrics_closes_the_oldest_of_too_many_connections() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = serve(directory.path()).await;
+    let address = member.metrics_addresses()[0];
+    let mut stalled = Vec::new();
+    for _ in 0..128 {
+        let mut connection = TcpStream::connect(address).await.unwrap();
+        connection.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
+        stalled.push(connection);
+    }
+    assert_eq!(request(address, "GET", "/livez").await.0, "HTTP/1.1 200 OK");
+    let first = tokio::time::timeout(LIMIT, stalled[0].read_u8()).await.expect("the oldest connection is still open");
+    assert!(first.is_err());
+    drop(stalled);
+    member.shut_down().await;
+}
+
+#[tokio::test]
 async fn a_member_without_a_quorum_is_healthy_only_for_serializable_reads() {
     let mut cluster = Cluster::start(|config| {
         config.listen_metrics_urls = vec!["http://127.0.0.1:0".into()];
