@@ -6,7 +6,7 @@ mod classes;
 
 use crate::framework::{Cycle, ExtensionPoint, Plugin, PluginRejection, Rejection, Unschedulable};
 use crate::metrics::Point;
-use classes::Classes;
+use classes::{Class, Classes};
 use std::sync::Arc;
 
 /// Feasible nodes that are enough in small clusters (kube-scheduler: `minFeasibleNodesToFind`).
@@ -106,7 +106,7 @@ impl Algorithm {
         let plugins = cycle.profile.plugins(ExtensionPoint::Filter);
         let plugins = plugins.filter(|plugin| plugin.needs_filter(&cycle.state, cycle.pod));
         let (shared, own): (Vec<_>, Vec<_>) = plugins.partition(|plugin| plugin.is_shared());
-        let known = &mut self.classes.of(cycle).rejections;
+        let Class { rejections, distinct_rejections, .. } = self.classes.of(cycle);
         found.feasible.reserve(wanted.min(nodes));
         let start = self.next_start % nodes;
         for position in (start..nodes).chain(0..start) {
@@ -117,7 +117,8 @@ impl Algorithm {
                         .iter()
                         .find_map(|one| one.filter(&cycle.state, cycle.pod, &node).err().map(|why| (one.name(), why)))
                 };
-                match known.get_or_compute(snapshot.generations(), position, || run(&shared).map(Box::new)) {
+                let compute = || run(&shared).map(|rejection| distinct_rejections.share(rejection));
+                match rejections.get_or_compute(snapshot.generations(), position, compute) {
                     Some(rejection) => found.record(position, Some(rejection)),
                     None => found.record(position, run(&own).as_ref()),
                 }

@@ -5,11 +5,13 @@
 
 use crate::framework::{Cycle, ExtensionPoint, PluginRejection};
 use crate::pod_info::PodInfo;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 /// Classes whose results are kept; the least recently used one is dropped. Each takes about 100 bytes per node.
 const CLASSES_MAX: usize = 32;
+/// Different rejections that a class remembers for sharing. When there are more, all are forgotten.
+const DISTINCT_REJECTIONS_MAX: usize = 256;
 
 /// Recent classes, the most recent first.
 #[derive(Debug, Default)]
@@ -22,7 +24,8 @@ pub(super) struct Classes {
 pub(super) struct Class {
     profile: &'static str,
     example: Arc<PodInfo>,
-    pub(super) rejections: PerNode<Option<Box<PluginRejection>>>,
+    pub(super) rejections: PerNode<Option<Arc<PluginRejection>>>,
+    pub(super) distinct_rejections: DistinctRejections,
     /// Scores before normalization, in the order of the profile's plugins.
     pub(super) scores: Vec<PerNode<i64>>,
 }
@@ -44,6 +47,24 @@ impl<T: Default> PerNode<T> {
     }
 }
 
+/// One copy of each rejection. With long names of resources a rejection has 5 KB, and most nodes have the same one.
+#[derive(Debug, Default)]
+pub(super) struct DistinctRejections(HashSet<Arc<PluginRejection>>);
+
+impl DistinctRejections {
+    pub(super) fn share(&mut self, rejection: PluginRejection) -> Arc<PluginRejection> {
+        if let Some(known) = self.0.get(&rejection) {
+            return Arc::clone(known);
+        }
+        if self.0.len() >= DISTINCT_REJECTIONS_MAX {
+            self.0.clear();
+        }
+        let rejection = Arc::new(rejection);
+        self.0.insert(Arc::clone(&rejection));
+        rejection
+    }
+}
+
 impl Classes {
     pub(super) fn of(&mut self, cycle: &Cycle) -> &mut Class {
         if std::mem::replace(&mut self.epoch, cycle.snapshot.epoch()) != self.epoch {
@@ -55,6 +76,7 @@ impl Classes {
             profile: cycle.profile.name,
             example: Arc::clone(cycle.pod),
             rejections: PerNode::default(),
+            distinct_rejections: DistinctRejections::default(),
             scores: vec![PerNode::default(); cycle.profile.weighted(ExtensionPoint::Score).len()],
         }));
         self.classes.truncate(CLASSES_MAX);
@@ -73,4 +95,19 @@ fn are_equal(left: &PodInfo, right: &PodInfo) -> bool {
         && left.spec().node_selector == right.spec().node_selector
         && left.node_affinity() == right.node_affinity()
         && left.tolerations() == right.tolerations()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Bench;
+
+    #[test]
+    fn nodes_with_equal_rejections_share_one_copy() {
+        let mut bench = Bench::new(&["a", "b cpu=1", "c", "d cpu=1"], &[]);
+        assert_eq!(bench.feasible("p cpu=2 a.io/b=1"), "");
+        let cached = bench.algorithm.classes.classes[0].rejections.0.iter();
+        let copies: std::collections::HashSet<_> =
+            cached.map(|(_, one)| std::ptr::from_ref(one.as_deref().unwrap())).collect();
+        assert_eq!(copies.len(), 2);
+    }
 }
