@@ -74,6 +74,9 @@ pub enum DecodeError {
     /// The body is not valid JSON.
     #[error("couldn't get version/kind; json parse error: {0}")]
     Json(String),
+    /// The JSON is nested too deeply, or has a lone surrogate or a huge number. Go's decoder can accept these.
+    #[error("couldn't get version/kind; json parse error: {0}")]
+    UnsupportedJson(String),
     /// The JSON has no valid `kind` or `apiVersion`.
     #[error("{0}")]
     Kind(String),

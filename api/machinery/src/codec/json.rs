@@ -25,12 +25,12 @@ fn decode_text(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
             Ok(Decoded { value, duplicates, memory_bytes: budget.used() })
         }
         Err(error) => Err(match findings.stopped() {
-            Some(Stop::Depth) => DecodeError::Json("exceeded max depth".into()),
+            Some(Stop::Depth) => DecodeError::UnsupportedJson("exceeded max depth".into()),
             Some(Stop::Memory) => DecodeError::TooLarge,
             None => {
                 let problem = Scanner { body, at: 0, depth: 0 }.problem();
                 // Go accepts numbers of any size and lone surrogates; both are rejected here.
-                DecodeError::Json(problem.unwrap_or_else(|| error.to_string()))
+                problem.map_or_else(|| DecodeError::UnsupportedJson(error.to_string()), DecodeError::Json)
             }
         }),
     }

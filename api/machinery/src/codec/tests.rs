@@ -40,7 +40,7 @@ fn nesting_is_bounded_in_both_formats() {
     assert!(decode(Format::Json, nested(NESTING_DEPTH_MAX).as_bytes()).is_ok());
     assert_eq!(
         decode(Format::Json, nested(100_000).as_bytes()).unwrap_err(),
-        DecodeError::Json("exceeded max depth".into())
+        DecodeError::UnsupportedJson("exceeded max depth".into())
     );
     assert!(decode(Format::Json, format!("[1e999,{}", nested(100_000)).as_bytes()).is_err());
     assert!(decode(Format::Yaml, nested(60).as_bytes()).is_ok());

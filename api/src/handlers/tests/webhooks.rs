@@ -273,6 +273,30 @@ async fn a_denial_that_is_too_large_to_read_is_not_ignored() {
     }
 }
 
+#[tokio::test]
+async fn a_response_that_is_too_deep_to_read_is_not_ignored() {
+    let backend = testing::Server::start(|path, review| {
+        let deep = (0..api_machinery::codec::NESTING_DEPTH_MAX).fold(json!(1), |inner, _| json!([inner]));
+        let patch = json!([{"op": "add", "path": "/deep", "value": deep}]).to_string();
+        let response = match path {
+            "/patch" => json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch)}),
+            _ => json!({"allowed": false}),
+        };
+        let response = with(response, json!({"uid": review["request"]["uid"]}));
+        // Many webhooks return the review with its request.
+        let request = (path == "/echo").then(|| json!({"object": deep}));
+        json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "request": request, "response": response})
+    })
+    .await;
+    let server = Server::start().await;
+    for name in ["echo", "patch"] {
+        let optional = with(hook(&backend, name, "configmaps"), json!({"failurePolicy": "Ignore"}));
+        server.hooks("mutating", &[optional]).await;
+        let reply = server.post(MAPS, &map("m")).await.expect(500);
+        assert!(reply["message"].as_str().unwrap().contains("exceeded max depth"), "{reply}");
+    }
+}
+
 // proves: EX-26
 #[tokio::test]
 async fn a_webhook_gets_the_credentials_for_its_host_and_phase() {

@@ -179,7 +179,12 @@ fn validate_json(data: &Value, key: &'static str, path: &Path, errors: &mut Erro
             let text = "json: cannot unmarshal into Go value of type map[string]interface {}";
             errors.push(Error::invalid(&path, REDACTED, text));
         }
-        Err(DecodeError::Json(text) | DecodeError::Yaml(text) | DecodeError::Kind(text)) => {
+        Err(
+            DecodeError::Json(text)
+            | DecodeError::UnsupportedJson(text)
+            | DecodeError::Yaml(text)
+            | DecodeError::Kind(text),
+        ) => {
             errors.push(Error::invalid(&path, REDACTED, text));
         }
         Err(error @ DecodeError::TooLarge) => errors.push(Error::invalid(&path, REDACTED, error.to_string())),
