@@ -133,8 +133,14 @@ impl<'a> Machine<'_, 'a> {
             (Selection::Test, _) => Ok(found.is_some().into()),
             (Selection::Optional, _) | (_, Val::Optional(_)) => Ok(Val::optional(found)),
             (_, Val::List(_)) => found.ok_or_else(|| failed(format!("index out of bounds: {}", key.shown_key()))),
-            _ => found.ok_or_else(|| failed(format!("no such key: {}", key.shown_key()))),
+            _ => found.ok_or_else(|| self.no_such_key(key)),
         }
+    }
+
+    /// Charges the copy of the key, because a loop can ignore this error many times.
+    fn no_such_key(&self, key: &Val<'a>) -> EvalError {
+        let exceeded = self.meter.bytes(key.as_str().map_or(0, str::len)).err();
+        exceeded.unwrap_or_else(|| failed(format!("no such key: {}", key.shown_key())))
     }
 
     fn find(&self, operand: &Val<'a>, key: &Val<'a>) -> Outcome<Option<Val<'a>>> {

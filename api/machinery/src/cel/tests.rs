@@ -152,6 +152,21 @@ fn entries_of_compared_maps_and_digits_of_formatted_numbers_have_their_cost() {
 }
 
 #[test]
+fn copies_of_nested_texts_and_of_missing_keys_have_their_cost() {
+    let nested = |levels: usize| format!("'%s'.format([{}text{}])", "{0: ".repeat(levels), "}".repeat(levels));
+    let text = "a".repeat(10_000);
+    for (expression, is_affordable) in [
+        (nested(3), true),
+        (nested(30), false),
+        ("lists.range(30).exists(i, text in {'b': true})".to_owned(), true),
+        ("lists.range(30).exists(i, {'b': true}[text]) || true".to_owned(), false),
+    ] {
+        let program = Program::compile(&expression, &[("text", Type::String)]).unwrap();
+        assert_eq!(program.eval(&[Val::Str(&text)], &Budget::new(10_000)).is_ok(), is_affordable, "{expression}");
+    }
+}
+
+#[test]
 fn a_search_costs_as_much_as_its_expanded_pattern() {
     let is_affordable = |call: &str, length, budget: fn(u64) -> Budget| {
         let program = Program::compile(&format!("text.{call}"), &[("text", Type::String)]).unwrap();

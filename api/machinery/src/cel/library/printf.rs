@@ -64,7 +64,14 @@ fn clause_text(verb: char, precision: usize, value: &Val<'_>, meter: &Meter) -> 
 /// The text for `%s`. Values within a list or map are written as in an expression.
 fn shown(value: &Val<'_>, is_nested: bool, meter: &Meter) -> Outcome<String> {
     meter.units(1)?;
-    let nested = |value: Val<'_>| shown(&value, true, meter);
+    let nested = |value: Val<'_>| -> Outcome<String> {
+        let part = shown(&value, true, meter)?;
+        // Each further level of nesting copies the text again.
+        if is_nested {
+            meter.bytes(part.len())?;
+        }
+        Ok(part)
+    };
     Ok(match value {
         Val::List(list) => {
             format!("[{}]", list.iter(meter).map(|item| nested(item?)).collect::<Outcome<Vec<_>>>()?.join(", "))
