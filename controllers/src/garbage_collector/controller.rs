@@ -17,7 +17,7 @@ use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, 
 use kube::{Api, Client, Error};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -85,6 +85,10 @@ enum Found {
     /// It is namespaced and cannot own a cluster-scoped object.
     Invalid,
 }
+
+/// Uid and state of the objects that were read for the references of one dependent, by apiVersion, kind and name. Thousands of
+/// references with different uids can name the same large object.
+type ReadOwners = HashMap<[String; 3], (String, Owner)>;
 
 impl Collector {
     pub(super) fn new(client: Client, recorder: Recorder) -> Self {
@@ -233,8 +237,9 @@ impl Collector {
             return Ok(Next::Wait);
         }
         let (mut owners, mut next) = (Vec::new(), Next::Wait);
+        let mut read = ReadOwners::new();
         for reference in live.owner_references.clone().unwrap_or_default() {
-            let owner = match self.find(identity, &reference).await? {
+            let owner = match self.find(identity, &reference, &mut read).await? {
                 Found::Owner(owner) => owner,
                 Found::Unseen => {
                     next = Next::Retry;
@@ -291,7 +296,12 @@ impl Collector {
     }
 
     /// Looks up an owner: in the graph if it is there and not waiting for its dependents, otherwise on the server.
-    async fn find(&self, dependent: &Identity, reference: &OwnerReference) -> Result<Found, Error> {
+    async fn find(
+        &self,
+        dependent: &Identity,
+        reference: &OwnerReference,
+        read: &mut ReadOwners,
+    ) -> Result<Found, Error> {
         let known = self.graph.lock().node(&reference.uid).cloned();
         if let Some(known) = &known {
             if known.matches_reference(reference, dependent) && !known.waits_for_dependents {
@@ -321,12 +331,12 @@ impl Collector {
             return Ok(Found::Owner(Owner::Absent));
         }
         let Some(api) = self.kinds.api(&self.client, &identity) else { return Ok(Found::UnknownKind) };
-        let found = match live(&api, &identity).await {
+        let found = match read_owner(&api, &identity, read).await {
             Err(error) if discover::is_unserved(&error) => return Ok(unserved()),
             found => found?,
         };
         Ok(match found {
-            None => {
+            Owner::Absent => {
                 let mut absent = self.absent.lock();
                 if absent.len() >= ABSENT_MAX {
                     absent.clear();
@@ -334,11 +344,8 @@ impl Collector {
                 absent.insert(identity);
                 Found::Owner(Owner::Absent)
             }
-            Some(live) if live.deletion_timestamp.is_some() && has_finalizer(&live, FOREGROUND) => {
-                Found::Owner(Owner::Waiting)
-            }
-            Some(_) if known.is_none() => Found::Unseen,
-            Some(_) => Found::Owner(Owner::Solid),
+            Owner::Solid if known.is_none() => Found::Unseen,
+            owner => Found::Owner(owner),
         })
     }
 
@@ -384,15 +391,31 @@ impl Collector {
     }
 }
 
+/// Reads the state of an owner from the server, unless an object with its name has already been read.
+async fn read_owner(api: &Api<DynamicObject>, owner: &Identity, read: &mut ReadOwners) -> Result<Owner, Error> {
+    let key = [owner.api_version.clone(), owner.kind.clone(), owner.name.clone()];
+    if !read.contains_key(&key)
+        && let Some(meta) = read_metadata(api, &owner.name).await?
+    {
+        let waits = meta.deletion_timestamp.is_some() && has_finalizer(&meta, FOREGROUND);
+        read.insert(key.clone(), (uid(&meta).to_owned(), if waits { Owner::Waiting } else { Owner::Solid }));
+    }
+    Ok(read.get(&key).filter(|(uid, _)| *uid == owner.uid).map_or(Owner::Absent, |(_, state)| *state))
+}
+
 /// Reads the object's metadata from the server; `None` if it is gone or another object has its name.
 async fn live(api: &Api<DynamicObject>, identity: &Identity) -> Result<Option<ObjectMeta>, Error> {
-    let found = match api.get_metadata(&escape(&identity.name)).await {
+    let found = read_metadata(api, &identity.name).await?;
+    Ok(found.filter(|meta| meta.uid.as_deref() == Some(identity.uid.as_str())))
+}
+
+async fn read_metadata(api: &Api<DynamicObject>, name: &str) -> Result<Option<ObjectMeta>, Error> {
+    match api.get_metadata(&escape(name)).await {
         // The object may exist in another version.
-        Err(error) if discover::is_unserved(&error) => return Err(error),
-        Err(Error::Api(status)) if status.code == 404 => None,
-        found => Some(found?),
-    };
-    Ok(found.map(|found| found.metadata).filter(|meta| meta.uid.as_deref() == Some(identity.uid.as_str())))
+        Err(error) if discover::is_unserved(&error) => Err(error),
+        Err(Error::Api(status)) if status.code == 404 => Ok(None),
+        found => Ok(Some(found?.metadata)),
+    }
 }
 
 /// Deletes an object unless its owners have changed since it was read. Other changes are ignored, so that an object that is

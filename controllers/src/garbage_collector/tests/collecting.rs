@@ -242,3 +242,16 @@ async fn a_name_cannot_add_a_subresource_or_a_query_to_a_request() {
     let expected = [format!("GET {dependent}"), format!("GET {owner}"), format!("DELETE {dependent}")];
     assert_eq!(cluster.server.requests(), expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn references_with_the_same_name_share_one_request() {
+    let owners = ["old", "large", "older"]
+        .map(|uid| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "large", "uid": uid}));
+    let mut cluster = Cluster::new([object("child", &owners, &[])]);
+    cluster.watch();
+    // The watch has not shown the owner yet.
+    cluster.server.put(&map("large"), object("large", &[], &[]));
+    cluster.collector.work(&Key::new("", "child")).await.unwrap();
+    assert_eq!(cluster.server.requests().iter().filter(|request| request.ends_with("/large")).count(), 1);
+    assert_eq!(cluster.server.get(&map("child")).unwrap()["metadata"]["ownerReferences"], json!([owners[1]]));
+}
