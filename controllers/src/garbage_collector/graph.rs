@@ -28,6 +28,7 @@ pub struct Identity {
 #[derive(Clone, Debug)]
 pub struct Node {
     pub identity: Identity,
+    /// Sorted by uid.
     pub owners: Arc<[OwnerReference]>,
     pub is_terminating: bool,
     /// True during foreground deletion, while the object waits for its dependents to be deleted.
@@ -40,6 +41,8 @@ impl Node {
     fn new(api_version: &str, kind: &str, meta: &ObjectMeta) -> Self {
         let is_terminating = meta.deletion_timestamp.is_some();
         let has = |finalizer: &str| meta.finalizers.iter().flatten().any(|name| name == finalizer);
+        let mut owners = meta.owner_references.clone().unwrap_or_default();
+        owners.sort_unstable_by(|a, b| a.uid.cmp(&b.uid));
         Self {
             identity: Identity {
                 api_version: api_version.to_owned(),
@@ -48,7 +51,7 @@ impl Node {
                 name: meta.name.clone().unwrap_or_default(),
                 uid: uid(meta).to_owned(),
             },
-            owners: meta.owner_references.as_deref().unwrap_or_default().into(),
+            owners: owners.into(),
             is_terminating,
             waits_for_dependents: is_terminating && has(FOREGROUND),
             orphans_dependents: is_terminating && has(ORPHAN),
@@ -72,7 +75,8 @@ impl Node {
 
     /// True if a reference with the uid of `owner` does not match it otherwise.
     fn has_mismatched_reference(&self, owner: &Node) -> bool {
-        let mut references = self.owners.iter().filter(|reference| reference.uid == owner.identity.uid);
+        let first = self.owners.partition_point(|reference| reference.uid < owner.identity.uid);
+        let mut references = self.owners[first..].iter().take_while(|reference| reference.uid == owner.identity.uid);
         references.any(|reference| !owner.matches_reference(reference, &self.identity))
     }
 }

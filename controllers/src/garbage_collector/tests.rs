@@ -166,3 +166,15 @@ fn the_search_for_a_cycle_does_not_read_thousands_of_references() {
     assert!((0..30_000).all(|_| graph.wait("small") == Wait::ForDependents));
     assert!(matches!(graph.wait("large"), Wait::InCycle(uids) if uids.iter().any(|uid| uid == "large")));
 }
+
+#[test]
+fn a_new_owner_finds_its_references_among_those_of_many_others() {
+    let mut owners: Vec<_> = (0..20_000).map(|uid| reference(&uid.to_string(), false)).collect();
+    owners.push(OwnerReference { name: "other".to_owned(), ..reference("7", false) });
+    let mut graph = Graph::default();
+    graph.observe("v1", "X", &meta("child", &owners, None));
+    let mismatched: Vec<_> = (0..20_000)
+        .filter(|uid: &i32| !graph.observe("v1", "X", &meta(&uid.to_string(), &[], None)).is_empty())
+        .collect();
+    assert_eq!(mismatched, [7]);
+}
