@@ -70,6 +70,10 @@ pub(super) enum Step {
     Change(ChangeMembers),
     /// Transfer the leadership.
     Transfer,
+    /// Wait until the previous change is committed, and plan again.
+    Wait,
+    /// Leave the joint consensus of the previous change, and plan again.
+    LeaveJoint,
 }
 
 pub(super) type ChangeMembers = openraft::ChangeMembers<u64, Node>;
@@ -82,6 +86,8 @@ pub(super) struct View<'a> {
     pub(super) membership: &'a Membership,
     /// Index of the entry with this membership.
     pub(super) membership_index: u64,
+    /// True if that entry is committed.
+    pub(super) is_committed: bool,
     /// Last entry of the leader's log.
     pub(super) last_index: u64,
     /// Other members that respond, with the last entry that each has.
@@ -91,6 +97,10 @@ pub(super) struct View<'a> {
 impl View<'_> {
     fn voters(&self) -> BTreeSet<u64> {
         self.membership.voter_ids().collect()
+    }
+
+    pub(super) fn is_joint(&self) -> bool {
+        self.membership.get_joint_config().len() > 1
     }
 
     fn node(&self, id: u64) -> Result<&Node, Error> {
@@ -143,6 +153,14 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error
     // A leader that has removed itself leads until it has handed over. The next one decides.
     if !view.voters().contains(&view.own) {
         return Err(Error::NOT_LEADER);
+    }
+    // The next leader can undo this membership, so a repeated request must not be reported as done.
+    if !view.is_committed {
+        return Ok(Step::Wait);
+    }
+    // The checks of the quorum need a single set of voters.
+    if view.is_joint() {
+        return Ok(Step::LeaveJoint);
     }
     let nodes = |id: u64, node: Node| BTreeMap::from([(id, node)]);
     match change {

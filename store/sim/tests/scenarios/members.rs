@@ -142,3 +142,37 @@ async fn a_removed_member_of_an_old_release_reports_its_removal_and_not_the_vers
     let reason = cluster.start(old).await.unwrap_err();
     assert!(reason.contains("was removed"), "{reason}");
 }
+
+/// The leader loses its quorum with the entry that binds a new member to its log, and the member repeats its request. A voter that
+/// is not bound could lose its disk, join again with the same id, and vote with an empty log.
+// proves: ST-24
+#[tokio::test(start_paused = true)]
+async fn a_new_member_takes_part_only_when_the_id_of_its_log_is_committed() {
+    let cluster = new_cluster(3, 25);
+    for member in 0..3 {
+        cluster.start(member).await.unwrap();
+    }
+    wait_for_version(&cluster, version::NEWEST).await;
+    let old = leader(&cluster).await;
+    let others: Vec<usize> = (0..3).filter(|member| *member != old).collect();
+    let added = cluster.add();
+    add(&cluster, old, added).await;
+    let last_index = || cluster.running(old).unwrap().member.status().last_index;
+    let before = last_index();
+    others.iter().for_each(|other| cluster.crash(*other));
+    cluster.start(added).await.unwrap();
+    tokio::time::sleep(TIMEOUT).await;
+    assert!(last_index() > before, "the leader has not proposed the id of the log");
+    cluster.crash(old);
+    for other in &others {
+        cluster.start(*other).await.unwrap();
+    }
+    let (added_id, until) = (id(&cluster, added), Instant::now() + TIMEOUT);
+    let members = || cluster.reference.read(|applied| applied.current_members().to_vec());
+    while !members().iter().any(|member| member.id == added_id && member.is_voter) {
+        assert!(Instant::now() < until, "the member is not promoted");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let leading = cluster.running(leader(&cluster).await).unwrap();
+    assert!(leading.member.members().has_started(&format!("m{added}")), "a voter is not bound to its log");
+}

@@ -18,6 +18,7 @@ fn check(
         own: 1,
         membership: &membership,
         membership_index: 5,
+        is_committed: true,
         last_index: LAST,
         responding: responding.iter().copied().collect(),
     };
@@ -38,7 +39,15 @@ fn a_leader_that_has_removed_itself_changes_no_members() {
     let node = Node { name: "m2".to_owned(), peer_urls: vec!["http://m2:1".to_owned()], joined: None };
     let membership = &Membership::new(vec![[2].into()], BTreeMap::from([(2, node)])).unwrap();
     let responding = [(2, LAST)].into();
-    let view = View { cluster_id: 7, own: 1, membership, membership_index: 5, last_index: LAST, responding };
+    let view = View {
+        cluster_id: 7,
+        own: 1,
+        membership,
+        membership_index: 5,
+        is_committed: true,
+        last_index: LAST,
+        responding,
+    };
     assert_eq!(plan(&add("http://new:1", true), &view), Err(Error::NOT_LEADER));
 }
 
@@ -129,4 +138,22 @@ fn the_leadership_moves_only_to_a_voter_that_responds() {
     assert_eq!(lead(2), Ok(Step::Transfer));
     assert_eq!(lead(3), Err(Error::UNHEALTHY));
     assert_eq!(lead(9), Err(Error::BAD_LEADER_TRANSFEREE), "a learner");
+}
+
+/// Member 4 is being removed, and member 3 is down. Without member 2, the voters would be 1 and 3.
+#[test]
+fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
+    let membership = &Membership::new_with_defaults(vec![(1..=4).collect(), (1..=3).collect()], 1..=4);
+    let responding = [(2, LAST), (4, LAST)].into();
+    let view = View {
+        cluster_id: 7,
+        own: 1,
+        membership,
+        membership_index: 5,
+        is_committed: true,
+        last_index: LAST,
+        responding,
+    };
+    let step = plan(&MemberChange::Remove { id: 2 }, &view);
+    assert_eq!(step, Ok(Step::LeaveJoint));
 }

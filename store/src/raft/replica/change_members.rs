@@ -115,27 +115,35 @@ impl Replica {
                 return Err(Error::NOT_LEADER);
             }
             let (step, index) = self.view(|view| (plan(change, view), view.membership_index));
-            let changes = match step? {
+            match step? {
                 Step::Done => return Ok(Changed { id: change.member(), index }),
                 Step::Transfer => {
                     self.transfer_to(change.member(), deadline).await?;
                     return Ok(Changed { id: change.member(), index });
                 }
-                Step::Change(changes) => changes,
-            };
-            let id = match &changes {
-                ChangeMembers::AddNodes(nodes) => nodes.keys().next().copied().unwrap_or_default(),
-                _ => change.member(),
-            };
-            if let Some(index) = self.apply_change(changes, deadline).await? {
-                tracing::info!(member = format!("{id:x}"), ?change, "changed the members of the cluster");
-                return Ok(Changed { id, index });
+                Step::Wait => {}
+                Step::LeaveJoint => self.leave_joint(deadline).await?,
+                Step::Change(changes) => {
+                    let id = match &changes {
+                        ChangeMembers::AddNodes(nodes) => nodes.keys().next().copied().unwrap_or_default(),
+                        _ => change.member(),
+                    };
+                    if let Some(index) = self.apply_change(changes, deadline).await? {
+                        tracing::info!(member = format!("{id:x}"), ?change, "changed the members of the cluster");
+                        return Ok(Changed { id, index });
+                    }
+                }
             }
             if Instant::now() >= deadline {
                 return Err(Error::TIMEOUT);
             }
             sleep(LEADER_POLL).await;
         }
+    }
+
+    /// Proposes the second entry of a change of the voters, if the first one is committed.
+    async fn leave_joint(&self, deadline: Instant) -> Result<(), Error> {
+        self.apply_change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await.map(drop)
     }
 
     /// Proposes a membership and waits until it is committed. `None` if another change is under way.
@@ -178,6 +186,7 @@ impl Replica {
             own: self.identity.member_id,
             membership: metrics.membership_config.membership(),
             membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index),
+            is_committed: metrics.committed_membership_config.log_id() == metrics.membership_config.log_id(),
             last_index: metrics.last_log_index.unwrap_or(0),
             responding: positions.filter_map(|(id, matched)| Some((*id, (*matched)?.index))).collect(),
         })
@@ -292,10 +301,9 @@ impl Replica {
     async fn complete_member_changes(&self) {
         self.end_alarms_of_removed_members().await;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let (promotable, is_joint) =
-            self.view(|view| (view.promotable(), view.membership.get_joint_config().len() > 1));
+        let (promotable, is_joint) = self.view(|view| (view.promotable(), view.is_joint()));
         if is_joint && let Ok(_one_at_a_time) = self.changing_members.try_lock() {
-            if let Err(error) = self.apply_change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await {
+            if let Err(error) = self.leave_joint(deadline).await {
                 tracing::info!(%error, "failed to complete a change of the members; retrying");
             }
         } else if let Some(id) = promotable
