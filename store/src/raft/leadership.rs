@@ -156,17 +156,9 @@ impl Leadership {
         (self.state.applied()?.leader_id.term == term).then_some(term)
     }
 
-    /// True if this member can serve linearizable reads by itself: it is the only voter, leads, and has applied what it
-    /// committed before it led.
+    /// True if this member can serve linearizable reads without a read index.
     pub(crate) fn is_alone_and_ready(&self) -> bool {
-        let term = {
-            let metrics = self.metrics.borrow_watched();
-            if metrics.state != ServerState::Leader || !is_only_voter(&metrics) {
-                return false;
-            }
-            metrics.vote.leader_id().term
-        };
-        self.state.applied().is_some_and(|applied| applied.leader_id.term == term)
+        self.state.applied().is_some_and(|applied| has_newest_state(&self.metrics.borrow_watched(), applied))
     }
 
     /// Waits for a change of leader. A leader that is not ready yet also wakes when an entry is applied.
@@ -185,6 +177,15 @@ impl Leadership {
     }
 }
 
+/// True if no client can have seen an entry after `applied`: this member is the only one, leads, and has applied the entries from
+/// before that. Learners count as members, because they serve reads and can apply an entry before the leader does.
+fn has_newest_state(metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>, applied: LogId) -> bool {
+    metrics.state == ServerState::Leader
+        && metrics.membership_config.nodes().all(|(id, _)| *id == metrics.id)
+        && *metrics.membership_config.log_id() <= Some(applied)
+        && applied.leader_id.term == metrics.vote.leader_id().term
+}
+
 /// True if this member is the only voter, so that it needs no other vote. A leader that was removed may see a cluster whose only
 /// voter is another member.
 fn is_only_voter(metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>) -> bool {
@@ -197,6 +198,27 @@ mod tests {
     use super::super::types::{Membership, Node, StoredMembership, Vote};
     use super::*;
     use std::collections::{BTreeMap, BTreeSet};
+
+    #[test]
+    fn the_only_voter_needs_a_read_index_while_another_member_can_be_ahead() {
+        let is_newest = |members: u64, applied_term: u64, applied_index: u64| {
+            let membership = Membership::new_with_defaults(vec![BTreeSet::from([1])], 1..=members);
+            let membership = Arc::new(StoredMembership::new(Some(LogId::new_term_index(2, 10)), membership));
+            let metrics = openraft::metrics::RaftServerMetrics::<TypeConfig> {
+                id: 1,
+                vote: Vote::new_committed(2, 1),
+                state: ServerState::Leader,
+                current_leader: Some(1),
+                membership_config: Arc::clone(&membership),
+                committed_membership_config: membership,
+            };
+            has_newest_state(&metrics, LogId::new_term_index(applied_term, applied_index))
+        };
+        assert!(is_newest(1, 2, 10));
+        assert!(!is_newest(2, 2, 10), "there is a learner");
+        assert!(!is_newest(1, 2, 9), "the removal of the other member is not applied");
+        assert!(!is_newest(1, 1, 5), "no entry of this term is applied");
+    }
 
     #[test]
     fn a_removed_leader_is_not_the_only_voter() {
