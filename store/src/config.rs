@@ -122,7 +122,9 @@ impl DiskLimits {
 }
 
 /// Key, certificate and the authority whose certificates are accepted, all in PEM; TLS is always mutual.
-#[derive(Clone, Debug, PartialEq, Eq)]
+///
+/// Cipher suites and versions are those of rustls' default provider in this process.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
     /// Certificate chain of this member.
     pub cert_file: PathBuf,
@@ -130,6 +132,14 @@ pub struct Tls {
     pub key_file: PathBuf,
     /// Authorities that sign the other side's certificates.
     pub trusted_ca_file: PathBuf,
+    /// Certificate chain and key for outgoing connections, if they differ from those above.
+    pub client_files: Option<(PathBuf, PathBuf)>,
+    /// Revocation lists for incoming connections, in PEM or DER.
+    pub crl_file: Option<PathBuf>,
+    /// Unless empty, the certificate of an incoming connection must have one of these common names.
+    pub allowed_common_names: Vec<String>,
+    /// Unless empty, the certificate of an incoming connection must be valid for one of these hosts.
+    pub allowed_hostnames: Vec<String>,
 }
 
 impl Config {

@@ -92,10 +92,6 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    if rustls::crypto::aws_lc_rs::default_provider().install_default().is_err() {
-        eprintln!("error: a TLS provider was installed before main");
-        return ExitCode::FAILURE;
-    }
     let outcome = match store::etcd_flags::expand(std::env::args_os().collect(), std::env::vars_os()) {
         Ok(arguments) => run(Arguments::parse_from(arguments).command),
         Err(error) => Err(error),
@@ -109,7 +105,15 @@ fn main() -> ExitCode {
     }
 }
 
+fn install_tls_provider(provider: rustls::crypto::CryptoProvider) -> anyhow::Result<()> {
+    provider.install_default().map_err(|_| anyhow::anyhow!("a TLS provider was already installed"))
+}
+
 fn run(command: Command) -> anyhow::Result<()> {
+    // The provider of the store depends on its flags.
+    if !matches!(command, Command::Store(_)) {
+        install_tls_provider(rustls::crypto::aws_lc_rs::default_provider())?;
+    }
     match command {
         Command::Server(arguments) => server::run(*arguments),
         Command::Agent(arguments) => agent::run(*arguments),

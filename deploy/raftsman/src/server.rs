@@ -184,6 +184,7 @@ fn store_config(config: &Config, pki: &Pki) -> store::Config {
         cert_file: pki.certificate_file(&format!("{}.store", config.name)),
         key_file: pki.key_file(&format!("{}.store", config.name)),
         trusted_ca_file: pki.certificate_file("store-ca"),
+        ..store::Tls::default()
     };
     store::Config {
         name: config.name.clone(),

@@ -2,6 +2,7 @@
 
 mod config_file;
 pub(crate) mod etcd_flags;
+mod tls;
 
 use crate::config;
 use crate::runtimes::Runtimes;
@@ -98,30 +99,8 @@ pub(crate) struct Arguments {
     /// Write only formats up to this cluster version, so that the previous release can still read them
     #[arg(long, value_name = "VERSION")]
     max_cluster_version: Option<u8>,
-    /// Certificate for clients
-    #[arg(long)]
-    cert_file: Option<PathBuf>,
-    /// Its key
-    #[arg(long)]
-    key_file: Option<PathBuf>,
-    /// CA that signs the certificates of clients
-    #[arg(long)]
-    trusted_ca_file: Option<PathBuf>,
-    /// Require certificates of clients; always on with TLS
-    #[arg(long)]
-    client_cert_auth: bool,
-    /// Certificate for peers
-    #[arg(long)]
-    peer_cert_file: Option<PathBuf>,
-    /// Its key
-    #[arg(long)]
-    peer_key_file: Option<PathBuf>,
-    /// CA that signs the certificates of peers
-    #[arg(long)]
-    peer_trusted_ca_file: Option<PathBuf>,
-    /// Require certificates of peers; always on with TLS
-    #[arg(long)]
-    peer_client_cert_auth: bool,
+    #[command(flatten)]
+    tls: tls::TlsFlags,
     /// Format of the log: text (or console) or json
     #[arg(long)]
     log_format: Option<String>,
@@ -142,6 +121,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     if !arguments.ignored_setting.is_empty() {
         tracing::warn!(settings = arguments.ignored_setting.join(", "), "settings of etcd have no effect here");
     }
+    crate::install_tls_provider(arguments.tls.provider()?)?;
     crate::open_files::raise_limit();
     let config = arguments.resolve()?;
     let runtimes = Runtimes::start()?;
@@ -200,8 +180,8 @@ impl Arguments {
                 .unwrap_or_default(),
             joins_existing_cluster,
             initial_cluster_token: self.initial_cluster_token,
-            client_tls: tls("", self.cert_file, self.key_file, self.trusted_ca_file)?,
-            peer_tls: tls("peer-", self.peer_cert_file, self.peer_key_file, self.peer_trusted_ca_file)?,
+            client_tls: self.tls.for_clients()?,
+            peer_tls: self.tls.for_peers()?,
             heartbeat_interval: Duration::from_millis(self.heartbeat_interval),
             election_timeout: Duration::from_millis(self.election_timeout),
             auto_compaction_retention: retention,
@@ -233,14 +213,9 @@ impl Arguments {
     }
 }
 
-fn tls(prefix: &str, cert: Option<PathBuf>, key: Option<PathBuf>, ca: Option<PathBuf>) -> Result<Option<store::Tls>> {
-    match (cert, key, ca) {
-        (None, None, None) => Ok(None),
-        (Some(cert_file), Some(key_file), Some(trusted_ca_file)) => {
-            Ok(Some(store::Tls { cert_file, key_file, trusted_ca_file }))
-        }
-        _ => bail!("--{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file must be set together"),
-    }
+/// The path in a flag. As in etcd, an empty value is the same as none.
+fn optional_path(text: Option<&str>) -> Option<PathBuf> {
+    text.filter(|text| !text.is_empty()).map(PathBuf::from)
 }
 
 /// The filter for a log level of etcd.
@@ -277,6 +252,16 @@ fn retention(mode: &str, text: &str) -> Result<(Duration, i64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::Parser;
+
+    pub(super) fn parse(flags: &str) -> Arguments {
+        let given = ["raftsman", "store"].into_iter().chain(flags.split_whitespace()).map(std::ffi::OsString::from);
+        let expanded = etcd_flags::expand(given.collect(), std::iter::empty()).unwrap();
+        match crate::Arguments::try_parse_from(expanded).unwrap().command {
+            crate::Command::Store(arguments) => *arguments,
+            _ => panic!("another command"),
+        }
+    }
 
     #[test]
     fn a_retention_is_a_time_or_a_number_of_revisions() {
@@ -285,11 +270,5 @@ mod tests {
         for (mode, text) in [("revision", "5m"), ("revision", "-1"), ("sometimes", "1")] {
             assert!(retention(mode, text).is_err(), "{mode} {text}");
         }
-    }
-
-    #[test]
-    fn a_certificate_without_its_key_is_rejected() {
-        assert!(tls("peer-", Some("a".into()), None, None).unwrap_err().to_string().contains("--peer-key-file"));
-        assert_eq!(tls("", None, None, None).unwrap(), None);
     }
 }

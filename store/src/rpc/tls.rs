@@ -3,6 +3,8 @@
 //! The files are read again for every connection, so that certificates can be replaced while the member runs. If the new files
 //! are invalid, listeners keep using the old content.
 
+mod restrictions;
+
 use daemon::certificates::usable_intermediates;
 use parking_lot::Mutex;
 use std::fs;
@@ -15,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
-use tokio_rustls::rustls::crypto::aws_lc_rs;
+use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -25,6 +27,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::server::TlsStream;
 
+use self::restrictions::Restrictions;
 use crate::config::Tls;
 use crate::error::StartError;
 
@@ -50,11 +53,17 @@ struct Material {
     certificate: Vec<u8>,
     key: Vec<u8>,
     authority: Vec<u8>,
+    revocations: Option<Vec<u8>>,
 }
 
 impl ServerTls {
     /// Loads the files. The handshake fails for clients without a certificate of the trusted authority.
     pub(crate) fn new(files: &Tls) -> Result<Arc<Self>, StartError> {
+        if files.client_files.is_some() {
+            // Reports unusable files at the start, and not at the first call of another member.
+            let outgoing = for_outgoing(files);
+            Material::read(&outgoing)?.server_config(&outgoing)?;
+        }
         let material = Material::read(files)?;
         let config = material.server_config(files)?;
         let verifier = watch::Sender::new(material.verifier(files)?);
@@ -104,8 +113,15 @@ impl ServerTls {
 
 /// For a connection to another member.
 pub(crate) fn client_config(files: &Tls) -> Result<RemoteTls, StartError> {
-    let Material { certificate, key, authority } = Material::read(files)?;
+    let Material { certificate, key, authority, .. } = Material::read(&for_outgoing(files))?;
     Ok(RemoteTls { trusted_ca_pem: authority, identity_pem: Some((certificate, key)) })
+}
+
+/// The files that outgoing connections use.
+fn for_outgoing(files: &Tls) -> Tls {
+    let (cert_file, key_file) =
+        files.client_files.clone().unwrap_or_else(|| (files.cert_file.clone(), files.key_file.clone()));
+    Tls { cert_file, key_file, trusted_ca_file: files.trusted_ca_file.clone(), ..Tls::default() }
 }
 
 impl Material {
@@ -120,6 +136,7 @@ impl Material {
             certificate: pem(&files.cert_file, "CERTIFICATE")?,
             key: pem(&files.key_file, "PRIVATE KEY")?,
             authority: pem(&files.trusted_ca_file, "CERTIFICATE")?,
+            revocations: files.crl_file.as_deref().map(read).transpose()?,
         })
     }
 
@@ -130,12 +147,14 @@ impl Material {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
             .build()
             .map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
-        Ok(Arc::new(ShortChains(verifier)))
+        Ok(Arc::new(Verifier(verifier, Restrictions::new(files, self.revocations.as_deref())?)))
     }
 
     fn server_config(&self, files: &Tls) -> Result<Arc<ServerConfig>, StartError> {
         let failed = |path: &Path, error: &dyn std::fmt::Display| unusable(path, &error.to_string());
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        // tonic makes the same choice for outgoing connections.
+        let provider =
+            CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
         let verifier = self.verifier(files)?;
         let chain = certificates(&self.certificate, &files.cert_file)?;
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| failed(&files.key_file, &error))?;
@@ -148,11 +167,11 @@ impl Material {
     }
 }
 
-/// A verifier that gets only the [`usable_intermediates`] of a client.
+/// A verifier that gets only the [`usable_intermediates`] of a client, and then checks the restrictions.
 #[derive(Debug)]
-struct ShortChains(Arc<dyn ClientCertVerifier>);
+struct Verifier(Arc<dyn ClientCertVerifier>, Restrictions);
 
-impl ClientCertVerifier for ShortChains {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }
@@ -163,7 +182,10 @@ impl ClientCertVerifier for ShortChains {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0.verify_client_cert(leaf, usable_intermediates(intermediates), now)
+        let intermediates = usable_intermediates(intermediates);
+        let verified = self.0.verify_client_cert(leaf, intermediates, now)?;
+        self.1.check(leaf, intermediates)?;
+        Ok(verified)
     }
 
     fn verify_tls12_signature(
@@ -194,8 +216,12 @@ fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>,
     certificates.map_err(|error| unusable(path, &error.to_string()))
 }
 
+fn read(path: &Path) -> Result<Vec<u8>, StartError> {
+    fs::read(path).map_err(|error| unusable(path, &error.to_string()))
+}
+
 fn pem(path: &Path, what: &str) -> Result<Vec<u8>, StartError> {
-    let text = fs::read(path).map_err(|error| unusable(path, &error.to_string()))?;
+    let text = read(path)?;
     let marker = format!("{what}-----");
     match text.windows(marker.len()).any(|window| window == marker.as_bytes()) {
         true => Ok(text),
@@ -221,7 +247,8 @@ mod tests {
         let path = |name: &str| directory.path().join(name);
         fs::write(path("cert"), signed.cert.pem()).unwrap();
         fs::write(path("key"), signed.signing_key.serialize_pem()).unwrap();
-        let tls = Tls { cert_file: path("cert"), key_file: path("key"), trusted_ca_file: path("cert") };
+        let tls =
+            Tls { cert_file: path("cert"), key_file: path("key"), trusted_ca_file: path("cert"), ..Tls::default() };
         fs::set_permissions(path("key"), fs::Permissions::from_mode(0o644)).unwrap();
         assert!(ServerTls::new(&tls).is_err_and(|error| error.to_string().contains("chmod 600")));
         fs::set_permissions(path("key"), fs::Permissions::from_mode(0o600)).unwrap();
@@ -231,13 +258,16 @@ mod tests {
     /// A root, an intermediate CA and a leaf, and the key of all of them.
     fn chain() -> ([rcgen::Certificate; 3], KeyPair) {
         let key = KeyPair::generate().unwrap();
-        let [root, issuer] = ["root", "issuer"].map(|name| {
+        let [root, issuer] = [("root", 1_u64), ("issuer", 2)].map(|(name, serial)| {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.distinguished_name.push(DnType::CommonName, name);
+            params.serial_number = Some(serial.into());
             params
         });
-        let leaf = CertificateParams::new(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+        let mut leaf = CertificateParams::new(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+        leaf.distinguished_name.push(DnType::CommonName, "leaf");
+        leaf.serial_number = Some(3_u64.into());
         let certificates = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
             .map(|(own, signer)| own.signed_by(&key, &Issuer::from_params(signer, &key)).unwrap());
         (certificates, key)
@@ -250,8 +280,10 @@ mod tests {
             certificate: [leaf.pem(), issuer.pem()].concat().into(),
             key: key.serialize_pem().into(),
             authority: root.pem().into(),
+            revocations: None,
         };
-        let files = Tls { cert_file: "cert".into(), key_file: "key".into(), trusted_ca_file: "ca".into() };
+        let files =
+            Tls { cert_file: "cert".into(), key_file: "key".into(), trusted_ca_file: "ca".into(), ..Tls::default() };
         let acceptor = TlsAcceptor::from(material.server_config(&files).unwrap());
         let mut roots = RootCertStore::empty();
         roots.add(root.der().clone()).unwrap();
@@ -277,7 +309,8 @@ mod tests {
     #[tokio::test]
     async fn a_server_needs_a_certificate_whose_issuer_is_among_its_first_intermediates() {
         let ([root, issuer, leaf], key) = chain();
-        let files = Tls { cert_file: "cert".into(), key_file: "key".into(), trusted_ca_file: "ca".into() };
+        let files =
+            Tls { cert_file: "cert".into(), key_file: "key".into(), trusted_ca_file: "ca".into(), ..Tls::default() };
         let identity = ([leaf.pem(), issuer.pem()].concat().into_bytes(), key.serialize_pem().into_bytes());
         let client = RemoteTls { trusted_ca_pem: root.pem().into(), identity_pem: Some(identity) };
         for before in [INTERMEDIATES_MAX - 1, INTERMEDIATES_MAX] {
@@ -285,6 +318,7 @@ mod tests {
                 certificate: [leaf.pem(), root.pem().repeat(before), issuer.pem()].concat().into(),
                 key: key.serialize_pem().into(),
                 authority: root.pem().into(),
+                revocations: None,
             };
             let acceptor = TlsAcceptor::from(material.server_config(&files).unwrap());
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -294,5 +328,65 @@ mod tests {
             let (_connected, accepted) = tokio::join!(endpoint.connect(), accepting);
             assert_eq!(accepted.is_ok(), before < INTERMEDIATES_MAX, "{accepted:?}");
         }
+    }
+
+    fn accepts(files: &Tls, revocations: Option<Vec<u8>>) -> Result<bool, StartError> {
+        let ([root, issuer, leaf], _) = chain();
+        let material = Material { certificate: Vec::new(), key: Vec::new(), authority: root.pem().into(), revocations };
+        let verifier = material.verifier(files)?;
+        Ok(verifier.verify_client_cert(leaf.der(), std::slice::from_ref(issuer.der()), UnixTime::now()).is_ok())
+    }
+
+    #[test]
+    fn a_client_needs_one_of_the_allowed_names() {
+        for (name, want) in [
+            ("leaf", [true, false]),
+            ("issuer", [false, false]),
+            ("localhost", [false, true]),
+            ("127.0.0.1", [false, true]),
+        ] {
+            let names = vec!["other".to_owned(), name.to_owned()];
+            let by_common_name = Tls { allowed_common_names: names.clone(), ..Tls::default() };
+            let by_hostname = Tls { allowed_hostnames: names, ..Tls::default() };
+            assert_eq!([by_common_name, by_hostname].map(|files| accepts(&files, None).unwrap()), want, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_client_with_a_revoked_certificate_or_issuer_is_rejected() {
+        let files = Tls { crl_file: Some("crl".into()), ..Tls::default() };
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let [this_update, next_update] = [2020, 2021].map(|year| rcgen::date_time_ymd(year, 1, 1));
+        for (serial, want) in [(2_u64, false), (3, false), (4, true)] {
+            let revoked = rcgen::RevokedCertParams {
+                serial_number: serial.into(),
+                revocation_time: this_update,
+                reason_code: None,
+                invalidity_date: None,
+            };
+            let params = rcgen::CertificateRevocationListParams {
+                this_update,
+                next_update,
+                crl_number: 1_u64.into(),
+                issuing_distribution_point: None,
+                revoked_certs: vec![revoked],
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            let list = params.signed_by(&issuer).unwrap();
+            for content in [list.der().to_vec(), list.pem().unwrap().into_bytes()] {
+                assert_eq!(accepts(&files, Some(content)).unwrap(), want, "{serial}");
+            }
+        }
+        assert!(accepts(&files, Some(Vec::new())).is_err());
+    }
+
+    #[test]
+    fn outgoing_connections_use_the_client_certificate() {
+        let ([_, _, leaf], key) = chain();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (path, content) = (file.path().to_owned(), [leaf.pem(), key.serialize_pem()].concat().into_bytes());
+        fs::write(&path, &content).unwrap();
+        let files = Tls { client_files: Some((path.clone(), path.clone())), trusted_ca_file: path, ..Tls::default() };
+        assert_eq!(client_config(&files).unwrap().identity_pem, Some((content.clone(), content)));
     }
 }

@@ -32,6 +32,7 @@ fn make_tls(directory: &Path) -> Tls {
         cert_file: file("cert.pem", leaf.pem()),
         key_file: file("key.pem", key.serialize_pem()),
         trusted_ca_file: file("ca.pem", authority.pem()),
+        ..Tls::default()
     }
 }
 

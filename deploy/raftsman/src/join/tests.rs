@@ -44,6 +44,7 @@ pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member
         cert_file: pki.certificate_file("default.store"),
         key_file: pki.key_file("default.store"),
         trusted_ca_file: pki.certificate_file("store-ca"),
+        ..store::Tls::default()
     };
     let store = store::Config { peer_tls: Some(tls), ..store::Config::single(data_dir.join("store")) };
     let member = store::start(store, &supervisor).await.unwrap();

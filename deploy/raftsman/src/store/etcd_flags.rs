@@ -53,7 +53,6 @@ const VALUES: &[(&str, &str)] = &[
     ("backend-bbolt-freelist-type", ""),
     ("bcrypt-cost", ""),
     ("bootstrap-defrag-threshold-megabytes", "0"),
-    ("cipher-suites", ""),
     ("client-cert-file", ""),
     ("client-key-file", ""),
     ("compaction-batch-limit", ""),
@@ -89,8 +88,6 @@ const VALUES: &[(&str, &str)] = &[
     ("max-txn-ops", "128"),
     ("max-wals", ""),
     ("metrics", "basic"),
-    ("peer-client-cert-file", ""),
-    ("peer-client-key-file", ""),
     ("proxy", "off"),
     ("proxy-dial-timeout", ""),
     ("proxy-failure-wait", ""),
@@ -102,7 +99,6 @@ const VALUES: &[(&str, &str)] = &[
     ("self-signed-cert-validity", ""),
     ("snapshot-catch-up-entries", ""),
     ("snapshot-count", ""),
-    ("tls-max-version", "TLS1.3"),
     ("v2-deprecation", ""),
     ("wal-dir", ""),
     ("warning-apply-duration", ""),
@@ -112,8 +108,6 @@ const VALUES: &[(&str, &str)] = &[
 /// etcd's flags that must not be ignored: name, the value that describes this store, and the reason.
 const REJECTED: &[(&str, &str, &str)] = &[
     ("auto-tls", "false", "generated certificates are not supported; use --cert-file"),
-    ("client-cert-allowed-hostname", "", "clients with other names would be accepted"),
-    ("client-crl-file", "", "revoked certificates would be accepted"),
     ("discovery", "", "the members must be in --initial-cluster"),
     ("discovery-endpoints", "", "the members must be in --initial-cluster"),
     ("discovery-srv", "", "the members must be in --initial-cluster"),
@@ -121,10 +115,6 @@ const REJECTED: &[(&str, &str, &str)] = &[
     ("force-new-cluster", "false", "use `raftsman backup` and `raftsman restore`"),
     ("host-whitelist", "*", "requests for other hosts would be accepted"),
     ("peer-auto-tls", "false", "generated certificates are not supported; use --peer-cert-file"),
-    ("peer-cert-allowed-cn", "", "members with other names would be accepted"),
-    ("peer-cert-allowed-hostname", "", "members with other names would be accepted"),
-    ("peer-crl-file", "", "revoked certificates would be accepted"),
-    ("tls-min-version", "TLS1.2", "connections with TLS 1.2 would be accepted"),
 ];
 
 /// The syntax and the handling of a flag.
@@ -322,7 +312,7 @@ mod tests {
     #[test]
     fn flags_that_restrict_access_or_find_members_are_not_ignored() {
         for (arguments, error) in [
-            ("--client-crl-file a", "--client-crl-file is not supported: revoked certificates would be accepted"),
+            ("--host-whitelist a", "--host-whitelist is not supported: requests for other hosts would be accepted"),
             (
                 "--discovery-srv example.org",
                 "--discovery-srv is not supported: the members must be in --initial-cluster",

@@ -135,7 +135,7 @@ fn calls_run_on_the_threads_of_consensus_but_handshakes_do_not() {
     std::fs::write(&cert_file, signed.cert.pem()).unwrap();
     std::fs::write(&key_file, signed.signing_key.serialize_pem()).unwrap();
     std::fs::set_permissions(&key_file, std::fs::Permissions::from_mode(0o600)).unwrap();
-    let files = Tls { trusted_ca_file: cert_file.clone(), cert_file, key_file };
+    let files = Tls { trusted_ca_file: cert_file.clone(), cert_file, key_file, ..Tls::default() };
 
     // Each of these runtimes runs only during its `block_on`.
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
