@@ -28,4 +28,4 @@ pub use running::Backups;
 pub use save::Saved;
 pub use seal::DamageError;
 pub use stopped::save_stopped;
-pub use survivor::{Survivor, keep_one_member};
+pub use survivor::{Survivor, force_new_cluster, keep_one_member};

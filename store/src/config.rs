@@ -59,6 +59,8 @@ pub struct Config {
     pub request_bytes_max: usize,
     /// Limits of each connection of a client.
     pub connections: ConnectionLimits,
+    /// Rules for changes of the members, which apply while this member leads.
+    pub member_rules: MemberRules,
     /// Interval of heartbeats from the leader.
     pub heartbeat_interval: Duration,
     /// Without a heartbeat for this long, followers elect another leader.
@@ -114,6 +116,21 @@ impl Default for ConnectionLimits {
     }
 }
 
+/// Rules for changes of the members. The defaults are etcd's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberRules {
+    /// Learners that stay learners until they are promoted by a client.
+    pub learners_max: usize,
+    /// True if changes that could cost the quorum are rejected.
+    pub is_strict: bool,
+}
+
+impl Default for MemberRules {
+    fn default() -> Self {
+        Self { learners_max: 1, is_strict: true }
+    }
+}
+
 impl DiskLimits {
     /// No limits: for tests, whose disks are small or memory.
     pub const NONE: Self = Self { free_bytes_min: 0, reserve_bytes: 0 };
@@ -166,6 +183,7 @@ impl Config {
             disk_limits: DiskLimits::NONE,
             request_bytes_max: REQUEST_BYTES_MAX,
             connections: ConnectionLimits::default(),
+            member_rules: MemberRules::default(),
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
             watch_progress_notify_interval: Duration::from_secs(600),

@@ -46,7 +46,7 @@ use simulation::{rpc, watch_channel};
 #[cfg(not(simulation))]
 use tokio::sync::watch as watch_channel;
 
-pub use config::{Config, ConnectionLimits, DiskLimits, REQUEST_BYTES_MAX, Tls};
+pub use config::{Config, ConnectionLimits, DiskLimits, MemberRules, REQUEST_BYTES_MAX, Tls};
 pub use error::StartError;
 pub use inputs::Inputs;
 pub use local_store::COMPATIBLE_VERSION;

@@ -1,6 +1,8 @@
 //! Logs on standard error: text for people, JSON for machines; `RAFTSMAN_LOG` filters as `tracing`'s `EnvFilter`.
 
+use std::fs::File;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -14,8 +16,19 @@ pub enum Format {
 
 /// Installs the process-wide subscriber; a second call changes nothing. `default_filter` counts where `RAFTSMAN_LOG` is unset.
 pub fn init(format: Format, default_filter: &str) {
+    install(format, default_filter, BoxMakeWriter::new(std::io::stderr));
+}
+
+/// Like [`init`], but writes each line to all of `outputs`.
+pub fn init_with_outputs(format: Format, default_filter: &str, outputs: Vec<File>) {
+    let writer =
+        outputs.into_iter().fold(BoxMakeWriter::new(std::io::sink), |all, file| BoxMakeWriter::new(all.and(file)));
+    install(format, default_filter, writer);
+}
+
+fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) {
     let filter = EnvFilter::try_from_env("RAFTSMAN_LOG").unwrap_or_else(|_| EnvFilter::new(default_filter));
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     let outcome = match format {
         Format::Text => builder.with_ansi(false).try_init(),
         Format::Json => builder.json().try_init(),

@@ -2,11 +2,12 @@
 
 mod config_file;
 pub(crate) mod etcd_flags;
+mod paths;
 mod tls;
 
 use crate::config;
 use crate::runtimes::Runtimes;
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use daemon::{Supervisor, logs, signals};
 use std::path::PathBuf;
@@ -30,6 +31,9 @@ pub(crate) struct Arguments {
     /// The data directory [default: NAME.etcd]
     #[arg(long)]
     data_dir: Option<PathBuf>,
+    /// Directory of the write-ahead log of a new member [default: DATA_DIR/wal]
+    #[arg(long)]
+    wal_dir: Option<String>,
     /// URLs on which clients are served, comma-separated
     #[arg(long, default_value = "http://localhost:2379")]
     listen_client_urls: String,
@@ -57,6 +61,15 @@ pub(crate) struct Arguments {
     /// `new`, or `existing` for a member that was added to a running cluster
     #[arg(long, default_value = "new")]
     initial_cluster_state: String,
+    /// Make this member the only one of a new cluster, as `raftsman member reset` does
+    #[arg(long)]
+    force_new_cluster: bool,
+    /// Maximum number of learners
+    #[arg(long, default_value_t = 1)]
+    max_learners: usize,
+    /// Reject changes of the members that could cost the quorum
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, require_equals = true)]
+    strict_reconfig_check: bool,
     /// Interval of heartbeats, milliseconds
     #[arg(long, default_value_t = 100)]
     heartbeat_interval: u64,
@@ -107,6 +120,9 @@ pub(crate) struct Arguments {
     /// Lowest level of log messages: debug, info, warn or error
     #[arg(long, default_value = "info")]
     log_level: String,
+    /// Destinations of log messages, comma-separated: stderr, stdout or files
+    #[arg(long, default_value = "stderr")]
+    log_outputs: String,
     /// A setting of etcd that has no effect here
     #[arg(long, hide = true)]
     ignored_setting: Vec<String>,
@@ -114,7 +130,8 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let format = arguments.log_format.as_deref().map(|format| if format == "console" { "text" } else { format });
-    logs::init(config::parse_format(format)?, log_filter(&arguments.log_level)?);
+    let outputs = paths::open_log_outputs(&arguments.log_outputs)?;
+    logs::init_with_outputs(config::parse_format(format)?, log_filter(&arguments.log_level)?, outputs);
     if let Some(path) = &arguments.config_file {
         tracing::info!(path = %path.display(), "using the configuration file; flags and variables are ignored");
     }
@@ -123,6 +140,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     }
     crate::install_tls_provider(arguments.tls.provider()?)?;
     crate::open_files::raise_limit();
+    let (wal_dir, force_new_cluster) = (optional_path(arguments.wal_dir.as_deref()), arguments.force_new_cluster);
     let config = arguments.resolve()?;
     let runtimes = Runtimes::start()?;
     runtimes.requests.block_on(async {
@@ -130,6 +148,12 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         let data_dir = config.data_dir.clone();
         crate::files::create_private_folder(&data_dir)?;
         crate::restore::finish(&data_dir)?;
+        if force_new_cluster {
+            reset(&config).await?;
+        }
+        if let Some(wal_dir) = &wal_dir {
+            paths::link_wal(&data_dir, wal_dir).with_context(|| format!("--wal-dir {}", wal_dir.display()))?;
+        }
         let member = store::start(config, &supervisor).await?;
         crate::backup::socket::serve(&data_dir, member.backups(), &supervisor);
         crate::member::socket::serve(&data_dir, member.members(), member.overview(), None, &supervisor);
@@ -147,6 +171,17 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
             None => Ok(()),
         }
     })
+}
+
+async fn reset(config: &store::Config) -> Result<()> {
+    // A start with invalid flags must not change the data.
+    config.validate().map_err(store::StartError::Config)?;
+    let failed = "--force-new-cluster failed to replace the data directory (it must not be a mount point)";
+    if let Some(survivor) = store::backup::force_new_cluster(&config.data_dir).await.context(failed)? {
+        tracing::info!(old_data = %survivor.old_data.display(), "this member is the only one of a new cluster");
+    }
+    tracing::warn!("remove --force-new-cluster before adding members: each start with it drops all others");
+    Ok(())
 }
 
 impl Arguments {
@@ -206,6 +241,7 @@ impl Arguments {
                 "--watch-progress-notify-interval",
                 &self.watch_progress_notify_interval,
             )?,
+            member_rules: store::MemberRules { learners_max: self.max_learners, is_strict: self.strict_reconfig_check },
             catch_up_entries: self.snapshot_catchup_entries,
             supported_version: config::cluster_version(self.max_cluster_version)?,
             ..store::Config::single(data_dir)
@@ -270,5 +306,16 @@ mod tests {
         for (mode, text) in [("revision", "5m"), ("revision", "-1"), ("sometimes", "1")] {
             assert!(retention(mode, text).is_err(), "{mode} {text}");
         }
+    }
+
+    #[test]
+    fn flags_set_the_rules_for_members() {
+        let rules = |flags: &str| parse(flags).resolve().unwrap().member_rules;
+        assert_eq!(rules(""), store::MemberRules::default());
+        assert!(!rules("--strict-reconfig-check=0").is_strict);
+        assert_eq!(
+            rules("--strict-reconfig-check --max-learners 3"),
+            store::MemberRules { learners_max: 3, is_strict: true }
+        );
     }
 }

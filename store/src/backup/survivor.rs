@@ -92,6 +92,23 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     kept.await.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)
 }
 
+/// Calls [`keep_one_member`], unless the directory is new or its member is alone. So a flag that stays set does not copy the data at
+/// each start.
+///
+/// # Errors
+/// As for [`keep_one_member`].
+pub async fn force_new_cluster(data_dir: &Path) -> Result<Option<Survivor>, StartError> {
+    if !data_dir::is_in_use(data_dir).map_err(failed)? {
+        return Ok(None);
+    }
+    let (lock, identity) = data_dir::claim_stopped(data_dir)?;
+    let recovered = recover_offline(&Config::single(data_dir), identity.member_id, false).await?;
+    let is_alone = recovered.is_complete && recovered.state.position().membership.nodes().count() == 1;
+    tokio::task::spawn_blocking(move || recovered.close()).await.map_err(|error| failed(io::Error::other(error)))?;
+    drop(lock);
+    if is_alone { Ok(None) } else { keep_one_member(data_dir).await.map(Some) }
+}
+
 fn failed(error: io::Error) -> StartError {
     StartError::State(error.to_string())
 }

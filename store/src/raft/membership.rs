@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use store_client::Error;
 
 use super::types::{Joined, Membership, Node};
+use crate::config::MemberRules;
 
-/// Learners that stay learners until they are promoted by a client; etcd's default for `--max-learners`.
-const LEARNERS_MAX: usize = 1;
 /// Learners that become voters by themselves. Each copies the whole state from the leader.
 const JOINING_MAX: usize = 4;
 /// Entries that a learner may lack when it becomes a voter. From then on, writes may have to wait for it.
@@ -81,6 +80,7 @@ pub(super) type ChangeMembers = openraft::ChangeMembers<u64, Node>;
 /// The cluster as its leader sees it.
 pub(super) struct View<'a> {
     pub(super) cluster_id: u64,
+    pub(super) rules: MemberRules,
     /// This member, the leader.
     pub(super) own: u64,
     pub(super) membership: &'a Membership,
@@ -172,13 +172,13 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error
             if view.has_url_of(peer_urls, None) {
                 return Err(Error::PEER_URL_EXISTS);
             }
-            if view.learners(*promote).count() >= if *promote { JOINING_MAX } else { LEARNERS_MAX } {
+            if view.learners(*promote).count() >= if *promote { JOINING_MAX } else { view.rules.learners_max } {
                 return Err(Error::TOO_MANY_LEARNERS);
             }
             let voters = view.voters();
             let responding = voters.iter().filter(|id| view.responds(**id)).count();
             // The new member counts as one that does not respond.
-            if voters.len() > 1 && responding < quorum(voters.len() + 1) {
+            if view.rules.is_strict && voters.len() > 1 && responding < quorum(voters.len() + 1) {
                 return Err(Error::UNHEALTHY);
             }
             let joined = Some(Joined { log_id: 0, promote: *promote });
@@ -239,7 +239,7 @@ fn plan_removal(id: u64, view: &View<'_>) -> Result<Step, Error> {
         return Err(Error::NOT_ENOUGH_STARTED);
     }
     // A member that does not respond is no part of the present quorum.
-    if view.responds(id) && remaining.filter(|voter| view.responds(**voter)).count() < needed {
+    if view.rules.is_strict && view.responds(id) && remaining.filter(|voter| view.responds(**voter)).count() < needed {
         return Err(Error::UNHEALTHY);
     }
     Ok(Step::Change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))))

@@ -65,6 +65,7 @@ pub(crate) struct Replica {
     peers: Peers,
     /// Held while this member, as the leader, changes the members.
     changing_members: tokio::sync::Mutex<()>,
+    member_rules: crate::config::MemberRules,
     known_committed: KnownCommitted,
     raft: Raft,
     state: Arc<State>,

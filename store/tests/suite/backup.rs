@@ -311,3 +311,17 @@ async fn a_reset_keeps_the_old_data_of_an_interrupted_one() {
     store::backup::keep_one_member(&data_dir).await.unwrap();
     assert!(fs::read_dir(parent.path()).unwrap().any(|entry| identity(&entry.unwrap().path()) == old_identity));
 }
+
+#[tokio::test]
+async fn a_new_cluster_is_forced_only_if_there_are_other_members() {
+    use store::backup::force_new_cluster;
+    let empty = tempfile::tempdir().unwrap();
+    assert_eq!(force_new_cluster(empty.path()).await.unwrap(), None);
+    let (mut cluster, stopped, _) = stop_leader_with_an_uncommitted_write().await;
+    let survivor = force_new_cluster(cluster.directory(stopped)).await.unwrap().unwrap();
+    fs::remove_dir_all(&survivor.old_data).unwrap();
+    cluster.start_member(stopped).await;
+    put_at(&cluster.client(stopped), "key", "alone").await;
+    cluster.stop_member(stopped).await;
+    assert_eq!(force_new_cluster(cluster.directory(stopped)).await.unwrap(), None);
+}

@@ -15,6 +15,8 @@ use super::config_file;
 /// The flag that contains the names of ignored settings; not for users.
 const IGNORED: &str = "ignored-setting";
 const CONFIG_FILE: &str = "config-file";
+/// The only switch that is on by default. clap needs a value for it.
+const STRICT_RECONFIG_CHECK: &str = "strict-reconfig-check";
 const PREFIX: &str = "ETCD_";
 const EXPERIMENTAL: &str = "experimental-";
 
@@ -39,7 +41,6 @@ const SWITCHES: &[(&str, &str)] = &[
     ("socket-reuse-address", "true"),
     ("socket-reuse-port", "false"),
     ("stop-grpc-service-on-defrag", "false"),
-    ("strict-reconfig-check", "true"),
     ("txn-mode-write-with-shared-buffer", "true"),
     ("unsafe-no-fsync", "false"),
 ];
@@ -79,11 +80,9 @@ const VALUES: &[(&str, &str)] = &[
     ("feature-gates", ""),
     ("grpc-keepalive-min-time", ""),
     ("log-output", "stderr"),
-    ("log-outputs", "stderr"),
     ("log-package-levels", ""),
     ("log-rotation-config-json", ""),
     ("logger", "zap"),
-    ("max-learners", ""),
     ("max-snapshots", ""),
     ("max-txn-ops", "128"),
     ("max-wals", ""),
@@ -100,7 +99,6 @@ const VALUES: &[(&str, &str)] = &[
     ("snapshot-catch-up-entries", ""),
     ("snapshot-count", ""),
     ("v2-deprecation", ""),
-    ("wal-dir", ""),
     ("warning-apply-duration", ""),
     ("warning-unary-request-duration", ""),
 ];
@@ -112,7 +110,6 @@ const REJECTED: &[(&str, &str, &str)] = &[
     ("discovery-endpoints", "", "the members must be in --initial-cluster"),
     ("discovery-srv", "", "the members must be in --initial-cluster"),
     ("discovery-token", "", "the members must be in --initial-cluster"),
-    ("force-new-cluster", "false", "use `raftsman backup` and `raftsman restore`"),
     ("host-whitelist", "*", "requests for other hosts would be accepted"),
     ("peer-auto-tls", "false", "generated certificates are not supported; use --peer-cert-file"),
 ];
@@ -178,6 +175,7 @@ pub(crate) fn expand(
         match flag.effect {
             Effect::Used if flag.has_value => expanded.push(format!("--{name}={value}").into()),
             Effect::Used => match parse_bool(&value) {
+                Some(on) if name == STRICT_RECONFIG_CHECK => expanded.push(format!("--{name}={on}").into()),
                 Some(true) => expanded.push(format!("--{name}").into()),
                 Some(false) => {}
                 None => bail!("--{name}: {value:?} is neither true nor false"),
@@ -196,7 +194,8 @@ pub(crate) fn expand(
 fn known() -> BTreeMap<String, Flag> {
     let command = Arguments::augment_args(Command::new("store"));
     let used = command.get_arguments().filter_map(|argument| {
-        let has_value = !matches!(argument.get_action(), ArgAction::SetTrue);
+        let has_value =
+            !matches!(argument.get_action(), ArgAction::SetTrue) && argument.get_long() != Some(STRICT_RECONFIG_CHECK);
         Some((argument.get_long()?.to_owned(), Flag { has_value, effect: Effect::Used }))
     });
     let flag = |name: &str, has_value, effect| (name.to_owned(), Flag { has_value, effect });

@@ -9,12 +9,23 @@ fn check(
     responding: &[(u64, u64)],
     change: MemberChange,
 ) -> Result<Step, Error> {
+    check_with(MemberRules::default(), voters, learners, responding, change)
+}
+
+fn check_with(
+    rules: MemberRules,
+    voters: u64,
+    learners: &[(u64, Joined)],
+    responding: &[(u64, u64)],
+    change: MemberChange,
+) -> Result<Step, Error> {
     let node = |id: u64, joined| Node { name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:1")], joined };
     let mut nodes: BTreeMap<u64, Node> = (1..=voters).map(|id| (id, node(id, None))).collect();
     nodes.extend(learners.iter().map(|(id, joined)| (*id, node(*id, Some(*joined)))));
     let membership = Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
     let view = View {
         cluster_id: 7,
+        rules,
         own: 1,
         membership: &membership,
         membership_index: 5,
@@ -41,6 +52,7 @@ fn a_leader_that_has_removed_itself_changes_no_members() {
     let responding = [(2, LAST)].into();
     let view = View {
         cluster_id: 7,
+        rules: MemberRules::default(),
         own: 1,
         membership,
         membership_index: 5,
@@ -147,6 +159,7 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
     let responding = [(2, LAST), (4, LAST)].into();
     let view = View {
         cluster_id: 7,
+        rules: MemberRules::default(),
         own: 1,
         membership,
         membership_index: 5,
@@ -156,4 +169,16 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
     };
     let step = plan(&MemberChange::Remove { id: 2 }, &view);
     assert_eq!(step, Ok(Step::LeaveJoint));
+}
+
+#[test]
+fn the_rules_can_allow_more_learners_and_changes_that_risk_the_quorum() {
+    let rules = MemberRules { learners_max: 2, is_strict: false };
+    let learners = [(8, joined(5, false)), (9, joined(6, false))];
+    assert!(check_with(rules, 1, &learners[..1], &[], add("http://new:1", false)).is_ok());
+    assert_eq!(check_with(rules, 1, &learners, &[], add("http://new:1", false)), Err(Error::TOO_MANY_LEARNERS));
+    for change in [add("http://new:1", true), MemberChange::Remove { id: 2 }] {
+        assert!(check_with(rules, 3, &[], &[(2, LAST)], change).is_ok());
+    }
+    assert_eq!(check_with(rules, 1, &[], &[], MemberChange::Remove { id: 1 }), Err(Error::NOT_ENOUGH_STARTED));
 }

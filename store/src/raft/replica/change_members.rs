@@ -183,6 +183,7 @@ impl Replica {
         let positions = metrics.replication.iter().flatten().filter(|(id, _)| responds(id));
         read(&View {
             cluster_id: self.identity.cluster_id,
+            rules: self.member_rules,
             own: self.identity.member_id,
             membership: metrics.membership_config.membership(),
             membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index),

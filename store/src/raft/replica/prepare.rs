@@ -117,6 +117,7 @@ impl PreparedReplica {
             bootstrap,
             peers,
             changing_members: tokio::sync::Mutex::default(),
+            member_rules: config.member_rules,
             known_committed,
             raft,
             state,
