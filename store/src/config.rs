@@ -57,6 +57,8 @@ pub struct Config {
     pub disk_limits: DiskLimits,
     /// Largest request of a client; at most [`REQUEST_BYTES_LIMIT`].
     pub request_bytes_max: usize,
+    /// Operations or compares on one path through a transaction that this member accepts from a client.
+    pub txn_operations_max: usize,
     /// Limits of each connection of a client.
     pub connections: ConnectionLimits,
     /// Rules for changes of the members, which apply while this member leads.
@@ -182,6 +184,7 @@ impl Config {
             quota_bytes: 0,
             disk_limits: DiskLimits::NONE,
             request_bytes_max: REQUEST_BYTES_MAX,
+            txn_operations_max: store_mvcc::check::TXN_OPERATIONS_MAX,
             connections: ConnectionLimits::default(),
             member_rules: MemberRules::default(),
             heartbeat_interval: Duration::from_millis(100),

@@ -30,6 +30,7 @@ pub(crate) struct LocalStore {
     /// 0 for no limit.
     quota_bytes: u64,
     request_bytes_max: usize,
+    txn_operations_max: usize,
     connections: ConnectionLimits,
     /// Slots for backups.
     backups: Arc<Semaphore>,
@@ -44,6 +45,7 @@ impl LocalStore {
             replica,
             quota_bytes: config.quota_bytes,
             request_bytes_max: config.request_bytes_max,
+            txn_operations_max: config.txn_operations_max,
             connections: config.connections,
             backups: slots(BACKUPS_MAX),
             hashes: slots(hash::HASHES_MAX),
@@ -91,6 +93,14 @@ impl LocalStore {
     fn complete(&self, header: &mut Option<pb::ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
+    }
+
+    /// The limit for new transactions. Members of older releases would skip one above the default, while the others apply it.
+    fn txn_operations_max(&self) -> usize {
+        let default = store_mvcc::check::TXN_OPERATIONS_MAX;
+        let is_supported = self.txn_operations_max <= default
+            || self.replica.state().cluster_version() >= store_types::version::LONG_TRANSACTIONS;
+        if is_supported { self.txn_operations_max } else { default }
     }
 
     fn check_size(&self, bytes: usize) -> Result<()> {
@@ -246,9 +256,8 @@ impl Store for LocalStore {
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
         self.check_size(prost::Message::encoded_len(&request))?;
-        store_mvcc::check::txn_size(&request)?;
+        store_mvcc::check::new_txn(&request, self.txn_operations_max())?;
         if only_reads(&request) {
-            store_mvcc::check::txn(&request)?;
             self.check_intact()?;
             if !is_serializable(&request) {
                 self.linearize().await?;

@@ -88,6 +88,9 @@ pub(crate) struct Arguments {
     /// Largest request of a client in bytes
     #[arg(long, default_value_t = store::REQUEST_BYTES_MAX)]
     max_request_bytes: usize,
+    /// Maximum number of operations in a transaction
+    #[arg(long, default_value_t = 128)]
+    max_txn_ops: usize,
     /// Calls that one connection of a client may have at a time
     #[arg(long, default_value_t = u32::MAX)]
     max_concurrent_streams: u32,
@@ -232,6 +235,7 @@ impl Arguments {
                 .min()
                 .unwrap_or_default(),
             request_bytes_max: self.max_request_bytes,
+            txn_operations_max: self.max_txn_ops,
             connections: store::ConnectionLimits {
                 streams_max: self.max_concurrent_streams,
                 keepalive_interval: duration("--grpc-keepalive-interval", &self.grpc_keepalive_interval)?,

@@ -8,7 +8,7 @@ use store_types::command::Operation;
 use store_types::etcdserverpb as pb;
 use store_types::etcdserverpb::request_op::Request;
 
-/// Maximum number of operations or compares on one path through a transaction. More fail with [`Error::TooManyOps`].
+/// Default limit of operations or compares on one path through a transaction. More fail with [`Error::TooManyOps`].
 pub const TXN_OPERATIONS_MAX: usize = 128;
 
 /// Maximum number of operations and compares in all branches of a transaction. etcd has no such limit. Here an operation can
@@ -18,12 +18,12 @@ const TXN_TOTAL_OPERATIONS_MAX: usize = 10_000;
 /// Maximum encoded length of a write request. Larger ones are rejected before they are proposed.
 pub const REQUEST_BYTES_MAX: usize = 1_536 * 1024;
 
-/// Checks any operation.
+/// Checks any operation. Members also call this when they apply it, so it must not depend on their settings.
 pub fn operation(operation: &Operation) -> Result<(), Error> {
     match operation {
         Operation::Put(request) => put(request),
         Operation::DeleteRange(request) => delete_range(request),
-        Operation::Txn(request) => txn(request),
+        Operation::Txn(request) => txn_within(request, TXN_TOTAL_OPERATIONS_MAX),
         Operation::Compact(_)
         | Operation::LeaseGrant(_)
         | Operation::LeaseRevoke(_)
@@ -59,7 +59,11 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Error> {
 
 /// Checks a transaction with everything nested in it: first each operation, then that no path writes a key twice.
 pub fn txn(request: &pb::TxnRequest) -> Result<(), Error> {
-    shape(request, TXN_OPERATIONS_MAX)?;
+    txn_within(request, TXN_OPERATIONS_MAX)
+}
+
+fn txn_within(request: &pb::TxnRequest, operations_max: usize) -> Result<(), Error> {
+    shape(request, operations_max)?;
     // Kubernetes sends one operation per branch, which cannot write a key twice.
     for branch in [&request.success, &request.failure] {
         if branch.len() > 1 || matches!(branch.first(), Some(pb::RequestOp { request: Some(Request::RequestTxn(_)) })) {
@@ -69,9 +73,14 @@ pub fn txn(request: &pb::TxnRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks the size of a new transaction. [`txn`] does not, because it also checks log entries of earlier releases.
-pub fn txn_size(request: &pb::TxnRequest) -> Result<(), Error> {
-    if total_operations(request) > TXN_TOTAL_OPERATIONS_MAX { Err(Error::TooManyOps) } else { Ok(()) }
+/// Checks the size and each operation of a new transaction. [`operation`] does not have these limits, because it also checks log
+/// entries of other members and earlier releases.
+pub fn new_txn(request: &pb::TxnRequest, operations_max: usize) -> Result<(), Error> {
+    if total_operations(request) > TXN_TOTAL_OPERATIONS_MAX {
+        Err(Error::TooManyOps)
+    } else {
+        shape(request, operations_max)
+    }
 }
 
 fn total_operations(request: &pb::TxnRequest) -> usize {

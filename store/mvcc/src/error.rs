@@ -22,7 +22,7 @@ pub enum Error {
     /// The request has a lease although `ignore_lease` is set.
     #[error("lease is provided")]
     LeaseProvided,
-    /// More operations in one transaction than [`crate::check::TXN_OPERATIONS_MAX`].
+    /// More operations in one transaction than the limit, by default [`crate::check::TXN_OPERATIONS_MAX`].
     #[error("too many operations in txn request")]
     TooManyOps,
     /// Two operations of one transaction write the same key.

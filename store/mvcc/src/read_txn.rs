@@ -30,7 +30,7 @@ pub trait Shared {
 
 type ValuesError<S> = <<S as Shared>::Values as Values>::Error;
 
-/// Runs a transaction without writes. The request must have passed [`crate::check::txn`].
+/// Runs a transaction without writes. The request must have passed [`crate::check::txn`] or [`crate::check::new_txn`].
 ///
 /// # Errors
 /// The outer error means that a value could not be read, the inner one that the transaction is rejected.

@@ -19,5 +19,6 @@ mod single;
 mod snapshots;
 mod support;
 mod tls;
+mod txn_limit;
 mod watch;
 mod wire;

@@ -84,7 +84,6 @@ const VALUES: &[(&str, &str)] = &[
     ("log-rotation-config-json", ""),
     ("logger", "zap"),
     ("max-snapshots", ""),
-    ("max-txn-ops", "128"),
     ("max-wals", ""),
     ("metrics", "basic"),
     ("proxy", "off"),
