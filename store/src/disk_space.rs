@@ -1,6 +1,7 @@
 //! Keeps a member able to delete data when its disk is full.
 //!
-//! When little space is left, the member raises the NOSPACE alarm, and all members reject writes that add data. The rest is
+//! When little space is left, the member pauses if the others can continue without it (`raft/replica/pause.rs`).
+//! Otherwise it raises the NOSPACE alarm, and all members reject writes that add data. The rest is
 //! for deletions, compactions and the log. Other programs may fill the disk all the same. So a reserve file keeps some space
 //! allocated. Half of it is released when the disk is full: at a start, and while the member runs.
 //!
@@ -45,7 +46,7 @@ pub(crate) struct DiskSpace {
 pub(crate) enum Space {
     /// Nothing to do.
     Enough,
-    /// The alarm must be raised, or stay.
+    /// The member must pause, or raise the alarm.
     Short,
     /// The alarm can end; then [`DiskSpace::refill`].
     EnoughAgain,
@@ -136,7 +137,7 @@ impl DiskSpace {
     }
 }
 
-/// Raises and ends the NOSPACE alarm of this member until `stop`.
+/// Pauses this member or raises its NOSPACE alarm while space is short. Runs until `stop`.
 pub(crate) async fn monitor(
     replica: Arc<Replica>,
     space: Arc<DiskSpace>,
@@ -159,10 +160,16 @@ pub(crate) async fn monitor(
             Err(_) => return Ok(()),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "failed to measure the free disk space");
+                replica.end_pause();
                 continue;
             }
             Ok(Ok(state)) => state,
         };
+        if state != Space::Short {
+            replica.end_pause();
+        } else if replica.try_pause().await {
+            continue;
+        }
         let is_raised = replica.state().mvcc().alarms().is_active(pb::AlarmType::Nospace, member_id);
         let action = match state {
             Space::Short if !is_raised => AlarmAction::Activate,

@@ -107,7 +107,12 @@ impl LocalStore {
         if bytes > self.request_bytes_max { Err(Error::REQUEST_TOO_LARGE) } else { Ok(()) }
     }
 
-    /// Fails while the database is known to be damaged. Clients then use another member.
+    /// Fails while this member is paused or its database is damaged. Clients then use another member.
+    pub(crate) fn check_serving(&self) -> Result<()> {
+        if self.replica.is_paused() { Err(Error::UNHEALTHY) } else { self.check_intact() }
+    }
+
+    /// Fails while the database is known to be damaged.
     pub(crate) fn check_intact(&self) -> Result<()> {
         if self.replica.state().is_suspended() { Err(Error::UNHEALTHY) } else { Ok(()) }
     }
@@ -116,12 +121,12 @@ impl LocalStore {
     /// meanwhile.
     async fn linearize(&self) -> Result<()> {
         self.replica.linearize().await?;
-        self.check_intact()
+        self.check_serving()
     }
 
     async fn propose(&self, operation: Operation) -> Result<CommandResponse> {
         store_mvcc::check::operation(&operation)?;
-        self.check_intact()?;
+        self.check_serving()?;
         if self.quota_bytes > 0 {
             self.check_quota(&operation).await?;
         }
@@ -223,7 +228,7 @@ fn is_serializable(request: &pb::TxnRequest) -> bool {
 impl Store for LocalStore {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
         store_mvcc::check::range(&request)?;
-        self.check_intact()?;
+        self.check_serving()?;
         if !request.serializable {
             self.linearize().await?;
         }
@@ -258,7 +263,7 @@ impl Store for LocalStore {
         self.check_size(prost::Message::encoded_len(&request))?;
         store_mvcc::check::new_txn(&request, self.txn_operations_max())?;
         if only_reads(&request) {
-            self.check_intact()?;
+            self.check_serving()?;
             if !is_serializable(&request) {
                 self.linearize().await?;
             }
@@ -290,7 +295,7 @@ impl Store for LocalStore {
     }
 
     async fn watch(&self, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
-        self.check_intact()?;
+        self.check_serving()?;
         Ok(watch::open(self.replica.state(), &request))
     }
 
@@ -315,13 +320,13 @@ impl Store for LocalStore {
     }
 
     async fn lease_keep_alive(&self, request: pb::LeaseKeepAliveRequest) -> Result<pb::LeaseKeepAliveResponse> {
-        self.check_intact()?;
+        self.check_serving()?;
         let ttl = self.replica.lease_keep_alive(request.id).await?;
         Ok(pb::LeaseKeepAliveResponse { header: Some(self.header_now()), id: request.id, ttl })
     }
 
     async fn lease_time_to_live(&self, request: pb::LeaseTimeToLiveRequest) -> Result<pb::LeaseTimeToLiveResponse> {
-        self.check_intact()?;
+        self.check_serving()?;
         let remaining = self.replica.lease_remaining(request.id).await?;
         self.linearize().await?;
         let mut response = pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
@@ -340,7 +345,7 @@ impl Store for LocalStore {
     }
 
     async fn lease_leases(&self, _request: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
-        self.check_intact()?;
+        self.check_serving()?;
         // From local state, as in etcd: leases can be listed without a quorum.
         let leases = self.replica.state().mvcc().leases().map(|lease| pb::LeaseStatus { id: lease.id }).collect();
         Ok(pb::LeaseLeasesResponse { header: Some(self.header_now()), leases })
@@ -368,7 +373,8 @@ impl Store for LocalStore {
             format!("memberID:{} alarm:{kind}", alarm.member_id)
         });
         let damaged = self.check_intact().err().map(|_| Error::CORRUPT.message.into_owned());
-        let errors = no_leader.into_iter().chain(alarms).chain(damaged).collect();
+        let paused = self.replica.is_paused().then(|| "paused: the disk is almost full".to_owned());
+        let errors = no_leader.into_iter().chain(alarms).chain(damaged).chain(paused).collect();
         Ok(pb::StatusResponse {
             header: Some(self.header_now()),
             version: COMPATIBLE_VERSION.into(),

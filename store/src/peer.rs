@@ -60,6 +60,8 @@ pub enum Method {
     ChangeMembers = 12,
     /// Hash of a part of the database, which the leader compares with its own.
     Compare = 20,
+    /// Request of a member with a full disk, to find out if the others can continue without it.
+    Space = 21,
 }
 
 impl Method {
@@ -79,6 +81,7 @@ impl Method {
             Self::Members,
             Self::ChangeMembers,
             Self::Compare,
+            Self::Space,
         ]
         .into_iter()
         .find(|method| *method as u32 == number)

@@ -59,7 +59,7 @@ impl LocalStore {
         is_stopped: impl Fn() -> bool + Send + 'static,
         open: impl FnOnce(u64) -> io::Result<W> + Send + 'static,
     ) -> Result<Running<W>, Error> {
-        self.check_intact()?;
+        self.check_serving()?;
         let permit = Arc::clone(self.backups()).try_acquire_owned().map_err(|_| Error::TOO_MANY_REQUESTS)?;
         let confirmed = self.replica().linearize().await;
         if let Err(error) = &confirmed {

@@ -60,6 +60,9 @@ impl Gauges {
             (gauge("raftsman_store_database_damaged", "1 while this member is out of service."), |replica| {
                 i64::from(replica.state().is_suspended())
             }),
+            (gauge("raftsman_store_paused", "1 while this member is paused because of a full disk."), |replica| {
+                i64::from(replica.is_paused())
+            }),
             // `etcdctl check datascale` reads it.
             (gauge("process_resident_memory_bytes", "Resident memory size in bytes."), |_| resident_bytes()),
         ];

@@ -109,7 +109,7 @@ impl Transport for GrpcTransport {
             // An append without entries is a heartbeat; it is short.
             Method::Append if request.len() < 256 => Lane::Liveness,
             Method::Append => Lane::Entries,
-            Method::Vote | Method::PreVote | Method::TransferLeader | Method::Greet => Lane::Liveness,
+            Method::Vote | Method::PreVote | Method::TransferLeader | Method::Greet | Method::Space => Lane::Liveness,
             Method::Snapshot | Method::Compare => Lane::Snapshot,
             Method::Propose
             | Method::ReadIndex

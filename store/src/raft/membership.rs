@@ -111,7 +111,7 @@ impl View<'_> {
         id == self.own || self.responding.contains_key(&id)
     }
 
-    fn is_in_sync(&self, id: u64) -> bool {
+    pub(super) fn is_in_sync(&self, id: u64) -> bool {
         self.responding.get(&id).is_some_and(|matched| matched.saturating_add(LAG_ENTRIES_MAX) >= self.last_index)
     }
 

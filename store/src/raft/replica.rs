@@ -8,6 +8,7 @@ mod handler;
 mod leases;
 mod linearize;
 mod members;
+mod pause;
 mod prepare;
 mod propose;
 mod run;
@@ -67,6 +68,7 @@ pub(crate) struct Replica {
     changing_members: tokio::sync::Mutex<()>,
     member_rules: crate::config::MemberRules,
     known_committed: KnownCommitted,
+    pause: pause::Pause,
     raft: Raft,
     state: Arc<State>,
     lessor: Arc<Lessor>,

@@ -104,7 +104,7 @@ impl Check {
             Self::NonLearner => Ok(()),
             Self::DataCorruption | Self::SerializableRead => store.check_intact().map_err(|error| error.to_string()),
             Self::LinearizableRead => {
-                store.check_intact().map_err(|error| error.to_string())?;
+                store.check_serving().map_err(|error| error.to_string())?;
                 store.replica().linearize().await.map_err(|error| error.to_string())
             }
         }
@@ -121,6 +121,7 @@ async fn health(store: &LocalStore, query: &str) -> Response<Body> {
         _ if alarm.is_some() => alarm.map(|alarm| format!("ALARM {alarm}")),
         _ if store.check_intact().is_err() => Some("DATA CORRUPTION".to_owned()),
         true => None,
+        false if store.replica().is_paused() => Some("DISK FULL".to_owned()),
         false if store.replica().term_and_leader().1 == 0 => Some("RAFT NO LEADER".to_owned()),
         false => store.replica().linearize().await.err().map(|error| format!("RANGE ERROR:{error}")),
     };

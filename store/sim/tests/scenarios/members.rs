@@ -67,9 +67,10 @@ async fn writes_are_accepted_again_when_a_member_with_a_full_disk_was_removed() 
         cluster.start(member).await.unwrap();
     }
     let leading = leader(&cluster).await;
-    let full = (leading + 1) % 3;
+    let (full, third) = ((leading + 1) % 3, (leading + 2) % 3);
     let full_id = id(&cluster, full);
-    cluster.running(full).unwrap().process.set_disk_full(true);
+    // One full disk raises no alarm.
+    full_disk::set_full(&cluster, &[full, third], true).await;
     let until = Instant::now() + TIMEOUT;
     while !put(&cluster, leading, "before").await.is_err_and(|error| error.contains("space exceeded")) {
         assert!(Instant::now() < until, "there is no alarm");
@@ -77,6 +78,8 @@ async fn writes_are_accepted_again_when_a_member_with_a_full_disk_was_removed() 
     }
     cluster.set_role(full, Role::Gone);
     cluster.crash(full);
+    full_disk::set_full(&cluster, &[third], false).await;
+    assert!(put(&cluster, leading, "rejected").await.is_err_and(|error| error.contains("space exceeded")));
     let running = cluster.running(leading).unwrap();
     let members = running.member.members();
     call(&running, members.remove(full_id)).await.unwrap();

@@ -175,7 +175,7 @@ impl Replica {
     }
 
     /// Reads the cluster as this member, the leader, sees it.
-    fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
+    pub(super) fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let heard = |id: &u64| metrics.heartbeat.as_ref().and_then(|heard| *heard.get(id)?);

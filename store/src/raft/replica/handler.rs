@@ -2,13 +2,20 @@
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use std::time::Duration;
 
 use super::Replica;
 use crate::peer::{Handler, Method};
 use crate::probe::{Bug, planted};
 use crate::raft::codec;
 use crate::raft::network::{self, AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply};
+use crate::raft::snapshot::Message;
 use crate::raft::types::TypeConfig;
+
+const PAUSED: &str = "this member is paused: its disk is almost full";
+/// A paused member delays the rejection of entries, because the leader then reads and sends them again. Shorter than the
+/// timeout of the call.
+const REJECTION_DELAY: Duration = Duration::from_secs(1);
 
 #[async_trait::async_trait]
 impl Handler for Replica {
@@ -22,6 +29,12 @@ impl Handler for Replica {
             Method::Append => {
                 let request = network::decode_append(&request, self.supported_version).map_err(|error| text(&error))?;
                 self.known_committed.raise(request.leader_commit);
+                if self.is_paused() {
+                    if !request.entries.is_empty() {
+                        tokio::time::sleep(REJECTION_DELAY).await;
+                    }
+                    return Err(PAUSED.into());
+                }
                 let response = self.raft.append_entries(request).await.map_err(|error| text(&error))?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                     self.leadership.contact().renew();
@@ -39,11 +52,14 @@ impl Handler for Replica {
                 Ok(codec::encode(&VoteReply::from(&response)))
             }
             Method::TransferLeader if self.state.is_suspended() => Err("the database of this member is damaged".into()),
+            Method::TransferLeader if self.is_paused() => Err(PAUSED.into()),
             Method::TransferLeader => {
                 let request: TransferMessage = codec::decode(&request).map_err(|error| text(&error))?;
                 let response = self.raft.handle_transfer_leader(request.into()).await.map_err(|error| text(&error))?;
                 Ok(codec::encode(&TransferReply::from(response)))
             }
+            // A snapshot under way may finish: that releases the space of the old database.
+            Method::Snapshot if self.is_paused() && begins_snapshot(&request) => Err(PAUSED.into()),
             Method::Snapshot => {
                 let reply = self.receiver.receive(&self.state, &self.raft, &request).await;
                 if reply.is_ok() {
@@ -57,6 +73,7 @@ impl Handler for Replica {
             Method::Lease => self.handle_lease(&request).await,
             Method::Describe => Ok(codec::encode(&self.client_urls)),
             Method::Compare => self.handle_compare(&request).await,
+            Method::Space => self.handle_space(from, &request).await,
             Method::Members => Ok(codec::encode(&self.known_cluster())),
             Method::ChangeMembers => self.handle_change(&request).await,
             Method::Greet => self.bootstrap.handle_greeting(from, &request, self.acknowledged_by(from)),
@@ -75,4 +92,8 @@ impl Replica {
         self.known_committed.check(request.last_log_id).map_err(|error| error.to_string())?;
         Ok(request)
     }
+}
+
+fn begins_snapshot(request: &[u8]) -> bool {
+    matches!(codec::decode::<Message>(request), Ok(Message::Begin { .. }))
 }

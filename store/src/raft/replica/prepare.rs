@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
+use super::pause::Pause;
 use super::storage::open;
 use super::{REQUEST_TIMEOUT, Replica};
 use crate::config::Config;
@@ -119,6 +120,7 @@ impl PreparedReplica {
             changing_members: tokio::sync::Mutex::default(),
             member_rules: config.member_rules,
             known_committed,
+            pause: Pause::default(),
             raft,
             state,
             lessor,
