@@ -1,4 +1,4 @@
-//! Generates the servers of the etcd v3 services over the messages of `store-types`, and the client for calls between members.
+//! Generates the servers of the etcd v3 services over the messages of `store-types`, and the messages of calls between members.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Set by the package `store-simulated`, which has the same sources.
@@ -18,6 +18,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let health = protox::compile(["proto/health.proto"], ["proto"])?;
     tonic_prost_build::configure().build_client(false).compile_fds(health)?;
     let peer = protox::compile(["proto/peer.proto"], ["proto"])?;
-    tonic_prost_build::configure().build_server(false).bytes(".").compile_fds(peer)?;
+    tonic_prost_build::configure().build_server(false).build_client(false).bytes(".").compile_fds(peer)?;
     Ok(())
 }

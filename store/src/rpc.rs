@@ -16,6 +16,7 @@ mod http2;
 mod http_service;
 mod key_calls;
 mod listener;
+mod member_client;
 mod pages;
 mod range_stream;
 mod services;
@@ -32,4 +33,5 @@ mod proto {
 }
 
 pub(crate) use listener::{addresses, bind, serve_clients, serve_metrics, serve_peers};
-pub(crate) use tls::{ServerTls, client_config};
+pub(crate) use member_client::MemberClient;
+pub(crate) use tls::ServerTls;

@@ -3,29 +3,24 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::Shared;
+use http::Uri;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tonic::transport::{Channel, Endpoint};
+use tokio::sync::oneshot;
+use tokio::task::{AbortHandle, JoinSet};
 
-use super::proto::{Envelope, peer_client::PeerClient};
+use super::proto::Envelope;
 use super::{CallError, MESSAGE_BYTES_MAX, Method, Target, Transport};
 use crate::config::Tls;
 use crate::error::describe;
 use crate::identity::Identity;
-use crate::rpc::client_config;
-
-/// How long making a connection may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection is probed this often, and replaced when a probe has no response for so long (etcd's read timeout between
-/// members). After a partition, a connection that was kept would wait for TCP's next retransmission: up to two minutes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// HTTP/2 flow-control window of a connection: bytes under way before the receiver must have read some.
-const WINDOW_BYTES: u32 = 8 << 20;
+use crate::rpc::MemberClient;
 
 /// Kind of messages with a connection of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,72 +31,92 @@ enum Lane {
     Clients,
 }
 
-/// A channel, and the URLs that it was made for.
-struct Connected {
+/// The outcome of an attempt to connect, which all waiting calls share.
+type Attempt = Shared<oneshot::Receiver<Result<MemberClient, CallError>>>;
+
+/// A connection that is open or is being made.
+struct Connection {
     urls: Vec<String>,
-    client: PeerClient<Channel>,
+    attempt: Attempt,
+    task: AbortHandle,
 }
 
-/// gRPC channels to the other members, made on first use and reconnecting by themselves.
+/// Connections to the other members. The first call makes one, and so does the next call after it has ended.
 pub(crate) struct GrpcTransport {
     identity: Identity,
     tls: Option<Tls>,
     /// Runs the connections, also those that are made while a client's request is handled.
     runtime: Handle,
-    channels: Mutex<HashMap<(u64, Lane), Connected>>,
+    connections: Mutex<HashMap<(u64, Lane), Connection>>,
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl GrpcTransport {
     /// The connections run on the runtime that this is called in.
     pub(crate) fn new(identity: Identity, tls: Option<Tls>) -> Self {
-        Self { identity, tls, runtime: Handle::current(), channels: Mutex::default() }
+        Self { identity, tls, runtime: Handle::current(), connections: Mutex::default(), tasks: Mutex::default() }
     }
 
-    fn client(&self, target: &Target, lane: Lane) -> Result<PeerClient<Channel>, CallError> {
-        let mut channels = self.channels.lock();
-        if let Some(connected) = channels.get(&(target.id, lane)).filter(|connected| connected.urls == target.urls) {
-            return Ok(connected.client.clone());
+    /// Connects in a task, because that can take longer than a heartbeat may wait.
+    fn connection(&self, target: &Target, lane: Lane) -> Attempt {
+        let mut connections = self.connections.lock();
+        if let Some(connection) = connections.get(&(target.id, lane))
+            && connection.urls == target.urls
+            && !connection.task.is_finished()
+        {
+            return connection.attempt.clone();
         }
-        let unreachable = |error: tonic::transport::Error| CallError::Unreachable(describe(&error));
-        let tls = self.tls.as_ref().map(client_config).transpose();
-        let tls = tls.map_err(|error| CallError::NotConnected(error.to_string()))?;
-        let mut endpoints = Vec::with_capacity(target.urls.len());
-        for url in &target.urls {
-            let mut endpoint = Endpoint::from_shared(url.clone())
-                .map_err(unreachable)?
-                .connect_timeout(CONNECT_TIMEOUT)
-                .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-                .keep_alive_while_idle(true)
-                .tcp_nodelay(true)
-                .initial_connection_window_size(WINDOW_BYTES)
-                .initial_stream_window_size(WINDOW_BYTES);
-            if let Some(tls) = &tls {
-                endpoint = tls.secure(endpoint).map_err(|error| CallError::Unreachable(describe(&*error)))?;
-            }
-            endpoints.push(endpoint);
-        }
-        let _runtime = self.runtime.enter();
-        let channel = match endpoints.len() {
-            0 => return Err(CallError::Unreachable("no URL is known".into())),
-            1 => endpoints.remove(0).connect_lazy(),
-            _ => Channel::balance_list(endpoints.into_iter()),
-        };
+        let (outcome, attempt) = oneshot::channel();
+        let attempt = attempt.shared();
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        let task = tasks.spawn_on(run_connection(target.urls.clone(), self.tls.clone(), outcome), &self.runtime);
+        connections.insert((target.id, lane), Connection { urls: target.urls.clone(), attempt: attempt.clone(), task });
+        attempt
+    }
+
+    async fn send(&self, target: &Target, lane: Lane, envelope: Envelope) -> Result<Bytes, CallError> {
         // A transaction can read very much, and its response comes after it was applied: rejected now, it would look like a
         // failure. A client of the leader gets the same response without a limit.
         let response_bytes_max = if lane == Lane::Clients { usize::MAX } else { MESSAGE_BYTES_MAX };
-        let client = PeerClient::new(channel)
-            .max_decoding_message_size(response_bytes_max)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        channels.insert((target.id, lane), Connected { urls: target.urls.clone(), client: client.clone() });
-        Ok(client)
+        let attempt = self.connection(target, lane);
+        let outcome = match attempt.clone().await {
+            Ok(Ok(client)) => client.call(envelope, response_bytes_max).await,
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(CallError::NotConnected("this member is stopping".into())),
+        };
+        if let Err(CallError::NotConnected(_)) = outcome {
+            // Its task may still run for earlier calls.
+            self.connections.lock().retain(|_, connection| !connection.attempt.ptr_eq(&attempt));
+        }
+        outcome
     }
+}
+
+/// Connects to the first URL that works, reports the outcome, and runs the connection to its end.
+async fn run_connection(
+    urls: Vec<String>,
+    tls: Option<Tls>,
+    outcome: oneshot::Sender<Result<MemberClient, CallError>>,
+) {
+    let mut failure = "no URL is known".to_owned();
+    // Sending the outcome fails if the connection is no longer needed.
+    for url in &urls {
+        match MemberClient::connect(url, tls.as_ref()).await.map_err(|error| describe(&*error)) {
+            Ok((client, driver)) => {
+                let _ = outcome.send(Ok(client));
+                return driver.await;
+            }
+            Err(error) => failure = error,
+        }
+    }
+    let _ = outcome.send(Err(CallError::NotConnected(failure)));
 }
 
 #[async_trait]
 impl Transport for GrpcTransport {
     fn reconnect(&self) {
-        self.channels.lock().clear();
+        self.connections.lock().clear();
     }
 
     async fn call(&self, target: &Target, method: Method, request: Bytes, limit: Duration) -> Result<Bytes, CallError> {
@@ -118,7 +133,6 @@ impl Transport for GrpcTransport {
             | Method::Members
             | Method::ChangeMembers => Lane::Clients,
         };
-        let mut client = self.client(target, lane)?;
         let envelope = Envelope {
             cluster_id: self.identity.cluster_id,
             from: self.identity.member_id,
@@ -126,23 +140,7 @@ impl Transport for GrpcTransport {
             method: method as u32,
             payload: request,
         };
-        match tokio::time::timeout(limit, client.call(envelope)).await {
-            Err(_) => Err(CallError::Timeout),
-            Ok(Ok(reply)) => Ok(reply.into_inner().payload),
-            Ok(Err(status)) => Err(match status.code() {
-                // No connection could be made, or it broke.
-                tonic::Code::Unavailable => {
-                    if self.tls.is_some() {
-                        // The next connection reads the certificate files again.
-                        self.channels.lock().remove(&(target.id, lane));
-                    }
-                    let message = status.message().to_owned();
-                    if is_unsent(&status) { CallError::NotConnected(message) } else { CallError::Unreachable(message) }
-                }
-                tonic::Code::Unknown | tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => CallError::Timeout,
-                _ => CallError::Rejected(status.message().to_owned()),
-            }),
-        }
+        tokio::time::timeout(limit, self.send(target, lane, envelope)).await.unwrap_or(Err(CallError::Timeout))
     }
 
     async fn is_refused(&self, target: &Target, limit: Duration) -> bool {
@@ -158,18 +156,12 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// True if the call failed while its connection was being made.
-fn is_unsent(status: &tonic::Status) -> bool {
-    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-    causes.any(|cause| cause.is::<tonic::ConnectError>())
-}
-
 /// True if the host reports that nothing listens on the port of this URL.
 async fn refuses(url: &str) -> bool {
-    let address = Endpoint::from_shared(url.to_owned()).ok().and_then(|endpoint| {
-        let uri = endpoint.uri();
-        Some((uri.host()?.trim_matches(['[', ']']).to_owned(), uri.port_u16()?))
-    });
+    let address = url
+        .parse::<Uri>()
+        .ok()
+        .and_then(|uri| Some((uri.host()?.trim_matches(['[', ']']).to_owned(), uri.port_u16()?)));
     let Some(address) = address else { return false };
     TcpStream::connect(address).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }

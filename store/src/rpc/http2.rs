@@ -17,6 +17,7 @@ use std::future::{pending, poll_fn};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -57,7 +58,8 @@ pub(super) async fn serve(
         .handshake(io.clone());
     let Some(connection) = stop.run_until_cancelled(handshake).await else { return Ok(()) };
     let mut connection = connection?;
-    let mut unresponsive = pin!(until_unresponsive(connection.ping_pong(), limits));
+    let mut unresponsive =
+        pin!(until_unresponsive(connection.ping_pong(), limits.keepalive_interval, limits.keepalive_timeout));
     let mut stopped = pin!(stop.cancelled().fuse());
     let mut requests = Requests::new();
     let wakers = Wakers::new();
@@ -97,12 +99,12 @@ fn poll_socket(
     Poll::Ready(Ok(()))
 }
 
-/// Sends pings, and returns when one has no response in time.
-async fn until_unresponsive(pings: Option<PingPong>, limits: ConnectionLimits) {
-    let Some(mut pings) = pings.filter(|_| !limits.keepalive_interval.is_zero()) else { return pending().await };
+/// Sends pings, and returns when one has no response within `limit`. With an interval of zero it sends none.
+pub(super) async fn until_unresponsive(pings: Option<PingPong>, interval: Duration, limit: Duration) {
+    let Some(mut pings) = pings.filter(|_| !interval.is_zero()) else { return pending().await };
     loop {
-        sleep(limits.keepalive_interval).await;
-        if !matches!(timeout(limits.keepalive_timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+        sleep(interval).await;
+        if !matches!(timeout(limit, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
         }
     }

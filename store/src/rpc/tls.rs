@@ -23,7 +23,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    self, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+    self, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::server::TlsStream;
 
@@ -61,8 +61,7 @@ impl ServerTls {
     pub(crate) fn new(files: &Tls) -> Result<Arc<Self>, StartError> {
         if files.client_files.is_some() {
             // Reports unusable files at the start, and not at the first call of another member.
-            let outgoing = for_outgoing(files);
-            Material::read(&outgoing)?.server_config(&outgoing)?;
+            client_config(files)?;
         }
         let material = Material::read(files)?;
         let config = material.server_config(files)?;
@@ -112,16 +111,27 @@ impl ServerTls {
 }
 
 /// For a connection to another member.
-pub(crate) fn client_config(files: &Tls) -> Result<RemoteTls, StartError> {
-    let Material { certificate, key, authority, .. } = Material::read(&for_outgoing(files))?;
-    Ok(RemoteTls { trusted_ca_pem: authority, identity_pem: Some((certificate, key)) })
-}
-
-/// The files that outgoing connections use.
-fn for_outgoing(files: &Tls) -> Tls {
+pub(super) fn client_config(files: &Tls) -> Result<Arc<ClientConfig>, StartError> {
     let (cert_file, key_file) =
         files.client_files.clone().unwrap_or_else(|| (files.cert_file.clone(), files.key_file.clone()));
-    Tls { cert_file, key_file, trusted_ca_file: files.trusted_ca_file.clone(), ..Tls::default() }
+    let files = Tls { cert_file, key_file, trusted_ca_file: files.trusted_ca_file.clone(), ..Tls::default() };
+    let material = Material::read(&files)?;
+    let (chain, key) = material.identity(&files)?;
+    let trust = RemoteTls { trusted_ca_pem: material.authority, identity_pem: None };
+    let verifier = trust.verifier().map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| {
+            builder.dangerous().with_custom_certificate_verifier(verifier).with_client_auth_cert(chain, key)
+        })
+        .map_err(|error| unusable(&files.key_file, &error.to_string()))?;
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// The provider of this process, whose cipher suites and versions flags can restrict.
+fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()))
 }
 
 impl Material {
@@ -150,15 +160,17 @@ impl Material {
         Ok(Arc::new(Verifier(verifier, Restrictions::new(files, self.revocations.as_deref())?)))
     }
 
+    fn identity(&self, files: &Tls) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), StartError> {
+        let key =
+            PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| unusable(&files.key_file, &error.to_string()))?;
+        Ok((certificates(&self.certificate, &files.cert_file)?, key))
+    }
+
     fn server_config(&self, files: &Tls) -> Result<Arc<ServerConfig>, StartError> {
         let failed = |path: &Path, error: &dyn std::fmt::Display| unusable(path, &error.to_string());
-        // tonic makes the same choice for outgoing connections.
-        let provider =
-            CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
         let verifier = self.verifier(files)?;
-        let chain = certificates(&self.certificate, &files.cert_file)?;
-        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| failed(&files.key_file, &error))?;
-        let mut config = ServerConfig::builder_with_provider(provider)
+        let (chain, key) = self.identity(files)?;
+        let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key))
             .map_err(|error| failed(&files.cert_file, &error))?;
@@ -387,6 +399,7 @@ mod tests {
         let (path, content) = (file.path().to_owned(), [leaf.pem(), key.serialize_pem()].concat().into_bytes());
         fs::write(&path, &content).unwrap();
         let files = Tls { client_files: Some((path.clone(), path.clone())), trusted_ca_file: path, ..Tls::default() };
-        assert_eq!(client_config(&files).unwrap().identity_pem, Some((content.clone(), content)));
+        let resolver = Arc::clone(&client_config(&files).unwrap().client_auth_cert_resolver);
+        assert_eq!(resolver.resolve(&[], &[]).unwrap().cert, [leaf.der().clone()]);
     }
 }

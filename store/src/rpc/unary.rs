@@ -19,7 +19,7 @@ use super::exchange::{Exchange, poll_data};
 use super::status::{deadline_exceeded, message_too_large};
 
 /// A message begins with a flag for compression and its length.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// A call without its headers.
 pub(super) struct UnaryCall {
@@ -80,8 +80,8 @@ fn one_header(name: HeaderName, value: HeaderValue) -> HeaderMap {
     headers
 }
 
-/// Reads the only message of a request, without its prefix.
-async fn read(body: &mut RecvStream, bytes_max: usize) -> Result<Bytes, Status> {
+/// Reads the only message of a request or response, without its prefix.
+pub(super) async fn read(body: &mut RecvStream, bytes_max: usize) -> Result<Bytes, Status> {
     let mut received = Bytes::new();
     let mut expected = None;
     while let Some(data) = poll_fn(|context| poll_data(body, context)).await? {

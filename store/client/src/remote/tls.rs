@@ -17,16 +17,23 @@ impl RemoteTls {
     /// # Errors
     /// There is no valid CA, or the client certificate or its key is invalid.
     pub fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, Box<dyn std::error::Error + Send + Sync>> {
-        let authorities = CertificateDer::pem_slice_iter(&self.trusted_ca_pem).collect::<Result<Vec<_>, _>>()?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities);
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
         let mut config = ClientTlsConfig::new();
         if let Some((certificate, key)) = &self.identity_pem {
             config = config.identity(Identity::from_pem(certificate, key));
         }
-        Ok(endpoint.tls_config_with_verifier(config, Arc::new(ShortChains(verifier)))?)
+        Ok(endpoint.tls_config_with_verifier(config, self.verifier()?)?)
+    }
+
+    /// The verifier of servers.
+    ///
+    /// # Errors
+    /// There is no valid CA.
+    pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, Box<dyn std::error::Error + Send + Sync>> {
+        let authorities = CertificateDer::pem_slice_iter(&self.trusted_ca_pem).collect::<Result<Vec<_>, _>>()?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities);
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        Ok(Arc::new(ShortChains(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?)))
     }
 }
 

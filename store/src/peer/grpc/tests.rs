@@ -89,6 +89,30 @@ async fn a_refused_connection_differs_from_one_that_breaks_after_the_request() {
     assert!(matches!(broken, Err(CallError::Unreachable(_) | CallError::Timeout)), "{broken:?}");
 }
 
+#[tokio::test]
+async fn a_member_is_reached_at_its_second_url_and_its_errors_arrive() {
+    let supervisor = Supervisor::new();
+    let listeners = bind(&["http://127.0.0.1:0".to_owned()]).await.unwrap();
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let urls = [closed.local_addr(), listeners[0].local_addr()].map(|address| format!("http://{}", address.unwrap()));
+    let handler: SharedHandler = Arc::new(Echo);
+    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
+    // Larger than the receiver's window.
+    let request = Bytes::from(vec![7; 3 << 20]);
+    let call =
+        async |id| transport.call(&Target { id, urls: urls.to_vec() }, Method::Append, request.clone(), TIMEOUT).await;
+    assert!(call(2).await.unwrap() == request);
+    assert_eq!(call(3).await.unwrap_err().to_string(), "rejected: this is member 2, the call is for 3");
+
+    transport.reconnect();
+    let mut tasks = std::mem::take(&mut *transport.tasks.lock());
+    let ended = async { while tasks.join_next().await.is_some() {} };
+    assert!(tokio::time::timeout(TIMEOUT, ended).await.is_ok(), "replaced connections stay open");
+    assert!(call(2).await.unwrap() == request);
+}
+
 /// Returns a response that is longer than any other message.
 struct LongResponse;
 
