@@ -1,11 +1,10 @@
 //! Handles the requests that other members forward to the leader, see [`crate::raft::forward`].
 
 use bytes::Bytes;
-use futures::future::join_all;
 use store_client::Error;
-use store_types::CommandResponse;
 
 use super::Replica;
+use super::propose::response;
 use crate::probe::{Bug, planted};
 use crate::raft::codec;
 use crate::raft::forward::{ForwardRequest, ForwardResponse, LeaseRequest, VERSION_WITH_ID, WireError};
@@ -25,16 +24,18 @@ impl Replica {
             let reply: ForwardResponse = (0, outcomes);
             return Ok(codec::encode_in(self.state().cluster_version(), &reply));
         }
-        let replies = join_all(message.operations.into_iter().map(|operation| self.submit(operation, true))).await;
-        let mut last = 0;
-        let outcomes = replies.into_iter().map(|reply| match reply {
-            ProposalResponse::Outcome(outcome, index) => {
-                last = last.max(index);
-                outcome.map_err(WireError::from)
-            }
-            ProposalResponse::NotProposed(_) => Err(Error::NOT_LEADER.into()),
-        });
-        let outcomes: Vec<Result<CommandResponse, WireError>> = outcomes.collect();
+        let queued: Vec<_> =
+            message.operations.into_iter().map(|operation| self.enqueue(operation, true, None)).collect();
+        let (mut last, mut outcomes) = (0, Vec::with_capacity(queued.len()));
+        for pending in queued {
+            outcomes.push(match response(pending).await {
+                ProposalResponse::Outcome(outcome, index) => {
+                    last = last.max(index);
+                    outcome.map_err(WireError::from)
+                }
+                ProposalResponse::NotProposed(_) => Err(Error::NOT_LEADER.into()),
+            });
+        }
         let reply: ForwardResponse = (last, outcomes);
         Ok(codec::encode_in(self.state().cluster_version(), &reply))
     }

@@ -37,7 +37,7 @@ impl Replica {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut operation = operation;
         loop {
-            match tokio::time::timeout_at(deadline, self.submit(operation, false)).await {
+            match tokio::time::timeout_at(deadline, response(self.enqueue(operation, false, None))).await {
                 Ok(ProposalResponse::Outcome(outcome, _)) => return outcome,
                 Ok(ProposalResponse::NotProposed(returned)) => operation = *returned,
                 Err(_) => return Err(Error::TIMEOUT),
@@ -51,7 +51,7 @@ impl Replica {
 
     /// Proposes a command only if this member leads.
     pub(crate) async fn propose_as_leader(&self, operation: Operation) -> Result<CommandResponse, Error> {
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.submit(operation, true)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, response(self.enqueue(operation, true, None))).await {
             Ok(ProposalResponse::Outcome(outcome, _)) => outcome,
             Ok(ProposalResponse::NotProposed(_)) => Err(Error::NOT_LEADER),
             Err(_) => Err(Error::TIMEOUT),
@@ -61,15 +61,6 @@ impl Replica {
     /// Proposes a command only if this member leads in `term` when the entry is made.
     pub(crate) async fn propose_in_term(&self, operation: Operation, term: u64) -> Result<CommandResponse, Error> {
         outcome_in_term(self.enqueue(operation, true, Some(term))).await
-    }
-
-    /// Queues a command and waits for its response, for as long as that takes.
-    pub(super) async fn submit(&self, operation: Operation, as_leader: bool) -> ProposalResponse {
-        let failed = |error| ProposalResponse::Outcome(Err(error), 0);
-        match self.enqueue(operation, as_leader, None) {
-            Ok(reply) => reply.await.unwrap_or_else(|_| failed(Error::LEADER_CHANGED)),
-            Err(error) => failed(error),
-        }
     }
 
     /// Queues a command. Commands are in the log in the order in which they were queued.
@@ -84,6 +75,15 @@ impl Replica {
             Err(mpsc::error::TrySendError::Full(_)) => Err(Error::TOO_MANY_REQUESTS),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Error::STOPPED),
         }
+    }
+}
+
+/// Waits for the response to a queued command, for as long as that takes.
+pub(super) async fn response(pending: Result<Pending, Error>) -> ProposalResponse {
+    let failed = |error| ProposalResponse::Outcome(Err(error), 0);
+    match pending {
+        Ok(reply) => reply.await.unwrap_or_else(|_| failed(Error::LEADER_CHANGED)),
+        Err(error) => failed(error),
     }
 }
 
