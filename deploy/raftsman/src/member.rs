@@ -291,4 +291,51 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
 ";
         assert_eq!(table(&members(overview)), expected);
     }
+
+    async fn promote(data_dir: &Path, member: &str) -> Result<(), String> {
+        let common = Common { data_dir: Some(data_dir.to_owned()), output: Output::Json };
+        let arguments = Arguments { command: Command::Promote { member: member.to_owned() }, common };
+        tokio::task::spawn_blocking(move || run(&arguments)).await.unwrap().map_err(|error| error.to_string())
+    }
+
+    // proves: DI-14
+    #[tokio::test]
+    async fn a_learner_is_promoted_by_command_once_it_is_in_sync() {
+        const NOT_IN_SYNC: &str = "can only promote a learner member which is in sync with leader";
+        let folder = tempfile::tempdir().unwrap();
+        // No other test takes ports of this address.
+        let listeners = ["a", "b"].map(|name| (name, std::net::TcpListener::bind("127.0.0.77:0").unwrap()));
+        let peers = listeners.map(|(name, free)| (name.to_owned(), format!("http://{}", free.local_addr().unwrap())));
+        let config = |index: usize| store::Config {
+            name: peers[index].0.clone(),
+            listen_peer_urls: vec![peers[index].1.clone()],
+            initial_cluster: peers[..=index].to_vec(),
+            joins_existing_cluster: index > 0,
+            segment_bytes: 1 << 20,
+            ..store::Config::single(folder.path().join(&peers[index].0))
+        };
+        let supervisors = [daemon::Supervisor::new(), daemon::Supervisor::new()];
+        let leader = store::start(config(0), &supervisors[0]).await.unwrap();
+        socket::serve(folder.path(), leader.members(), leader.overview(), None, &supervisors[0]);
+        let id = leader.members().add("b", vec![peers[1].1.clone()], false).await.unwrap();
+        for (member, expected) in [("c".to_owned(), "there is no member"), (format!("{id:x}"), NOT_IN_SYNC)] {
+            let error = promote(folder.path(), &member).await.unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+
+        let learner = store::start(config(1), &supervisors[1]).await.unwrap();
+        let promoted = async {
+            let mut polls = tokio::time::interval(Duration::from_millis(20));
+            while let Err(error) = promote(folder.path(), "b").await {
+                assert!(error.contains(NOT_IN_SYNC), "{error}");
+                polls.tick().await;
+            }
+            while !leader.overview().members().await.iter().any(|member| member.id == id && !member.is_learner) {
+                polls.tick().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), promoted).await.expect("the learner gets a vote");
+        leader.shut_down().await;
+        learner.shut_down().await;
+    }
 }

@@ -5,6 +5,7 @@ use crate::support::*;
 use store::start;
 use store_types::etcdserverpb as pb;
 
+const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 
 /// gRPC's message for a check and its response.
@@ -50,6 +51,32 @@ async fn all_members_return_the_same_hash_of_a_revision() {
     }
     assert_ne!(seen[0].1, seen[1].1);
     assert!(seen.chunks(2).all(|member| member == &seen[..2]), "{seen:?}");
+}
+
+// proves: ST-28
+#[tokio::test]
+async fn the_hash_of_the_database_covers_keys_and_leases_and_is_the_same_on_all_members() {
+    let cluster = Cluster::start(|config| config.listen_client_urls = vec!["http://127.0.0.1:0".into()]).await;
+    let common_hash = async |revision: i64| {
+        let mut hashes = Vec::new();
+        for index in 0..3 {
+            // Waits until the member has applied all writes.
+            cluster.client(index).range(get("k")).await.unwrap();
+            let channel = connect(cluster.member(index)).await;
+            let response: pb::HashResponse = unary(&channel, HASH, pb::HashRequest {}).await.unwrap();
+            assert_eq!(response.header.unwrap().revision, revision);
+            hashes.push(response.hash);
+        }
+        assert_eq!(hashes, [hashes[0]; 3]);
+        hashes[0]
+    };
+    let store = cluster.client(cluster.leader().await);
+    let first = common_hash(put_at(&store, "k", "1").await).await;
+    let revision = put_at(&store, "k", "2").await;
+    let second = common_hash(revision).await;
+    assert_ne!(first, second);
+    store.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 1 }).await.unwrap();
+    assert_ne!(common_hash(revision).await, second);
 }
 
 // proves: ST-29
