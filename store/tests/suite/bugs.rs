@@ -211,6 +211,24 @@ async fn bug_15220_no_event_follows_a_progress_notification_that_covers_it() {
     member.shut_down().await;
 }
 
+/// Purges the logs of the others until the leader tries to send a snapshot to a member that is cut off. Returns an open gate that
+/// counts the member's responses: one to the announcement of a snapshot, and one to each piece.
+async fn force_snapshot(cluster: &Cluster, behind: usize) -> Arc<Gate> {
+    let [calls, responses] = [false, true].map(|counts_responses| {
+        let gate = cluster.net.hold(Method::Snapshot, Some(cluster.id(behind)), counts_responses, 0);
+        gate.permits.close();
+        gate
+    });
+    let attempted = || async {
+        for index in (0..3).filter(|index| *index != behind) {
+            cluster.member(index).flush().await.unwrap();
+        }
+        (calls.reached.load(Ordering::SeqCst) > 0).then_some(())
+    };
+    eventually("the leader has purged the log that the member lacks", attempted).await;
+    responses
+}
+
 /// etcd 15271: a watch at a member that got a snapshot went back in time.
 // proves: ST-40
 // proves: ST-04
@@ -229,14 +247,13 @@ async fn bug_15271_a_watch_keeps_its_position_across_a_snapshot() {
     for round in 0..60 {
         last = put_at(&store, &format!("k{}", round % 5), &round.to_string()).await;
     }
-    for index in (0..3).filter(|index| *index != behind) {
-        cluster.member(index).flush().await.unwrap();
-    }
+    let responses = force_snapshot(&cluster, behind).await;
     for round in 60..70 {
         last = put_at(&store, &format!("k{}", round % 5), &round.to_string()).await;
     }
     cluster.net.heal();
     assert_eq!(revisions_until(&mut watch, last).await, (start + 2..=last).collect::<Vec<_>>());
+    assert!(responses.reached.load(Ordering::SeqCst) > 1, "the member received no piece of a snapshot");
 }
 
 /// etcd 17247: watchers got events twice.
@@ -377,14 +394,13 @@ async fn bug_20221_a_watch_in_the_future_is_silent_until_its_start() {
     while last < start + 20 {
         last = put_at(&store, "k", "x").await;
     }
-    for index in (0..3).filter(|index| *index != behind) {
-        cluster.member(index).flush().await.unwrap();
-    }
+    let responses = force_snapshot(&cluster, behind).await;
     for _ in 0..10 {
         last = put_at(&store, "k", "y").await;
     }
     cluster.net.heal();
     assert_eq!(revisions_until(&mut watch, last).await, (start..=last).collect::<Vec<_>>());
+    assert!(responses.reached.load(Ordering::SeqCst) > 1, "the member received no piece of a snapshot");
 }
 
 /// etcd 20418: the response to a request for a read index was used for a later read, which then returned old data.
