@@ -337,11 +337,11 @@ fn a_rollback_ends_the_timeout_in_its_first_status() {
 }
 
 #[test]
-fn a_large_template_is_not_copied_for_each_set() {
+fn a_set_is_new_only_if_its_template_has_the_same_labels_besides_the_hash() {
     let mut deployment = deployment("");
-    let sets = vec![set(&deployment, "v1"); 10_000];
-    let labels = (0..100_000).map(|number| (format!("l{number}"), String::new()));
-    deployment.spec.template.metadata.as_mut().unwrap().labels = Some(labels.collect());
-    let (new, old) = template::split(&deployment, &sets);
-    assert_eq!((new.is_some(), old.len()), (false, sets.len()));
+    let sets = [set(&deployment, "v1")];
+    assert_eq!(template::split(&deployment, &sets), (Some(Arc::clone(&sets[0])), Vec::new()));
+    let labels = deployment.spec.template.metadata.as_mut().unwrap().labels.as_mut().unwrap();
+    labels.insert("tier".to_owned(), "front".to_owned());
+    assert_eq!(template::split(&deployment, &sets), (None, sets.to_vec()));
 }

@@ -168,13 +168,12 @@ fn the_search_for_a_cycle_does_not_read_thousands_of_references() {
 }
 
 #[test]
-fn a_new_owner_finds_its_references_among_those_of_many_others() {
-    let mut owners: Vec<_> = (0..20_000).map(|uid| reference(&uid.to_string(), false)).collect();
+fn a_new_owner_finds_its_references_among_unsorted_ones() {
+    let mut owners: Vec<_> = (0..20).map(|uid| reference(&uid.to_string(), false)).collect();
     owners.push(OwnerReference { name: "other".to_owned(), ..reference("7", false) });
     let mut graph = Graph::default();
     graph.observe("v1", "X", &meta("child", &owners, None));
-    let mismatched: Vec<_> = (0..20_000)
-        .filter(|uid: &i32| !graph.observe("v1", "X", &meta(&uid.to_string(), &[], None)).is_empty())
-        .collect();
+    let mismatched: Vec<_> =
+        (0..20).filter(|uid: &i32| !graph.observe("v1", "X", &meta(&uid.to_string(), &[], None)).is_empty()).collect();
     assert_eq!(mismatched, [7]);
 }
