@@ -193,7 +193,7 @@ impl Call<'_> {
     async fn dispatch(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let (info, verbs) = (&self.cx.info, self.kind.info.verbs);
         let verb = info.verb();
-        // No subresource can be watched, and that verb must not open a proxy.
+        // No subresource can be watched, and a permission for `watch` must not open a proxy.
         if verb == Verb::Watch && !info.subresource().is_empty() {
             return Err(Status::unknown_resource());
         }

@@ -125,7 +125,7 @@ async fn write_current<O: Resource<DynamicType = ()>>(
             Err(kube::Error::Api(error)) if error.code == 409 => {
                 // Either this controller created it and the informer does not show it yet, or another template has this hash.
                 let existing = api.get(name(&new.metadata)).await?;
-                // A selector that excludes the label with the hash releases each new revision, so another hash would not help.
+                // Accept a revision without an owner: if the selector excludes the hash label, every new revision is released.
                 let is_usable =
                     controller_of(&existing.metadata).is_none_or(|reference| reference.uid == uid(owner.meta()));
                 if is_usable && existing.data.0 == new.data.0 {

@@ -57,7 +57,7 @@ pub struct Config {
     pub disk_limits: DiskLimits,
     /// Largest request of a client; at most [`REQUEST_BYTES_LIMIT`].
     pub request_bytes_max: usize,
-    /// Operations or compares on one path through a transaction that this member accepts from a client.
+    /// Maximum number of operations or compares on one path through a transaction that this member accepts from a client.
     pub txn_operations_max: usize,
     /// Limits of each connection of a client.
     pub connections: ConnectionLimits,
@@ -92,8 +92,7 @@ pub struct Config {
 /// Free space that a member keeps, so that it goes on working when its disk is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskLimits {
-    /// Free bytes below which writes that add data are rejected and the NOSPACE alarm is raised; 0 to go on until
-    /// the disk is full.
+    /// Free bytes below which the member pauses or raises the NOSPACE alarm; 0 to go on until the disk is full.
     pub free_bytes_min: u64,
     /// Bytes allocated in a reserve file, and released when the disk is full, at first one half. The half must hold a segment
     /// of the log and a write buffer of RocksDB, which needs that much to recover from a failed write.
@@ -121,7 +120,7 @@ impl Default for ConnectionLimits {
 /// Rules for changes of the members. The defaults are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberRules {
-    /// Learners that stay learners until they are promoted by a client.
+    /// Maximum number of learners, not counting those that the leader promotes automatically.
     pub learners_max: usize,
     /// True if changes that could cost the quorum are rejected.
     pub is_strict: bool,

@@ -1,7 +1,7 @@
 //! Keeps a member able to delete data when its disk is full.
 //!
 //! When little space is left, the member pauses if the others can continue without it (`raft/replica/pause.rs`).
-//! Otherwise it raises the NOSPACE alarm, and all members reject writes that add data. The rest is
+//! Otherwise it raises the NOSPACE alarm, and all members reject writes that add data. The remaining space is
 //! for deletions, compactions and the log. Other programs may fill the disk all the same. So a reserve file keeps some space
 //! allocated. Half of it is released when the disk is full: at a start, and while the member runs.
 //!

@@ -95,7 +95,8 @@ impl LocalStore {
         *header = Some(self.header(revision));
     }
 
-    /// The limit for new transactions. Members of older releases would skip one above the default, while the others apply it.
+    /// The limit of operations in a new transaction. A limit above the default needs the cluster version `LONG_TRANSACTIONS`:
+    /// members of older releases would skip such a transaction, while the others apply it.
     fn txn_operations_max(&self) -> usize {
         let default = store_mvcc::check::TXN_OPERATIONS_MAX;
         let is_supported = self.txn_operations_max <= default

@@ -39,7 +39,7 @@ pub fn request_der(text: &[u8]) -> Result<Vec<u8>, String> {
 /// Parses a request from DER.
 ///
 /// # Errors
-/// The bytes are no request, others follow it, or its names are not strict DER.
+/// The bytes are not a request, there is trailing data, or the names are not strict DER.
 pub fn parse_request(der: &[u8]) -> Result<X509CertificationRequest<'_>, String> {
     match X509CertificationRequest::from_der(der) {
         Ok(([], request)) if strict::check(&request.certification_request_info).is_some() => Ok(request),

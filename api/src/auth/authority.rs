@@ -169,8 +169,8 @@ fn subject(name: &X509Name<'_>) -> Result<Vec<Vec<u8>>, IssueError> {
     Ok(attributes)
 }
 
-/// The key with a new header. `raw` ends after the key, but the length in its header includes any padding in the request. With that
-/// length, verifiers would skip the extensions of the certificate, and read others from its alternative names.
+/// Encodes the key with a new DER header. `key.raw` ends after the key, but the length in its header includes any padding in the
+/// request. With that length, verifiers would skip the real extensions, and read forged ones from the alternative names.
 fn public_key(key: &SubjectPublicKeyInfo<'_>) -> Result<Vec<u8>, IssueError> {
     let (contents, _) =
         der_read_element_header(key.raw).map_err(|error| IssueError::Request(format!("unreadable key: {error}")))?;

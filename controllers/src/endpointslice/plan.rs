@@ -20,8 +20,8 @@ pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Maximum number of endpoints in a slice (kube-controller-manager: `--max-endpoints-per-slice`).
 pub const ENDPOINTS_MAX: usize = 100;
-/// Memory of a Service's labels, times the number of its [`Groups`]. Further groups get no slices. Each slice has a copy of the
-/// labels, and with a named port each pod can be a group of its own.
+/// Limit for the memory of a Service's labels times the number of its [`Groups`]. Further groups get no slices. Each slice has a
+/// copy of the labels, and with a named port each pod can be a group of its own.
 const COPIED_LABELS_BYTES_MAX: usize = 32 << 20;
 /// Approximate memory of a label without its key and value.
 const LABEL_OVERHEAD_BYTES: usize = 128;

@@ -1,4 +1,4 @@
-//! Logs on standard error: text for people, JSON for machines; `RAFTSMAN_LOG` filters as `tracing`'s `EnvFilter`.
+//! Logs on standard error or in files: text for people, JSON for machines; `RAFTSMAN_LOG` filters as `tracing`'s `EnvFilter`.
 
 use std::fs::File;
 use tracing_subscriber::EnvFilter;

@@ -110,7 +110,7 @@ fn install_tls_provider(provider: rustls::crypto::CryptoProvider) -> anyhow::Res
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
-    // The provider of the store depends on its flags.
+    // `raftsman store` installs its own TLS provider, which depends on its flags.
     if !matches!(command, Command::Store(_)) {
         install_tls_provider(rustls::crypto::aws_lc_rs::default_provider())?;
     }

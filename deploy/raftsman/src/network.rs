@@ -18,7 +18,7 @@ const DHCP_CLIENT_PORT: u16 = 68;
 const NO_FIREWALL: &str = "failed to enforce NetworkPolicies (--disable network-policy runs pods without them)";
 const NO_BRIDGE_FILTER: &str = "failed to enable br_netfilter";
 
-/// The inputs of the node agent from the network services.
+/// Values that the network services provide to the node agent.
 pub(crate) struct Services {
     /// The name servers for pods.
     pub(crate) cluster_dns: Vec<IpAddr>,

@@ -30,7 +30,7 @@ pub(crate) struct Claim {
 
 pub(crate) struct Stream {
     socket: TcpStream,
-    /// Has a further reference for each [`Claim`].
+    /// Counts the claims: each [`Claim`] holds one more strong reference.
     claims: Arc<()>,
     /// The beginning of a blocked write, and the timer of its checks.
     stall: Option<(Instant, Interval)>,

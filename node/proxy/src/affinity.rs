@@ -1,6 +1,6 @@
 //! Limits the nftables sets for session affinity per namespace. Pure.
 //!
-//! The time to load sets is quadratic, and the changes of all Services wait for it.
+//! The time to load sets is quadratic in their number, and the changes of all Services wait for it.
 
 use crate::Mode;
 use crate::route::Route;

@@ -25,7 +25,7 @@ const UPDATE_SLOW: Duration = Duration::from_secs(10);
 /// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
 /// is synced. Returns when the first update has succeeded, has failed or is slow.
 ///
-/// The result is false from a failed or slow update until the next successful one. New pods would not be isolated in that time.
+/// The returned channel holds false from a failed or slow update until the next successful one. New pods would not be isolated then.
 pub async fn start(
     resolved: &Informer<ConfigMap>,
     node: String,

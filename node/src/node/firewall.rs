@@ -1,13 +1,13 @@
 //! Reports a failing firewall in the condition `NetworkUnavailable`. Pure.
 //!
-//! Its taint only keeps new pods away. That of `Ready` would also evict the running ones, and the policies of one tenant can cause
-//! the failure.
+//! The taint of this condition only keeps new pods away. With `Ready=False`, one tenant whose policies cause the failure could get
+//! the running pods of all tenants evicted.
 
 use super::state::condition;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::Value;
 
-/// Does not include the error of `nft`, which can quote the rules of any namespace.
+/// Message of the condition and of events. It omits the error of `nft`, which can quote the rules of any namespace.
 pub(crate) const MESSAGE: &str = "the node cannot update its rules for NetworkPolicies";
 const TYPE: &str = "NetworkUnavailable";
 const REASON: &str = "NetworkPoliciesFailed";

@@ -92,8 +92,8 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     kept.await.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)
 }
 
-/// Calls [`keep_one_member`], unless the directory is new or its member is alone. So a flag that stays set does not copy the data at
-/// each start.
+/// Calls [`keep_one_member`], unless the directory is new or its member is alone. So `--force-new-cluster` does not copy the data
+/// at each start if it stays set.
 ///
 /// # Errors
 /// As for [`keep_one_member`].

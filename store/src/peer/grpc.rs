@@ -41,7 +41,7 @@ struct Connection {
     task: AbortHandle,
 }
 
-/// Connections to the other members. The first call makes one, and so does the next call after it has ended.
+/// Connections to the other members. A call opens a connection if there is none, or if the previous one has ended.
 pub(crate) struct GrpcTransport {
     identity: Identity,
     tls: Option<Tls>,
@@ -86,7 +86,7 @@ impl GrpcTransport {
             Err(_) => Err(CallError::NotConnected("this member is stopping".into())),
         };
         if let Err(CallError::NotConnected(_)) = outcome {
-            // Its task may still run for earlier calls.
+            // The next call must reconnect, even if this connection's task still runs for earlier calls.
             self.connections.lock().retain(|_, connection| !connection.attempt.ptr_eq(&attempt));
         }
         outcome

@@ -177,8 +177,8 @@ impl Leadership {
     }
 }
 
-/// True if no client can have seen an entry after `applied`: this member is the only one, leads, and has applied the entries from
-/// before that. Learners count as members, because they serve reads and can apply an entry before the leader does.
+/// True if no client can have seen an entry after `applied`: this member is the only one, leads, and has applied the current
+/// membership and an entry of its term. Learners count as members: they serve reads and can apply an entry before the leader does.
 fn has_newest_state(metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>, applied: LogId) -> bool {
     metrics.state == ServerState::Leader
         && metrics.membership_config.nodes().all(|(id, _)| *id == metrics.id)

@@ -1,7 +1,7 @@
 //! Decides if and how the members of the cluster change. Pure functions; `replica/change_members.rs` carries them out.
 //!
 //! A new member never counts for the quorum before it holds the log: it begins as a learner, also if a voter was
-//! requested, and is promoted when it has caught up. Rejections are those of etcd with `--strict-reconfig-check`.
+//! requested, and is promoted when it has caught up. By default, rejections are those of etcd with `--strict-reconfig-check`.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

@@ -1,6 +1,6 @@
 //! A connection on which this member calls another one, without tonic and hyper.
 //!
-//! They pass a call through three further tasks, copy its payload, and send headers, message and end in separate writes. Here the
+//! Those crates pass a call through three further tasks, copy its payload, and send headers, message and end in separate writes. Here the
 //! caller queues the whole request, and the task of the connection sends it with one write.
 
 use bytes::buf::Chain;
@@ -58,7 +58,7 @@ pub(crate) struct MemberClient {
 }
 
 impl MemberClient {
-    /// Connects to a peer URL. Reads the certificate files if it begins with `https`.
+    /// Connects to a peer URL. Reads the certificate files if the URL begins with `https`.
     pub(crate) async fn connect(url: &str, tls: Option<&Tls>) -> Result<(Self, Driver), BoxError> {
         let mut parts = url.parse::<Uri>()?.into_parts();
         parts.path_and_query = Some(PathAndQuery::from_static(PeerService::PATH));

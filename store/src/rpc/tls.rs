@@ -60,7 +60,7 @@ impl ServerTls {
     /// Loads the files. The handshake fails for clients without a certificate of the trusted authority.
     pub(crate) fn new(files: &Tls) -> Result<Arc<Self>, StartError> {
         if files.client_files.is_some() {
-            // Reports unusable files at the start, and not at the first call of another member.
+            // Reports unusable files at the start, and not at the first call to another member.
             client_config(files)?;
         }
         let material = Material::read(files)?;
@@ -129,7 +129,7 @@ pub(super) fn client_config(files: &Tls) -> Result<Arc<ClientConfig>, StartError
     Ok(Arc::new(config))
 }
 
-/// The provider of this process, whose cipher suites and versions flags can restrict.
+/// The crypto provider of this process. Flags can restrict its cipher suites and TLS versions.
 fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()))
 }

@@ -40,7 +40,7 @@ pub fn blocks(text: &[u8]) -> impl Iterator<Item = Block> {
 /// The first block; `None` if it is malformed. Parsers differ in the blocks that they skip, so with a later block, the approver and
 /// the signer of a request could read different ones.
 pub(super) fn first_block(text: &[u8]) -> Option<Block> {
-    // Includes the second mark, which makes the first block malformed if it is on its last line.
+    // Cut after the second BEGIN mark, not before it: a mark on the END line of the first block must make that block malformed.
     let end = memchr::memmem::find_iter(text, BEGIN).nth(1).map_or(text.len(), |at| at + BEGIN.len());
     blocks(&text[..end]).next()
 }

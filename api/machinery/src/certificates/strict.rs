@@ -91,7 +91,7 @@ impl Reader<'_> {
         self.0.is_empty().then_some(contents)
     }
 
-    /// Reads all remaining values.
+    /// Reads all remaining values; `None` if one is malformed or its tag is not allowed.
     fn check_tags(mut self, is_allowed: impl Fn(u8) -> bool) -> Option<()> {
         while !self.0.is_empty() {
             require(is_allowed(self.read_any()?.0))?;

@@ -142,7 +142,7 @@ fn minor_version(flag: &str, text: Option<&str>) -> Result<Option<u8>> {
     }
 }
 
-/// Compares with a name of Go, which may lack the hash after `POLY1305`.
+/// True if `name` is the name of the suite in Go, which may lack the hash after `POLY1305`.
 fn has_name(suite: SupportedCipherSuite, name: &str) -> bool {
     let own = suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_");
     own == name || own.replace("POLY1305_SHA256", "POLY1305") == name

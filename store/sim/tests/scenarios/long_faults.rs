@@ -1,4 +1,4 @@
-//! One follower has a fault for a long time. The logs stay bounded, the others keep their pace, and it catches up by itself.
+//! One follower has a fault for a long time. The logs stay bounded, the others keep their pace, and the follower catches up by itself.
 
 use store_sim::cluster::DISK_LATENCY_MAX;
 

@@ -13,8 +13,8 @@ use crate::raft::snapshot::Message;
 use crate::raft::types::TypeConfig;
 
 const PAUSED: &str = "this member is paused: its disk is almost full";
-/// A paused member delays the rejection of entries, because the leader then reads and sends them again. Shorter than the
-/// timeout of the call.
+/// Delay before a paused member rejects entries, because the leader reads and sends them again after each rejection. Shorter than
+/// the timeout of the call.
 const REJECTION_DELAY: Duration = Duration::from_secs(1);
 
 #[async_trait::async_trait]

@@ -45,7 +45,7 @@ impl Restrictions {
         }
         if !self.common_names.is_empty() {
             let (_, parsed) = parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
-            // Go uses the last one.
+            // With several common names, Go uses the last one.
             let name = parsed.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
             if !self.common_names.iter().any(|allowed| Some(allowed.as_str()) == name) {
                 return Err(CertificateError::NotValidForName.into());
