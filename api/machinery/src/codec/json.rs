@@ -30,13 +30,13 @@ fn decode_text(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
             None => {
                 let problem = Scanner { body, at: 0, depth: 0 }.problem();
                 // Go accepts numbers of any size and lone surrogates; both are rejected here.
-                problem.map_or_else(|| DecodeError::UnsupportedJson(error.to_string()), DecodeError::Json)
+                problem.unwrap_or_else(|| DecodeError::UnsupportedJson(error.to_string()))
             }
         }),
     }
 }
 
-type Scan = Result<(), String>;
+type Scan = Result<(), DecodeError>;
 
 /// Repeats the scan of Go's decoder to get its message for the first invalid byte.
 struct Scanner<'a> {
@@ -46,7 +46,7 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
-    fn problem(mut self) -> Option<String> {
+    fn problem(mut self) -> Option<DecodeError> {
         self.document().err()
     }
 
@@ -68,8 +68,8 @@ impl Scanner<'_> {
 
     fn wrong(&self, context: &str) -> Scan {
         match self.peek() {
-            None => Err("unexpected end of JSON input".into()),
-            Some(byte) => Err(format!("invalid character {} {context}", quote_byte(byte))),
+            None => Err(DecodeError::Json("unexpected end of JSON input".into())),
+            Some(byte) => Err(DecodeError::Json(format!("invalid character {} {context}", quote_byte(byte)))),
         }
     }
 
@@ -92,7 +92,7 @@ impl Scanner<'_> {
     fn nested(&mut self, walk: fn(&mut Self) -> Scan) -> Scan {
         self.depth += 1;
         if self.depth > NESTING_DEPTH_MAX {
-            return Err("exceeded max depth".into());
+            return Err(DecodeError::UnsupportedJson("exceeded max depth".into()));
         }
         walk(self)?;
         self.depth -= 1;

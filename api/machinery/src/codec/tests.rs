@@ -48,6 +48,15 @@ fn nesting_is_bounded_in_both_formats() {
 }
 
 #[test]
+fn deep_json_after_an_unsupported_value_is_no_syntax_error() {
+    let deep = "[".repeat(NESTING_DEPTH_MAX) + &"]".repeat(NESTING_DEPTH_MAX);
+    for value in ["1e999", r#""\ud83d""#] {
+        let error = decode(Format::Json, format!("[{value},{deep}]").as_bytes()).unwrap_err();
+        assert_eq!(error, DecodeError::UnsupportedJson("exceeded max depth".into()), "{value}");
+    }
+}
+
+#[test]
 fn yaml_bombs_are_rejected_and_invalid_utf8_is_handled_as_in_kube_apiserver() {
     let mut bomb = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
     for level in 1..9 {
