@@ -297,7 +297,9 @@ impl Store for LocalStore {
 
     async fn watch(&self, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
         self.check_serving()?;
-        Ok(watch::open(self.replica.state(), &request))
+        let replica = Arc::downgrade(&self.replica);
+        let is_paused = move || replica.upgrade().is_some_and(|replica| replica.is_paused());
+        Ok(watch::open(self.replica.state(), &request, is_paused))
     }
 
     async fn lease_grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {

@@ -23,12 +23,17 @@ struct LocalWatch {
     /// Memory of the latest step without its first revision, which is returned at once.
     buffered_bytes: Arc<AtomicUsize>,
     ended: bool,
+    is_paused: Box<dyn Fn() -> bool + Send + Sync>,
     /// Time of the next periodic progress notification, with its interval.
     notify: Option<(Instant, std::time::Duration)>,
 }
 
-/// Opens a watch.
-pub(crate) fn open(state: &Arc<State>, request: &WatchCreateRequest) -> WatchHandle {
+/// Opens a watch. While the member is paused, it ends instead of reporting progress, because it would get no further events.
+pub(crate) fn open(
+    state: &Arc<State>,
+    request: &WatchCreateRequest,
+    is_paused: impl Fn() -> bool + Send + Sync + 'static,
+) -> WatchHandle {
     let group = Arc::new(WatcherGroup::default());
     let progress = Arc::new(AtomicBool::new(false));
     let (watcher, now) = Watcher::open(state, request, 0, &group);
@@ -41,6 +46,7 @@ pub(crate) fn open(state: &Arc<State>, request: &WatchCreateRequest) -> WatchHan
         ready: VecDeque::from([WatchEvent::Created { revision: now }]),
         buffered_bytes: Arc::default(),
         ended: false,
+        is_paused: Box::new(is_paused),
         notify: request.progress_notify.then(|| (Instant::now() + interval, interval)),
     };
     if let Some(reason) = range_error(request) {
@@ -86,6 +92,7 @@ impl LocalWatch {
                     self.buffered_bytes.store(bytes, Ordering::Relaxed);
                 }
                 Ok(Step::Compacted(compacted)) => self.end_compacted(compacted),
+                Ok(Step::AtEnd) if (self.is_paused)() => return None,
                 Ok(Step::AtEnd) => {
                     if let Some(revision) = self.progress_due() {
                         return Some(WatchEvent::Progress { revision });
@@ -179,7 +186,7 @@ mod tests {
         let put = PutRequest { key: "elsewhere".into(), ..Default::default() };
         let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
         let applied = state.apply(LogId::new_term_index(1, 1), &[command]).unwrap();
-        let mut watch = open(&state, &WatchCreateRequest { key: "k".into(), ..Default::default() });
+        let mut watch = open(&state, &WatchCreateRequest { key: "k".into(), ..Default::default() }, || false);
         assert_eq!(watch.next().await, Some(WatchEvent::Created { revision: 2 }));
         watch.request_progress();
         assert!(futures::poll!(watch.next()).is_pending());
@@ -198,7 +205,8 @@ mod tests {
             let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
             state.hub().announce(state.apply(LogId::new_term_index(1, index), &[command]).unwrap().changes);
         }
-        let mut watch = open(&state, &WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() });
+        let mut watch =
+            open(&state, &WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() }, || false);
         assert_eq!(watch.next().await, Some(WatchEvent::Created { revision: 4 }));
         let first_bytes = watch.next().await.unwrap().memory_bytes();
         assert!((10_000..11_000).contains(&first_bytes), "{first_bytes}");

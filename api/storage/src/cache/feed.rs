@@ -68,6 +68,11 @@ pub(crate) async fn run(cache: Arc<Cache>, store: Arc<dyn Store>, progress: Arc<
                     let _ = timeout(BLOCKED_RETRY, cache.encryption.replaced()).await;
                     continue;
                 }
+                // The other members continue without this one, possibly for days. Objects and roles would become outdated.
+                if matches!(&error, StorageError::Store(error) if *error == store_client::Error::UNHEALTHY) {
+                    cache.suspend();
+                    filled = false;
+                }
             }
         }
         tokio::time::sleep(retry).await;

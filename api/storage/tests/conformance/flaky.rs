@@ -14,6 +14,7 @@ pub(crate) struct Flaky {
     reject_watches: AtomicBool,
     ranges: AtomicU64,
     is_slow: AtomicBool,
+    is_paused: AtomicBool,
 }
 
 impl Default for Flaky {
@@ -23,6 +24,7 @@ impl Default for Flaky {
             generation: watch::Sender::new(0),
             reject_watches: AtomicBool::new(false),
             ranges: AtomicU64::new(0),
+            is_paused: AtomicBool::new(false),
             is_slow: AtomicBool::new(false),
         }
     }
@@ -36,6 +38,16 @@ impl Flaky {
     /// Makes new watches fail, or work again.
     pub(crate) fn reject_watches(&self, reject: bool) {
         self.reject_watches.store(reject, Ordering::SeqCst);
+    }
+
+    /// Makes ranges and watches fail as on a member with a full disk, or work again.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::SeqCst);
+        self.cut_watches();
+    }
+
+    fn check_serving(&self) -> Result<()> {
+        if self.is_paused.load(Ordering::SeqCst) { Err(Error::UNHEALTHY) } else { Ok(()) }
     }
 
     /// Yields to other tasks during each range read and each grant of a lease.
@@ -58,6 +70,7 @@ impl Flaky {
 #[async_trait]
 impl Store for Flaky {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
+        self.check_serving()?;
         self.ranges.fetch_add(1, Ordering::SeqCst);
         self.delay().await;
         self.inner.range(request).await
@@ -75,6 +88,7 @@ impl Store for Flaky {
         self.inner.compact(request).await
     }
     async fn watch(&self, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
+        self.check_serving()?;
         if self.reject_watches.load(Ordering::SeqCst) {
             return Err(Error::NO_LEADER);
         }

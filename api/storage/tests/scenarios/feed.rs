@@ -41,6 +41,20 @@ async fn reads_stay_consistent_while_the_feed_is_interrupted() {
     assert!(matches!(stale, Err(StorageError::TooLargeResourceVersion { .. })), "{stale:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_cache_of_a_paused_member_serves_no_reads() {
+    let fixture = Fixture::cached();
+    fixture.create("a").await;
+    let list = || fixture.list(ListOptions { revision: ListRevision::Any, ..Default::default() });
+    assert_eq!(list().await.unwrap().names, ["a"]);
+    for is_paused in [true, false] {
+        fixture.flaky.set_paused(is_paused);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(list().await.is_err(), is_paused);
+        assert_eq!(fixture.pods.get(Some(NAMESPACE), "a", ReadRevision::Any).await.is_err(), is_paused);
+    }
+}
+
 // proves: AM-18
 #[tokio::test(start_paused = true)]
 async fn a_compaction_refills_an_interrupted_cache_and_ends_its_watches_with_an_error() {

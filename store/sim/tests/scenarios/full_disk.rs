@@ -1,5 +1,6 @@
 //! Members whose disks are full. The clock is simulated.
 
+use futures::StreamExt;
 use store_client::Error;
 
 use super::*;
@@ -61,6 +62,19 @@ async fn a_minority_with_full_disks_blocks_no_writes_and_catches_up() {
         }
         Online::default().check(&cluster).unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_member_ends_a_watch_that_requests_progress() {
+    let (cluster, leading) = start(3, 34).await;
+    let full = (leading + 1) % 3;
+    let running = cluster.running(full).unwrap();
+    let request = pb::WatchCreateRequest { key: "other".into(), ..Default::default() };
+    let mut watch = call(&running, running.store.watch(request)).await.unwrap();
+    assert!(watch.next().await.is_some());
+    set_full(&cluster, &[full], true).await;
+    watch.progress_requester()();
+    assert!(watch.next().await.is_none());
 }
 
 #[tokio::test(start_paused = true)]
