@@ -151,7 +151,7 @@ pub struct Tls {
     /// Authorities that sign the other side's certificates.
     pub trusted_ca_file: PathBuf,
     /// Certificate chain and key for outgoing connections, if they differ from those above.
-    pub client_files: Option<(PathBuf, PathBuf)>,
+    pub outgoing_identity: Option<(PathBuf, PathBuf)>,
     /// Revocation lists for incoming connections, in PEM or DER.
     pub crl_file: Option<PathBuf>,
     /// Unless empty, the certificate of an incoming connection must have one of these common names.

@@ -88,7 +88,7 @@ enum Found {
 
 /// Uid and state of the objects that were read for the references of one dependent, by apiVersion, kind and name. Thousands of
 /// references with different uids can name the same large object.
-type ReadOwners = HashMap<[String; 3], (String, Owner)>;
+type OwnerCache = HashMap<[String; 3], (String, Owner)>;
 
 impl Collector {
     pub(super) fn new(client: Client, recorder: Recorder) -> Self {
@@ -237,7 +237,7 @@ impl Collector {
             return Ok(Next::Wait);
         }
         let (mut owners, mut next) = (Vec::new(), Next::Wait);
-        let mut read = ReadOwners::new();
+        let mut read = OwnerCache::new();
         for reference in live.owner_references.clone().unwrap_or_default() {
             let owner = match self.find(identity, &reference, &mut read).await? {
                 Found::Owner(owner) => owner,
@@ -300,7 +300,7 @@ impl Collector {
         &self,
         dependent: &Identity,
         reference: &OwnerReference,
-        read: &mut ReadOwners,
+        read: &mut OwnerCache,
     ) -> Result<Found, Error> {
         let known = self.graph.lock().node(&reference.uid).cloned();
         if let Some(known) = &known {
@@ -392,7 +392,7 @@ impl Collector {
 }
 
 /// Reads the state of an owner from the server, unless an object with its name has already been read.
-async fn read_owner(api: &Api<DynamicObject>, owner: &Identity, read: &mut ReadOwners) -> Result<Owner, Error> {
+async fn read_owner(api: &Api<DynamicObject>, owner: &Identity, read: &mut OwnerCache) -> Result<Owner, Error> {
     let key = [owner.api_version.clone(), owner.kind.clone(), owner.name.clone()];
     if !read.contains_key(&key)
         && let Some(meta) = read_metadata(api, &owner.name).await?

@@ -19,7 +19,7 @@ const NO_FIREWALL: &str = "failed to enforce NetworkPolicies (--disable network-
 const NO_BRIDGE_FILTER: &str = "failed to enable br_netfilter";
 
 /// Values that the network services provide to the node agent.
-pub(crate) struct Services {
+pub(crate) struct NodeNetwork {
     /// The name servers for pods.
     pub(crate) cluster_dns: Vec<IpAddr>,
     /// See [`node::Real::firewall`].
@@ -36,7 +36,7 @@ pub(crate) async fn start(
     config: &Config,
     servers: &[SocketAddr],
     supervisor: &Supervisor,
-) -> Result<Services> {
+) -> Result<NodeNetwork> {
     let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
     let mut firewall = None;
     let started = match host::lock() {
@@ -61,7 +61,7 @@ pub(crate) async fn start(
         None
     });
     let cluster_dns = if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() };
-    Ok(Services { cluster_dns, firewall })
+    Ok(NodeNetwork { cluster_dns, firewall })
 }
 
 /// Checks the machine's requirements for NetworkPolicies, without changing its network.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 const TABLE: &str = "inet raftsman-policy";
 /// Duration of an update after which the rules count as out of date.
-const UPDATE_SLOW: Duration = Duration::from_secs(10);
+const SLOW_UPDATE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
 /// is synced. Returns when the first update has succeeded, has failed or is slow.
@@ -88,7 +88,7 @@ pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Vec<String>, Error
 /// As [`apply`], and sets `is_current`.
 async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> Result<Vec<String>, Error> {
     let mut applying = pin!(apply(policies));
-    let outcome = match timeout(UPDATE_SLOW, &mut applying).await {
+    let outcome = match timeout(SLOW_UPDATE_THRESHOLD, &mut applying).await {
         Ok(outcome) => outcome,
         Err(_) => {
             tracing::warn!("the update of NetworkPolicies is slow: new pods wait");

@@ -59,7 +59,7 @@ struct Material {
 impl ServerTls {
     /// Loads the files. The handshake fails for clients without a certificate of the trusted authority.
     pub(crate) fn new(files: &Tls) -> Result<Arc<Self>, StartError> {
-        if files.client_files.is_some() {
+        if files.outgoing_identity.is_some() {
             // Reports unusable files at the start, and not at the first call to another member.
             client_config(files)?;
         }
@@ -113,7 +113,7 @@ impl ServerTls {
 /// For a connection to another member.
 pub(super) fn client_config(files: &Tls) -> Result<Arc<ClientConfig>, StartError> {
     let (cert_file, key_file) =
-        files.client_files.clone().unwrap_or_else(|| (files.cert_file.clone(), files.key_file.clone()));
+        files.outgoing_identity.clone().unwrap_or_else(|| (files.cert_file.clone(), files.key_file.clone()));
     let files = Tls { cert_file, key_file, trusted_ca_file: files.trusted_ca_file.clone(), ..Tls::default() };
     let material = Material::read(&files)?;
     let (chain, key) = material.identity(&files)?;
@@ -398,7 +398,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (path, content) = (file.path().to_owned(), [leaf.pem(), key.serialize_pem()].concat().into_bytes());
         fs::write(&path, &content).unwrap();
-        let files = Tls { client_files: Some((path.clone(), path.clone())), trusted_ca_file: path, ..Tls::default() };
+        let files =
+            Tls { outgoing_identity: Some((path.clone(), path.clone())), trusted_ca_file: path, ..Tls::default() };
         let resolver = Arc::clone(&client_config(&files).unwrap().client_auth_cert_resolver);
         assert_eq!(resolver.resolve(&[], &[]).unwrap().cert, [leaf.der().clone()]);
     }

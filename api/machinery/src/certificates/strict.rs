@@ -21,7 +21,7 @@ const CONSTRUCTED_NAMES: [u8; 4] = [0xa1, 0xa2, 0xa6, 0xa7];
 pub(super) fn check(info: &X509CertificationRequestInfo<'_>) -> Option<()> {
     let mut fields = Reader(info.raw).only(SEQUENCE)?;
     fields.read(INTEGER)?;
-    require(subject_length(fields.read(SEQUENCE)?)? == info.subject.iter_attributes().count())?;
+    require(count_subject_attributes(fields.read(SEQUENCE)?)? == info.subject.iter_attributes().count())?;
     let _key = fields.read(SEQUENCE)?;
     let mut attributes = fields.only(ATTRIBUTES)?;
     while !attributes.0.is_empty() {
@@ -39,7 +39,7 @@ pub(super) fn check(info: &X509CertificationRequestInfo<'_>) -> Option<()> {
 }
 
 /// The number of attributes in a subject.
-fn subject_length(mut subject: Reader<'_>) -> Option<usize> {
+fn count_subject_attributes(mut subject: Reader<'_>) -> Option<usize> {
     let mut length = 0;
     while !subject.0.is_empty() {
         let mut set = subject.read(SET)?;

@@ -2,7 +2,7 @@
 
 use super::{clients, volumes};
 use crate::config::{Config, PodNetwork};
-use crate::network::Services;
+use crate::network::NodeNetwork;
 use crate::pki::{Pair, Pki};
 use anyhow::{Context, Result};
 use api::auth::UserInfo;
@@ -144,7 +144,7 @@ fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
 }
 
 /// The settings of this machine's node, in a server or an agent.
-pub(crate) fn options(config: &Config, server: ServerOptions, network: Services) -> Result<Options> {
+pub(crate) fn options(config: &Config, server: ServerOptions, network: NodeNetwork) -> Result<Options> {
     let mode = config.node.pod_network.to_possible_value().map(|mode| mode.get_name().to_owned());
     let kubelet = config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose()?;
     let mut kubelet = kubelet.unwrap_or_default();

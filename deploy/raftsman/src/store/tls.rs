@@ -85,7 +85,7 @@ impl TlsFlags {
             "--peer-client-cert-file and --peer-client-key-file must be set together"
         );
         let options = Tls {
-            client_files: cert.zip(key),
+            outgoing_identity: cert.zip(key),
             crl_file: optional_path(self.peer_crl_file.as_deref()),
             allowed_common_names: list(self.peer_cert_allowed_cn.as_deref()),
             allowed_hostnames: list(self.peer_cert_allowed_hostname.as_deref()),
