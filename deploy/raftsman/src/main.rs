@@ -92,11 +92,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let outcome = match store::etcd_flags::expand(std::env::args_os().collect(), std::env::vars_os()) {
-        Ok(arguments) => run(Arguments::parse_from(arguments).command),
-        Err(error) => Err(error),
-    };
-    match outcome {
+    match parse_and_run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {}", message(&error));
@@ -105,15 +101,21 @@ fn main() -> ExitCode {
     }
 }
 
+fn parse_and_run() -> anyhow::Result<()> {
+    let arguments = store::etcd_flags::expand(std::env::args_os().collect(), std::env::vars_os())?;
+    let command = Arguments::parse_from(arguments).command;
+    // `raftsman store` installs its own TLS provider, which depends on its flags.
+    if !matches!(command, Command::Store(_)) {
+        install_tls_provider(rustls::crypto::aws_lc_rs::default_provider())?;
+    }
+    run(command)
+}
+
 fn install_tls_provider(provider: rustls::crypto::CryptoProvider) -> anyhow::Result<()> {
     provider.install_default().map_err(|_| anyhow::anyhow!("a TLS provider was already installed"))
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
-    // `raftsman store` installs its own TLS provider, which depends on its flags.
-    if !matches!(command, Command::Store(_)) {
-        install_tls_provider(rustls::crypto::aws_lc_rs::default_provider())?;
-    }
     match command {
         Command::Server(arguments) => server::run(*arguments),
         Command::Agent(arguments) => agent::run(*arguments),
