@@ -161,3 +161,18 @@ fn names_that_approvers_do_not_see_are_not_signed() {
         assert!(!is_issued(&[user("a")], attributes), "{why}");
     }
 }
+
+#[test]
+fn subjects_with_t61_and_bmp_strings_are_signed() {
+    let mut params = node();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, rcgen::DnValue::TeletexString("dev_ops".try_into().unwrap()));
+    params.distinguished_name.push(DnType::CommonName, rcgen::DnValue::BmpString("Łucja".try_into().unwrap()));
+    let hour = SignedDuration::from_hours(1);
+    let pem =
+        authority().0.issue(request(&params).as_bytes(), ["client auth"], hour, Timestamp::now()).expect("issued");
+    let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("PEM");
+    let certificate = pem.parse_x509().expect("a certificate");
+    assert_eq!(certificate.subject().to_string(), "O=dev_ops, CN=Łucja");
+}

@@ -3,12 +3,12 @@
 use super::{Server, UserInfo, Value, json, pod};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rcgen::{CertificateParams, DnType, KeyPair};
+use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
 use std::sync::Arc;
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-fn request(organization: &str, signer: &str) -> Value {
+fn request(organization: impl Into<DnValue>, signer: &str) -> Value {
     let mut params = CertificateParams::new(Vec::new()).expect("no names");
     params.distinguished_name.push(DnType::OrganizationName, organization);
     let pem = params.serialize_request(&KeyPair::generate().expect("a key")).expect("a request").pem().expect("PEM");
@@ -54,6 +54,19 @@ async fn approval_and_signing_need_permissions_for_the_signer() {
     // The status cannot change the decision.
     let patch = json!({"status": {"conditions": []}});
     assert_eq!(server.patch(&status, "merge-patch", &patch).await.code, 422);
+}
+
+#[tokio::test]
+async fn the_group_of_masters_is_rejected_in_every_string_type() {
+    let server = Server::start().await;
+    for group in [
+        DnValue::TeletexString("system:masters".try_into().unwrap()),
+        DnValue::BmpString("system:masters".try_into().unwrap()),
+        DnValue::BmpString("system:masters\0".try_into().unwrap()),
+    ] {
+        let object = request(group.clone(), "kubernetes.io/kube-apiserver-client");
+        assert_eq!(server.post(REQUESTS, &object).await.code, 403, "{group:?}");
+    }
 }
 
 // proves: AG-06, AG-13, EX-22
