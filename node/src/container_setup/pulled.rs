@@ -1,13 +1,14 @@
-//! Records which namespaces may use the images on the node without pulling them (kubelet: `KubeletEnsureSecretPulledImages`).
+//! Records which pods may use the images on the node without pulling them (kubelet: `KubeletEnsureSecretPulledImages`).
 //!
-//! An image that was pulled with credentials is for the namespaces that have pulled it: users who can create a pod there can use
-//! all of its Secrets. Images that were pulled without credentials, or that the agent has not pulled, are for all.
+//! An image that was pulled with a Secret is for the pods that have this Secret or the same credentials. One that was pulled with the
+//! token of a service account is for its namespace. Images that were pulled without credentials, or not by the agent, are for all.
 //!
 //! The runtime has an image before its pull is recorded, and the agent can crash or the pod be deleted in between. Therefore a pull
 //! with credentials first writes its intent. An image whose pull was not recorded is for no namespace, until it is pulled again.
 //!
 //! ```text
 //! ROOT/pulled-images/HASH_OF_IMAGE_ID/NAMESPACE       an empty file; `*` stands for all namespaces
+//! ROOT/pulled-images/HASH_OF_IMAGE_ID/secret.HASH     a grant: an empty file for a Secret or its credentials (`Login::grants`)
 //! ROOT/pulled-images/intents/NUMBER                   an `Intent` as JSON
 //! ```
 
@@ -31,6 +32,8 @@ const ALL: &str = "*";
 const LATE_MAX: Duration = Duration::from_secs(10);
 /// Time between two searches for the images of abandoned pulls.
 const SETTLE_PERIOD: Duration = Duration::from_secs(2);
+/// Number of grants of an image at which `match_grants` stops adding more. A Secret has two; the kubelet stops at 100 Secrets.
+const GRANTS_MAX: usize = 200;
 
 pub(crate) struct PulledImages {
     folder: PathBuf,
@@ -84,6 +87,28 @@ impl PulledImages {
         if folder.exists() { [namespace, ALL].iter().any(|name| folder.join(name).exists()) } else { !may_be_new }
     }
 
+    /// True if one of these grants is recorded for the image. The others are then added, as by the kubelet, so that the copy of a
+    /// Secret still matches after its credentials are rotated.
+    pub(crate) fn match_grants(&self, image_id: &str, grants: &[String]) -> bool {
+        let folder = self.folder_of(image_id);
+        let known = grants.iter().filter(|name| folder.join(name).exists()).count();
+        if (1..grants.len()).contains(&known)
+            && fs::read_dir(&folder).is_ok_and(|files| files.take(GRANTS_MAX).count() < GRANTS_MAX)
+            && let Err(error) = self.grant(image_id, grants)
+        {
+            tracing::warn!(image_id, %error, "failed to record a pull secret of an image");
+        }
+        known > 0
+    }
+
+    /// Adds grants after [`Self::finish`]. An imported image stays without a record.
+    pub(crate) fn grant(&self, image_id: &str, grants: &[String]) -> io::Result<()> {
+        if !self.has_record(image_id) {
+            return Ok(());
+        }
+        grants.iter().try_for_each(|name| self.record(image_id, Some(name.as_str())))
+    }
+
     /// True if the agent has pulled the image, for any namespace or for none.
     pub(crate) fn has_record(&self, image_id: &str) -> bool {
         self.folder_of(image_id).exists()
@@ -111,7 +136,7 @@ impl PulledImages {
         Ok(pull)
     }
 
-    /// Records the result of a pull with credentials: the image that now has its name, and its namespace if it has succeeded.
+    /// Records the result of a pull with credentials: the image that now has its name, and the namespace that may use it.
     pub(crate) fn finish(&self, pull: Pull, image_id: Option<&str>, namespace: Option<&str>) -> io::Result<()> {
         self.close(&pull.0, image_id, namespace)
     }
@@ -212,6 +237,18 @@ mod tests {
         images.record_public("new").unwrap();
         assert!(images.may_use("new", "b"));
         assert!(PulledImages::new(root.path()).may_use("imported later", "b"));
+    }
+
+    #[test]
+    fn a_copied_secret_still_matches_after_its_rotation() {
+        let root = tempfile::tempdir().unwrap();
+        let images = PulledImages::new(root.path());
+        images.record("id", Some("old")).unwrap();
+        let is_match = |uid: &str, password: &str| images.match_grants("id", &[uid.to_owned(), password.to_owned()]);
+        assert!(!is_match("copy", "new"));
+        assert!(is_match("copy", "old") && is_match("copy", "new") && is_match("later copy", "new"));
+        assert!((0..GRANTS_MAX).all(|password| is_match("copy", &password.to_string())));
+        assert_eq!(fs::read_dir(images.folder_of("id")).unwrap().count(), GRANTS_MAX);
     }
 
     #[tokio::test]

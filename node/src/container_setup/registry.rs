@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::Api;
 use node_cri::Credentials;
 use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
 use std::collections::HashSet;
 
 /// The registry of images whose name has none, and its other names in credentials.
@@ -16,12 +17,30 @@ const DEFAULT_REGISTRY_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.
 /// Maximum size of the credentials for one image. Each is tried until one succeeds, so a pod needs only a few short ones.
 const CREDENTIALS_BYTES_MAX: usize = 1 << 20;
 
+/// Credentials with their origin.
+pub struct Login {
+    pub credentials: Credentials,
+    secret_uid: String,
+}
+
+impl Login {
+    /// The names under which a pull is recorded: one stays the same if the Secret is changed, the other if it is copied.
+    pub(crate) fn grants(&self, image: &str) -> [String; 2] {
+        let Credentials { username, password, identity_token, .. } = &self.credentials;
+        let repository = repository(image);
+        let secret = serde_json::json!([repository, self.secret_uid]);
+        let contents = serde_json::json!([repository, username, password, identity_token]);
+        // The dot distinguishes these files from those of namespaces, whose names have none.
+        [secret, contents].map(|parts| format!("secret.{:x}", Sha256::digest(parts.to_string())))
+    }
+}
+
 impl ContainerSetup {
     /// Returns the credentials to try one after another, and the names of missing secrets.
     ///
     /// # Errors
     /// A request to the API server failed.
-    pub async fn credentials(&self, pod: &Pod, image: &str) -> Result<(Vec<Credentials>, Vec<String>), kube::Error> {
+    pub async fn credentials(&self, pod: &Pod, image: &str) -> Result<(Vec<Login>, Vec<String>), kube::Error> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let api: Api<Secret> = Api::namespaced(self.client().clone(), namespace);
         let (mut matching, mut missing) = (Matching::new(image), Vec::new());
@@ -45,15 +64,15 @@ impl ContainerSetup {
 /// Selects the credentials for an image among entries like those of a secret, the most specific ones first.
 pub(crate) fn select(image: &str, entries: impl IntoIterator<Item = (String, Value)>) -> Vec<Credentials> {
     let mut matching = Matching::new(image);
-    matching.add_entries(entries);
-    matching.in_order()
+    matching.add_entries(entries, "");
+    matching.in_order().into_iter().map(|login| login.credentials).collect()
 }
 
 /// The credentials that match an image.
 struct Matching {
     repository: String,
     /// By their key in the secret.
-    found: Vec<(String, Credentials)>,
+    found: Vec<(String, Login)>,
     bytes: usize,
 }
 
@@ -64,31 +83,31 @@ impl Matching {
 
     /// Adds the matching credentials of a secret, up to [`CREDENTIALS_BYTES_MAX`] in total.
     fn add(&mut self, secret: &Secret) {
-        self.add_entries(entries(secret));
+        self.add_entries(entries(secret), secret.metadata.uid.as_deref().unwrap_or_default());
     }
 
-    fn add_entries(&mut self, entries: impl IntoIterator<Item = (String, Value)>) {
+    fn add_entries(&mut self, entries: impl IntoIterator<Item = (String, Value)>, secret_uid: &str) {
         for (key, entry) in entries {
             let normalized = normalize_key(&key);
             let key = normalized.as_str();
             if matches_repository(key, &self.repository) {
                 let credentials = read(key, &entry);
                 let Credentials { username, password, identity_token, server } = &credentials;
-                let texts = [key, username, password, identity_token, server];
-                self.bytes += size_of::<(String, Credentials)>() + texts.iter().map(|text| text.len()).sum::<usize>();
+                let texts = [key, username, password, identity_token, server, secret_uid];
+                self.bytes += size_of::<(String, Login)>() + texts.iter().map(|text| text.len()).sum::<usize>();
                 if self.bytes > CREDENTIALS_BYTES_MAX {
                     tracing::warn!(self.repository, "ignoring credentials: those for one image are too long together");
                     return;
                 }
-                self.found.push((key.to_owned(), credentials));
+                self.found.push((key.to_owned(), Login { credentials, secret_uid: secret_uid.to_owned() }));
             }
         }
     }
 
     /// The credentials, the most specific ones first.
-    fn in_order(mut self) -> Vec<Credentials> {
+    fn in_order(mut self) -> Vec<Login> {
         self.found.sort_by(|one, other| other.0.cmp(&one.0));
-        self.found.into_iter().map(|(_, credentials)| credentials).collect()
+        self.found.into_iter().map(|(_, login)| login).collect()
     }
 }
 
@@ -193,7 +212,7 @@ mod tests {
     fn matching(image: &str, secret: &Secret) -> Vec<Credentials> {
         let mut matching = Matching::new(image);
         matching.add(secret);
-        matching.in_order()
+        matching.in_order().into_iter().map(|login| login.credentials).collect()
     }
 
     fn names(image: &str, auths: &Value) -> Vec<String> {

@@ -8,9 +8,13 @@ fn api_with_private_image() -> FakeApi {
     let mut owner = pod("p");
     owner["spec"]["enableServiceLinks"] = json!(false);
     owner["spec"]["imagePullSecrets"] = json!([{"name": "s"}]);
-    let credentials = k8s_openapi::ByteString(br#"{"docker.io": {"username": "u", "password": "p"}}"#.to_vec());
-    let secret = json!({"metadata": {"name": "s"}, "data": {".dockercfg": credentials}});
-    FakeApi::new([("nodes", node()), ("pods", owner), ("secrets", secret)])
+    FakeApi::new([("nodes", node()), ("pods", owner), ("secrets", pull_secret("1", "p"))])
+}
+
+fn pull_secret(uid: &str, password: &str) -> Value {
+    let config = json!({"docker.io": {"username": "u", "password": password}}).to_string();
+    let credentials = k8s_openapi::ByteString(config.into_bytes());
+    json!({"metadata": {"name": "s", "uid": uid}, "data": {".dockercfg": credentials}})
 }
 
 /// A pod with the name of its namespace that never pulls its image.
@@ -37,9 +41,31 @@ async fn a_private_image_is_not_available_to_other_namespaces() {
     let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
     let _node = start_real_node(&api, &runtime).await;
     until(|| has_container(&runtime, 0)).await;
-    for (namespace, wanted) in [("a", "running"), ("b", "ErrImageNeverPull")] {
-        api.change("pods", pod_without_pull(namespace));
-        assert_eq!(outcome_without_pull(&api, namespace).await, wanted);
+    api.change("pods", pod_without_pull("b"));
+    assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_private_image_needs_the_secret_or_the_credentials_of_its_pull() {
+    for (case, namespace, secret, wanted) in [
+        ("deleted", "a", json!({}), "ErrImageNeverPull"),
+        ("replaced", "a", pull_secret("2", "other"), "ErrImageNeverPull"),
+        ("rotated", "a", pull_secret("1", "other"), "running"),
+        ("copied", "b", pull_secret("2", "p"), "running"),
+    ] {
+        let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());
+        let (folder, first) = start_real_node(&api, &runtime).await;
+        until(|| has_container(&runtime, 0)).await;
+        first.shut_down();
+        first.wait(Duration::from_secs(600)).await;
+
+        let mut pod = pod_without_pull(namespace);
+        pod["spec"]["imagePullSecrets"] = json!([{"name": "s"}]);
+        let (api, second) = (FakeApi::new([("nodes", node()), ("pods", pod), ("secrets", secret)]), Supervisor::new());
+        start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &second).await.unwrap();
+        assert_eq!(outcome_without_pull(&api, namespace).await, wanted, "{case}");
+        second.shut_down();
+        second.wait(Duration::from_secs(600)).await;
     }
 }
 

@@ -2,6 +2,7 @@
 //! waits.
 
 use super::{Failure, Worker};
+use crate::container_setup::API_MAX;
 use crate::pods::image_name;
 use crate::pods::status::{WAITING_BYTES_MAX, cut};
 use jiff::Timestamp;
@@ -17,10 +18,12 @@ const BACKOFF_MAX_SECONDS: i64 = 300;
 
 const INSPECT_FAILED: &str = "InspectFailed";
 
-/// Failed pulls of one pod, by image.
+/// The pulls of one pod, by image.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
     failed: HashMap<String, Failed>,
+    /// IDs of the images that the pod has pulled or had a Secret for. Cached so that containers can restart without the API server.
+    verified: HashMap<String, String>,
 }
 
 #[derive(Debug)]
@@ -64,8 +67,10 @@ impl Worker {
             recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
             return Ok(self.waits_for_image(pod, name, "InvalidImageName", message));
         }
-        let present = match self.usable_image(pod, image).await {
-            Ok(found) => found.is_some(),
+        let found = self.shared.runtime.image_status(image).await;
+        let present = match found {
+            Ok(Some(found)) if policy != "Always" => self.verify_access(pod, image, &found.id).await?,
+            Ok(_) => false,
             Err(error) => {
                 let message = format!("Failed to inspect image {image:?}: {error}");
                 recorder.pod(pod, Some(name), true, INSPECT_FAILED, message.clone());
@@ -99,7 +104,8 @@ impl Worker {
         recorder.pod(pod, Some(name), false, "Pulling", format!("Pulling image {image:?}"));
         let began = tokio::time::Instant::now();
         match self.unless_ending(self.pull(pod, image)).await?? {
-            Ok(()) => {
+            Ok(id) => {
+                self.pulls.verified.extend(id.map(|id| (image.to_owned(), id)));
                 self.pulls.failed.remove(image);
                 let size = self.shared.runtime.image_status(image).await?.map_or(0, |image| image.size_bytes);
                 let took = go_duration(began.elapsed());
@@ -117,18 +123,38 @@ impl Worker {
         }
     }
 
-    /// The image that has this name now. `None` also for the private image of another namespace: the pod has to pull it, so that
-    /// the registry checks its credentials.
+    /// The image that has this name now. `None` also for a private image that [`Self::ensure_image`] has not verified for the pod.
     pub(super) async fn usable_image(&self, pod: &Pod, image: &str) -> Result<Option<Image>, Error> {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let found = self.shared.runtime.image_status(image).await?;
-        Ok(found.filter(|one| self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(&one.id, namespace))))
+        Ok(found.filter(|one| self.may_use_image(pod, image, &one.id)))
+    }
+
+    fn may_use_image(&self, pod: &Pod, image: &str, id: &str) -> bool {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        self.pulls.verified.get(image).is_some_and(|verified| verified == id)
+            || self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(id, namespace))
+    }
+
+    /// Returns false if the pod has to pull a present image, so that the registry checks its credentials.
+    async fn verify_access(&mut self, pod: &Pod, image: &str, id: &str) -> Result<bool, Failure> {
+        if self.may_use_image(pod, image, id) {
+            return Ok(true);
+        }
+        let Some(setup) = self.shared.setup.clone() else { return Ok(true) };
+        let fetching = Box::pin(tokio::time::timeout(API_MAX, setup.credentials(pod, image)));
+        let fetched = self.unless_ending(fetching).await?;
+        let (logins, _missing) = fetched??;
+        let is_granted = logins.iter().any(|login| setup.pulled.match_grants(id, &login.grants(image)));
+        if is_granted {
+            self.pulls.verified.insert(image.to_owned(), id.to_owned());
+        }
+        Ok(is_granted)
     }
 
     /// Pulls the image with each matching credential of the pod and of the node's providers until one succeeds, or anonymously if
-    /// there is none.
-    async fn pull(&self, pod: &Pod, image: &str) -> Result<Result<(), String>, Failure> {
-        let (mut credentials, missing) = match &self.shared.setup {
+    /// there is none. On a real node it returns the ID of the image.
+    async fn pull(&self, pod: &Pod, image: &str) -> Result<Result<Option<String>, String>, Failure> {
+        let (logins, missing) = match &self.shared.setup {
             Some(setup) => setup.credentials(pod, image).await?,
             None => Default::default(),
         };
@@ -144,6 +170,7 @@ impl Worker {
             Some(real) => Box::pin(real.credential_providers.provide(&self.shared.client, pod, image)).await,
             None => Vec::new(),
         };
+        let mut credentials: Vec<_> = logins.iter().map(|login| login.credentials.clone()).collect();
         credentials.extend(provided.iter().map(|one| one.credentials.clone()));
         let tries = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
         let runtime = &self.shared.runtime;
@@ -153,11 +180,13 @@ impl Worker {
             pull = Some(setup.pulled.begin(image, present).await?);
         }
         let (mut errors, mut is_pulled, mut is_for_all) = (Vec::<String>::new(), false, false);
-        for one in tries {
+        let (mut id, mut grants) = (None::<String>, None::<[String; 2]>);
+        for (index, one) in tries.enumerate() {
             match runtime.pull_image(image, one).await {
                 Err(error) => add_error(&mut errors, pull_error_message(&error.message)),
                 Ok(_) => {
                     is_pulled = true;
+                    grants = logins.get(index).map(|login| login.grants(image));
                     is_for_all = provided.iter().any(|it| it.is_for_all && Some(&it.credentials) == one);
                     break;
                 }
@@ -165,18 +194,21 @@ impl Worker {
         }
         // The runtime can have the image also after an error.
         if let Some(setup) = self.shared.setup.as_ref().filter(|_| is_pulled || pull.is_some()) {
-            let id = runtime.image_status(image).await?.map(|found| found.id);
-            let namespace = pod.metadata.namespace.as_deref().filter(|_| is_pulled);
+            id = runtime.image_status(image).await?.map(|found| found.id);
+            let namespace = pod.metadata.namespace.as_deref().filter(|_| is_pulled && grants.is_none());
             let is_public = is_for_all || pull.is_none();
             if let Some(pull) = pull {
                 setup.pulled.finish(pull, id.as_deref(), namespace)?;
+            }
+            if let (Some(id), Some(grants)) = (&id, &grants) {
+                setup.pulled.grant(id, grants)?;
             }
             if is_public {
                 id.iter().try_for_each(|id| setup.pulled.record_public(id))?;
             }
         }
         if is_pulled {
-            return Ok(Ok(()));
+            return Ok(Ok(id));
         }
         let text = errors.join(", ");
         // The kubelet prints a list of several errors in brackets.
