@@ -4,6 +4,7 @@
 //! Service. The ports are open only while there is an Ingress to serve.
 
 mod body;
+mod budget;
 mod certificates;
 mod connection;
 mod endpoints;

@@ -1,6 +1,7 @@
 //! Keeps the routes current, and serves the connections of clients.
 
 use crate::body::SharedBody;
+use crate::budget::{Budget, Share};
 use crate::certificates::{Certificates, HTTP2};
 use crate::forward::{BUFFER_BYTES_MAX, Forwarder};
 use crate::headers::Peer;
@@ -47,6 +48,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(3600);
 /// headers each.
 const KEPT_DRAIN_BYTES: usize = 1024 * 1024;
 const KEPT_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// Limits for all connections of a client together. A connection whose buffers grow is drained above the first, and closed above the second.
+const CLIENT_KEPT_BYTES: [usize; 2] = [128 * 1024 * 1024, 384 * 1024 * 1024];
 /// Shortest time between two updates of the routes.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -68,9 +71,11 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
         let ports = supervisor.child();
         for (address, tls) in [(options.http, None), (options.https, Some(Arc::clone(&certificates).acceptor()))] {
             let quota = Quota::per_network(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
+            let budgets = CLIENT_KEPT_BYTES.map(Budget::new);
             for ip in [address.ip()].into_iter().chain(options.virtual_address) {
                 let address = SocketAddr::new(ip, address.port());
-                let port = listen(address, tls.clone(), quota.clone(), Arc::clone(&forwarder), ports.clone());
+                let port =
+                    listen(address, tls.clone(), quota.clone(), budgets.clone(), Arc::clone(&forwarder), ports.clone());
                 spawn(&ports, "Ingress port", port);
             }
         }
@@ -93,6 +98,7 @@ async fn listen(
     address: SocketAddr,
     tls: Option<TlsAcceptor>,
     quota: Quota,
+    budgets: [Budget; 2],
     forwarder: Arc<Forwarder>,
     supervisor: Supervisor,
 ) {
@@ -100,7 +106,8 @@ async fn listen(
     loop {
         let (stream, slot) = accept(&listener, &quota).await;
         let peer = Peer { address: slot.client(), is_tls: tls.is_some(), port: address.port() };
-        let connection = serve(stream, tls.clone(), peer, Arc::clone(&forwarder));
+        let shares = budgets.each_ref().map(|budget| budget.share(peer.address));
+        let connection = serve(stream, tls.clone(), peer, shares, Arc::clone(&forwarder));
         let work = async move {
             if let Err(error) = connection.await {
                 tracing::debug!(client = %peer.address, %error, "a connection to an Ingress failed");
@@ -114,6 +121,7 @@ async fn serve(
     stream: TcpStream,
     tls: Option<TlsAcceptor>,
     peer: Peer,
+    shares: [Share; 2],
     forwarder: Arc<Forwarder>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node_sockets::limit_stalls(&stream, STALL_MAX)?;
@@ -140,7 +148,7 @@ async fn serve(
     http.timer(TokioTimer::new()).keep_alive_interval(HEADERS_MAX).max_concurrent_streams(STREAMS_MAX);
     http.initial_connection_window_size(WINDOW_BYTES).max_send_buf_size(BUFFER_BYTES_MAX);
     let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-    let stream = InspectReader::new(stream, limit_buffers(unread, drain.clone(), close.clone()));
+    let stream = InspectReader::new(stream, limit_buffers(unread, shares, drain.clone(), close.clone()));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;
@@ -157,17 +165,25 @@ async fn serve(
 }
 
 /// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of the input buffers that it keeps.
-fn limit_buffers(unread: Unread, drain: CancellationToken, close: CancellationToken) -> impl FnMut(&[u8]) {
+fn limit_buffers(
+    unread: Unread,
+    mut shares: [Share; 2],
+    drain: CancellationToken,
+    close: CancellationToken,
+) -> impl FnMut(&[u8]) {
     let mut frames = Frames::default();
     move |mut input: &[u8]| {
         while let Some(head) = frames.next_head(&mut input) {
             unread.count(head);
         }
-        let kept_bytes = frames.table_bytes().max(unread.kept_bytes());
-        for (limit, token) in [(KEPT_DRAIN_BYTES, &drain), (KEPT_BYTES_MAX, &close)] {
-            if kept_bytes > limit {
-                token.cancel();
-            }
+        let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes());
+        let [below_drain, below_close] = shares.each_mut().map(|share| share.resize(table_bytes + body_bytes));
+        let kept_bytes = table_bytes.max(body_bytes);
+        if !below_close || kept_bytes > KEPT_BYTES_MAX {
+            close.cancel();
+            drain.cancel();
+        } else if !below_drain || kept_bytes > KEPT_DRAIN_BYTES {
+            drain.cancel();
         }
     }
 }
@@ -178,9 +194,34 @@ mod tests {
     use daemon::frames::{HEADERS, PREFACE_BYTES};
 
     #[test]
+    fn the_connections_of_a_client_share_a_limit_for_their_buffers() {
+        let budgets = CLIENT_KEPT_BYTES.map(Budget::new);
+        // Headers of 8 KiB, which count twice.
+        let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
+        // Returns a connection that keeps 512 KiB, and the states of its two tokens.
+        let connect = |client: u8| {
+            let (drain, close) = (CancellationToken::new(), CancellationToken::new());
+            let shares = budgets.each_ref().map(|budget| budget.share([192, 0, 2, client].into()));
+            let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
+            read(&[0; PREFACE_BYTES]);
+            for _ in 0..32 {
+                read(&request);
+            }
+            (read, [drain.is_cancelled(), close.is_cancelled()])
+        };
+        let open: Vec<_> = (0..CONNECTIONS_PER_CLIENT_MAX).map(|_| connect(1)).collect();
+        assert_eq!(open.iter().position(|one| one.1 == [true, false]), Some(256));
+        assert_eq!(open.iter().position(|one| one.1 == [true, true]), Some(768));
+        assert_eq!(connect(2).1, [false, false]);
+        drop(open);
+        assert_eq!(connect(1).1, [false, false]);
+    }
+
+    #[test]
     fn requests_with_large_cookies_that_are_on_their_way_do_not_close_the_connection() {
         let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-        let mut read = limit_buffers(Unread::default(), drain.clone(), close.clone());
+        let shares = CLIENT_KEPT_BYTES.map(|bytes| Budget::new(bytes).share([192, 0, 2, 1].into()));
+        let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
         read(&[0; PREFACE_BYTES]);
         // Headers of 8 KiB.
         let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
