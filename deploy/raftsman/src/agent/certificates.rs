@@ -2,7 +2,7 @@
 
 use super::link::Link;
 use super::request::{self, Identity, Outcome};
-use super::{FOLDER, in_time, retry, spawn};
+use super::{FOLDER, in_time, join, retry, spawn};
 use crate::config::Config;
 use crate::files;
 use crate::pki::Facts;
@@ -119,17 +119,21 @@ impl Certificates {
     }
 
     async fn follow_ca(&self) -> Result<()> {
-        // Only administrators of the cluster can write to this namespace.
         let maps: Api<ConfigMap> = Api::namespaced(self.link.client(Identity::Machine), "kube-system");
         let published = maps.get("kube-root-ca.crt").await?.data.and_then(|mut data| data.remove("ca.crt"));
-        let (published, file) = (published.unwrap_or_default(), self.folder.join(CA_FILE));
-        if files::read(&file).is_ok_and(|saved| saved == published) {
-            return Ok(());
+        let (mut new, old) = (authorities(&published.unwrap_or_default()), self.link.authorities());
+        // A trusted CA can issue admin certificates for this node, so write access to a ConfigMap must not be enough to add one.
+        if new.iter().any(|ca| !old.contains(ca)) {
+            let confirmed = join::cas_of_server(&self.link.server(), &old).await?;
+            new.retain(|ca| old.contains(ca) || confirmed.contains(ca));
         }
         // A new CA is first published together with the old one. Anything else would cut the agent off for good.
-        let (new, old) = (authorities(&published), self.link.authorities());
         ensure!(new.iter().any(|ca| old.contains(ca)), "kube-root-ca.crt has no CA that this agent trusts");
-        files::write_public(&file, published.as_bytes())?;
+        let (text, file) = (new.iter().map(|der| to_pem(der)).collect::<String>(), self.folder.join(CA_FILE));
+        if files::read(&file).is_ok_and(|saved| saved == text) {
+            return Ok(());
+        }
+        files::write_public(&file, text.as_bytes())?;
         self.link.trust(new);
         Ok(())
     }
@@ -207,4 +211,70 @@ impl Certificates {
 /// The certificates of a PEM file, DER.
 pub(super) fn authorities(text: &str) -> Vec<Vec<u8>> {
     pem::blocks(text.as_bytes()).map(|block| block.der).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pki::{AUTHORITY_LIFETIME, Pki};
+    use hyper::server::conn::http1;
+    use hyper_util::rt::TokioIo;
+    use rustls::pki_types::pem::PemObject;
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use std::convert::Infallible;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    /// Sends the certificate chain of an API server, and responds to each request with the ConfigMap.
+    async fn serve(listener: &TcpListener, pki: &Pki, published: &str) -> Infallible {
+        let serving = pki.pair("a.apiserver").unwrap();
+        let chain = authorities(&(serving.certificate + &pki.ca_certificate().unwrap()));
+        let key = PrivateKeyDer::from_pem_slice(serving.key.as_bytes()).unwrap();
+        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = tls.with_single_cert(chain.into_iter().map(CertificateDer::from).collect(), key).unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let map =
+            serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"ca.crt": published}});
+        loop {
+            let (connection, _) = listener.accept().await.unwrap();
+            let Ok(connection) = acceptor.accept(connection).await else { continue };
+            let service = hyper::service::service_fn(|_: http::Request<hyper::body::Incoming>| {
+                std::future::ready(Ok::<_, Infallible>(http::Response::new(map.to_string())))
+            });
+            let _ = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), service).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn an_agent_trusts_a_published_ca_only_if_its_server_has_it() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let folder = tempfile::tempdir().unwrap();
+        let [pki, attacker] = ["own", "attacker"].map(|name| Pki::create(&folder.path().join(name)).unwrap());
+        pki.ensure_server("a", &[]).unwrap();
+        let old = pki.ca_certificate().unwrap();
+        pki.apply(&pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap()).unwrap();
+        let both = pki.ca_certificate().unwrap();
+        let new = to_pem(&authorities(&both)[1]);
+        let (forged, leaf) = (attacker.ca_certificate().unwrap(), pki.pair("a.apiserver").unwrap().certificate);
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut given = kube::Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());
+        given.root_cert = Some(authorities(&old));
+        let agent = Certificates {
+            folder: folder.path().to_owned(),
+            node: "node".to_owned(),
+            serving_names: Vec::new(),
+            self_signed: String::new(),
+            link: Link::new(given),
+            is_raftsman: true,
+        };
+        for (published, want) in [(format!("{old}{forged}{leaf}"), old), (both.clone(), both), (new.clone(), new)] {
+            tokio::select! {
+                followed = agent.follow_ca() => followed.unwrap(),
+                never = serve(&listener, &pki, &published) => match never {},
+            }
+            assert_eq!(agent.link.authorities(), authorities(&want));
+            assert_eq!(authorities(&files::read(&folder.path().join(CA_FILE)).unwrap()), authorities(&want));
+        }
+    }
 }

@@ -90,6 +90,17 @@ async fn pinned_cas(server: &Uri, token: &Token) -> Result<Result<Vec<Vec<u8>>>>
     }
 }
 
+/// The CAs that a server sends after its own certificate, DER. The TLS handshake proves that they come from a server of a
+/// `trusted` CA.
+pub(super) async fn cas_of_server(server: &Uri, trusted: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
+    let hashes: Vec<[u8; 32]> = trusted.iter().map(|ca| hash(ca)).collect();
+    let addresses = resolve(server).await?;
+    let connection = TcpStream::connect(addresses.as_slice()).await?;
+    let stream = TlsConnector::from(client::tls(&hashes)?).connect(SERVER_NAME.try_into()?, connection).await?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    Ok(chain.iter().skip(1).map(|ca| ca.to_vec()).collect())
+}
+
 /// The source address of the route to the server. No packet is sent.
 pub(super) async fn own_address(server: &Uri) -> Result<IpAddr> {
     // Pods have IPv4 addresses by default.
