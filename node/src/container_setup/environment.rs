@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const TEXT_BYTES_MAX: usize = 128 << 10;
 /// Longest environment. The kernel accepts no more for the arguments and the environment of a program together.
 pub(super) const ENVIRONMENT_BYTES_MAX: usize = 6 << 20;
+/// Memory of a variable besides its name and value. With `envFrom` and prefixes, a small pod can define a million tiny ones.
+const VARIABLE_BYTES: usize = size_of::<(String, String)>();
 
 /// Names and values of environment variables, in order.
 pub type Environment = Vec<(String, String)>;
@@ -146,13 +148,13 @@ pub(crate) fn expand_command<'a>(
 struct Variables {
     order: Vec<String>,
     values: BTreeMap<String, String>,
-    /// Length of all names and values so far, including those that were replaced or skipped. It also limits the work.
+    /// Memory of all variables so far, including those that were replaced or skipped. It also limits the work.
     bytes: usize,
 }
 
 impl Variables {
     fn count(&mut self, bytes: usize) -> Result<(), String> {
-        self.bytes += bytes;
+        self.bytes += VARIABLE_BYTES + bytes;
         if self.bytes > ENVIRONMENT_BYTES_MAX {
             return Err(format!("the environment is longer than {ENVIRONMENT_BYTES_MAX} bytes"));
         }
@@ -331,5 +333,13 @@ mod tests {
         let run = |count| run(json!({"envFrom": vec![json!({"secretRef": {"name": "binary"}}); count]}));
         assert_eq!(run(1).unwrap(), "");
         assert!(run(1000).is_err());
+    }
+
+    #[test]
+    fn tiny_variables_count_with_the_memory_that_they_occupy() {
+        let mut variables = Variables::default();
+        let accepted =
+            (0..200_000).take_while(|number| variables.set(number.to_string(), String::new()).is_ok()).count();
+        assert!((100_000..150_000).contains(&accepted), "{accepted}");
     }
 }
