@@ -82,7 +82,7 @@ pub struct Sources {
     found: HashMap<(Kind, String), Option<Data>>,
     bytes: usize,
     /// The slot for long objects.
-    _slot: Option<Slot>,
+    slot: Option<Slot>,
 }
 
 impl Fetcher {
@@ -106,12 +106,16 @@ impl Fetcher {
             if sources.bytes > BYTES_MAX {
                 return Err(FetchError::TooLong);
             }
-            if sources.bytes > SMALL_BYTES_MAX && sources._slot.is_none() {
-                let slot = tokio::time::timeout(SLOT_WAIT_MAX, self.slots.acquire(namespace)).await;
-                sources._slot = Some(slot.map_err(|_| FetchError::Busy)?);
+            if sources.bytes > SMALL_BYTES_MAX && !sources.has_slot() {
+                sources.slot = Some(self.slot(namespace).await?);
             }
         }
         Ok(sources)
+    }
+
+    /// Waits for a slot, which a pod needs to keep large ConfigMaps, Secrets or volume files in memory.
+    pub(super) async fn slot(&self, namespace: &str) -> Result<Slot, FetchError> {
+        tokio::time::timeout(SLOT_WAIT_MAX, self.slots.acquire(namespace)).await.map_err(|_| FetchError::Busy)
     }
 
     /// Lists the services for which a pod of this namespace gets environment variables.
@@ -142,6 +146,10 @@ impl Fetcher {
 }
 
 impl Sources {
+    pub(super) fn has_slot(&self) -> bool {
+        self.slot.is_some()
+    }
+
     /// Adds a ConfigMap; `None` if it does not exist.
     pub fn insert_config_map(&mut self, name: &str, object: Option<ConfigMap>) {
         let data = object.map(|object| {

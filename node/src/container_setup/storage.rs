@@ -121,7 +121,7 @@ impl ContainerSetup {
                 }
             }
             let sources = self.fetcher().fetch(namespace, &payload::references(pod)).await;
-            sources.map_err(|error| format!("MountVolume.SetUp failed: {error}"))
+            sources.map_err(fetch_failed)
         };
         let no_response = |_| "MountVolume.SetUp failed: the API server does not respond".to_owned();
         let sources = tokio::time::timeout(API_MAX, fetched).await.map_err(no_response)??;
@@ -135,6 +135,10 @@ impl ContainerSetup {
             addresses: &addresses,
             capacity: &self.options().allocatable(),
         };
+        let mut slot = None;
+        if !sources.has_slot() && payload::is_large(&inputs) {
+            slot = Some(self.fetcher().slot(namespace).await.map_err(fetch_failed)?);
+        }
         let ownership = Ownership::of(pod);
         let group = ownership.map(|ownership| ownership.group);
         let page_sizes = huge_pages::requested_page_sizes(pod);
@@ -177,7 +181,7 @@ impl ContainerSetup {
             }
         }
         // A driver can take minutes, during which other pods need the slot for long ConfigMaps.
-        drop(sources);
+        drop((sources, slot));
         errors.extend(self.ensure_remote(pod, remote, state).await.err());
         if let Some(first) = errors.into_iter().next() {
             return Err(first);
@@ -238,6 +242,10 @@ fn is_read_only(volume: &Volume) -> bool {
     let own =
         of_claim.or(volume.nfs.as_ref().map(|nfs| nfs.read_only)).or(volume.csi.as_ref().map(|csi| csi.read_only));
     own.map_or(!matches!(kind(volume), EMPTY_DIR | CLAIM), |own| own == Some(true))
+}
+
+fn fetch_failed(error: super::sources::FetchError) -> String {
+    format!("MountVolume.SetUp failed: {error}")
 }
 
 fn of_volume(name: &str, error: String) -> String {
@@ -361,6 +369,29 @@ mod tests {
             let error = setup.ensure_remote(&pod, BTreeMap::new(), &mut state).await.unwrap_err();
             assert!(error.contains("first"), "{error}");
             assert_eq!(volume_folder(root.path(), "u1", NFS, "next").exists(), made_at.is_some());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn volumes_that_repeat_a_short_object_wait_for_a_slot() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let object = |name: &str, bytes: usize| json!({"metadata": {"name": name}, "data": {"k": "x".repeat(bytes)}});
+        let api = FakeApi::new([("configmaps", object("short", 100_000)), ("configmaps", object("long", 3 << 20))]);
+        let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+        let [once, repeated, long] = [("short", 1), ("short", 30), ("long", 1)].map(|(name, copies)| {
+            let items: Value = (0..copies).map(|path: u32| json!({"key": "k", "path": path.to_string()})).collect();
+            let volumes = json!([{"name": "v", "configMap": {"name": name, "items": items}}]);
+            pod(volumes, json!([{"name": "v", "mountPath": "/v"}]))
+        });
+        let namespace = long.metadata.namespace.as_deref().unwrap_or_default();
+        let with_slot = setup.fetcher().fetch(namespace, &payload::references(&long)).await.unwrap();
+        setup.ensure_volumes(&once, &[], &mut State::default()).await.unwrap();
+        let error = setup.ensure_volumes(&repeated, &[], &mut State::default()).await.unwrap_err();
+        assert!(error.contains("waiting for other pods"), "{error}");
+        drop(with_slot);
+        for one in [&repeated, &long] {
+            setup.ensure_volumes(one, &[], &mut State::default()).await.unwrap();
         }
     }
 }

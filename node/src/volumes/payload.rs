@@ -16,6 +16,8 @@ const TOKEN_MODE: u32 = 0o600;
 /// Maximum size of the generated files of one pod. Without a limit, a pod that contains a large value many times could fill
 /// the memory.
 pub const FILES_BYTES_MAX: usize = 64 << 20;
+/// Total size of a pod's files above which it needs a slot of `container_setup::sources` to keep them in memory.
+const SMALL_FILES_BYTES_MAX: usize = 2 << 20;
 /// Each file and folder occupies at least one block or page.
 const ENTRY_BYTES: usize = 4096;
 
@@ -83,8 +85,7 @@ impl Files<'_> {
             return Err(format!("invalid path: {path:?}"));
         }
         let left = self.left_bytes.checked_sub(names.len() * ENTRY_BYTES + data.len());
-        *self.left_bytes =
-            left.ok_or_else(|| format!("the files of the pod's volumes are longer than {FILES_BYTES_MAX} bytes"))?;
+        *self.left_bytes = left.ok_or_else(too_long)?;
         self.payload.insert(names.join("/"), File { data: data.to_vec(), mode, owner });
         Ok(())
     }
@@ -113,6 +114,17 @@ pub fn payload(inputs: &Inputs<'_>, volume: &Volume, left_bytes: &mut usize) -> 
         return None;
     };
     Some(made.map(|()| files.payload))
+}
+
+/// True if the files of all volumes together exceed [`SMALL_FILES_BYTES_MAX`]. It copies no more than that.
+pub(crate) fn is_large(inputs: &Inputs<'_>) -> bool {
+    let mut left_bytes = SMALL_FILES_BYTES_MAX;
+    let volumes = inputs.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter_map(|volume| payload(inputs, volume, &mut left_bytes)?.err()).any(|error| error == too_long())
+}
+
+fn too_long() -> String {
+    format!("the files of the pod's volumes are longer than {FILES_BYTES_MAX} bytes")
 }
 
 fn projected(files: &mut Files<'_>, inputs: &Inputs<'_>, volume: &Volume) -> Result<(), String> {
