@@ -23,6 +23,7 @@ use crate::options::{Options, Real};
 use crate::pods::admission::sysctls::with_dots;
 use crate::pods::observed::uid;
 use crate::pods::{config, ephemeral};
+use crate::slots::Slots;
 use crate::static_pods::is_static;
 use crate::tasks::blocking;
 use crate::{cgroups, memory, volumes};
@@ -68,6 +69,8 @@ pub struct ContainerSetup {
     pub(crate) pulled: PulledImages,
     /// Limits concurrent measurements of pods' storage.
     measuring: Arc<Semaphore>,
+    /// Limits the threads that parse image pull secrets.
+    parsing_secrets: Slots,
 }
 
 /// Errors that prevent the creation of a container.
@@ -108,6 +111,7 @@ impl ContainerSetup {
             options,
             settings,
             measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)),
+            parsing_secrets: Slots::new(registry::PARSED_SECRETS_MAX),
         }
     }
 

@@ -16,6 +16,8 @@ const DEFAULT_REGISTRY_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.
 
 /// Maximum size of the credentials for one image. Each is tried until one succeeds, so a pod needs only a few short ones.
 const CREDENTIALS_BYTES_MAX: usize = 1 << 20;
+/// Secrets that are parsed at the same time; further ones wait. One can take 100 ms and 100 MB.
+pub(super) const PARSED_SECRETS_MAX: usize = 2;
 
 /// Credentials with their origin.
 pub struct Login {
@@ -52,10 +54,17 @@ impl ContainerSetup {
             if reference.name.is_empty() {
                 continue;
             }
-            match api.get_opt(&escape(&reference.name)).await? {
-                Some(secret) => matching.add(&secret),
-                None => missing.push(reference.name.clone()),
-            }
+            let Some(secret) = api.get_opt(&escape(&reference.name)).await? else {
+                missing.push(reference.name.clone());
+                continue;
+            };
+            let slot = self.parsing_secrets.acquire(namespace).await;
+            let parsed = tokio::task::spawn_blocking(move || {
+                let _slot = slot;
+                matching.add(&secret);
+                matching
+            });
+            matching = parsed.await.map_err(|error| kube::Error::Service(error.into()))?;
         }
         Ok((matching.in_order(), missing))
     }
@@ -139,9 +148,9 @@ pub(crate) fn matches_repository(key: &str, repository: &str) -> bool {
     let (key_host, key_path) = key.split_once('/').unwrap_or((key, ""));
     let (host, path) = repository.split_once('/').unwrap_or((repository, ""));
     let is_default = host == DEFAULT_REGISTRY && DEFAULT_REGISTRY_KEYS.contains(&key_host);
-    let parts = |text: &str| text.split('.').map(str::to_owned).collect::<Vec<_>>();
-    let (patterns, names) = (parts(key_host), parts(host));
-    let is_host = patterns.len() == names.len() && patterns.iter().zip(&names).all(|(one, other)| glob(one, other));
+    let mut names = host.split('.');
+    let is_host = key_host.split('.').all(|pattern| names.next().is_some_and(|name| glob(pattern, name)))
+        && names.next().is_none();
     let [key_port, port] = [key_host, host].map(|host| host.rsplit_once(':').map(|(_, port)| port));
     (is_default || is_host) && key_port == port && path.starts_with(key_path)
 }
@@ -324,5 +333,26 @@ mod tests {
         let pod = serde_json::from_value(json!({"spec": {"imagePullSecrets": named, "containers": []}})).unwrap();
         let (credentials, missing) = setup.credentials(&pod, "registry.test/web").await.unwrap();
         assert_eq!((requests.load(Ordering::Relaxed), credentials.len(), missing.len()), (5, 2, 0));
+    }
+
+    #[test]
+    fn pull_secrets_are_not_parsed_on_a_thread_of_the_async_runtime() {
+        let threads = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&threads);
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_all().on_thread_start(move || {
+            counter.fetch_add(1, Ordering::SeqCst);
+        });
+        builder.build().unwrap().block_on(async {
+            let mut object = json!(secret(&json!({"registry.test": {"username": "u"}})));
+            object["metadata"] = json!({"name": "s"});
+            let (options, real) = testing::options(Path::new("/r"));
+            let api = testing::api::FakeApi::new([("secrets", object)]);
+            let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+            let spec = json!({"imagePullSecrets": [{"name": "s"}], "containers": []});
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "a"}, "spec": spec})).unwrap();
+            assert_eq!(setup.credentials(&pod, "registry.test/web").await.unwrap().0.len(), 1);
+        });
+        assert!(threads.load(Ordering::SeqCst) > 0);
     }
 }
