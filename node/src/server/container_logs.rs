@@ -1,10 +1,9 @@
 //! Serves `GET /containerLogs/NAMESPACE/POD/CONTAINER`, the source of `kubectl logs`.
 
 use super::{Backend, Caller};
-use crate::container_setup::fields::find;
 use crate::logs::{self, LogFile, LogOptions};
 use crate::pods::ephemeral;
-use crate::pods::observed::uid;
+use crate::pods::observed::{containers, uid};
 use crate::static_pods::mirror;
 use api_client::key::escape;
 use axum::Extension;
@@ -17,6 +16,7 @@ use futures::TryStreamExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use kube::api::ObjectMeta;
 use node_cri::{ContainerState, ContainerStatus};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ async fn open(
     let options = parse_options(query, Timestamp::now())
         .ok_or_else(|| (StatusCode::UNPROCESSABLE_ENTITY, "{\"message\": \"Invalid request.\"}".to_owned()))?;
     let pod = pod_on_node(backend, namespace, name).await?;
-    let pod = pod.ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
-    if find(&pod, container).is_none() && ephemeral::all(&pod).all(|one| one.name != container) {
+    let (pod, names) = pod.ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
+    if names.into_iter().all(|own| own != container) {
         return Err((StatusCode::NOT_FOUND, format!("container {container:?} not found in pod {name:?}\n")));
     }
     let all = backend.runtime.list_containers(Some(uid(&pod))).await.map_err(|error| bad(error.to_string()))?;
@@ -59,6 +59,8 @@ async fn open(
         Ok(chosen) => chosen,
         Err(id) => return Ok(Body::from(format!("unable to retrieve container logs for {id}"))),
     };
+    // The search for the tail of a long log can take seconds.
+    drop(pod);
     let status = backend.runtime.container_status(&chosen.id).await.map_err(|error| bad(error.to_string()))?;
     let (runtime, id) = (Arc::clone(&backend.runtime), chosen.id.clone());
     let is_running = move || {
@@ -86,12 +88,14 @@ async fn open(
     Ok(Body::from_stream(chunks.map_err(|error| error.1)))
 }
 
-/// The pod, if it is bound to this node. A mirror pod has the UID of its static pod.
+/// The pod and the names of its containers, if it is bound to this node. A mirror pod has the UID of its static pod.
+///
+/// The pod has only its identity and status, because a decoded spec can occupy 100 MB while the request waits for the runtime.
 pub(super) async fn pod_on_node(
     backend: &Backend,
     namespace: &str,
     name: &str,
-) -> Result<Option<Pod>, (StatusCode, String)> {
+) -> Result<Option<(Pod, Vec<String>)>, (StatusCode, String)> {
     let pod = match Api::<Pod>::namespaced(backend.client.clone(), &escape(namespace)).get_opt(&escape(name)).await {
         // The API server denies a node access to pods of other nodes.
         Err(kube::Error::Api(status)) if status.code == 403 => None,
@@ -100,7 +104,18 @@ pub(super) async fn pod_on_node(
     let is_here =
         |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(backend.node_name.as_str());
     let Some(pod) = pod.filter(is_here) else { return Ok(None) };
-    Ok(Some(mirror::resolve(backend.runtime.as_ref(), pod).await))
+    let (pod, names) = without_spec(pod);
+    Ok(Some((mirror::resolve(backend.runtime.as_ref(), pod).await, names)))
+}
+
+fn without_spec(pod: Pod) -> (Pod, Vec<String>) {
+    let debuggers = ephemeral::all(&pod).map(|one| one.name.clone());
+    let names = containers(&pod).map(|one| one.name.clone()).chain(debuggers).collect();
+    let is_mirror = mirror::original(&pod).is_some();
+    let ObjectMeta { name, namespace, uid, annotations, .. } = pod.metadata;
+    let annotations = annotations.filter(|_| is_mirror);
+    let metadata = ObjectMeta { name, namespace, uid, annotations, ..ObjectMeta::default() };
+    (Pod { metadata, spec: None, status: pod.status }, names)
 }
 
 /// Chooses the container whose log is returned (kubelet: `validateContainerLogStatus`). This is the newest one that was
@@ -247,5 +262,21 @@ mod tests {
             let found = pod_on_node(&backend, namespace, name).await.unwrap();
             assert_eq!(found.is_some(), is_found, "{namespace} {name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_request_does_not_keep_the_spec_of_its_pod() {
+        let spec = json!({"containers": [{"name": "c", "args": ["LARGE"]}], "volumes": [{"name": "LARGE"}], "nodeName": "node"});
+        let pod = json!({"metadata": {"name": "p", "labels": {"LARGE": ""}}, "spec": spec});
+        let backend = Backend {
+            client: crate::testing::api::FakeApi::new([("pods", pod)]).client(),
+            runtime: Arc::new(node_cri::fake::FakeRuntime::new(Default::default())),
+            runtime_name: String::new(),
+            samples: Default::default(),
+            node_name: "node".to_owned(),
+            logs: Default::default(),
+        };
+        let found = pod_on_node(&backend, "n", "p").await.unwrap().unwrap();
+        assert!(!format!("{found:?}").contains("LARGE"));
     }
 }

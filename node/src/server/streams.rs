@@ -92,8 +92,9 @@ fn parse(path: &str, query: &[(String, String)]) -> Result<Stream, String> {
 async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<String, Failure> {
     let (namespace, name) = (&names["namespace"], &names["pod"]);
     let pod = pod_on_node(backend, namespace, name).await?;
-    let uid =
-        pod.map(|pod| uid(&pod).to_owned()).ok_or_else(|| (StatusCode::NOT_FOUND, "pod does not exist".to_owned()))?;
+    let uid = pod
+        .map(|(pod, _)| uid(&pod).to_owned())
+        .ok_or_else(|| (StatusCode::NOT_FOUND, "pod does not exist".to_owned()))?;
     let Some(container) = names.get("container") else {
         let sandboxes = backend.runtime.list_pod_sandboxes(Some(&uid)).await.map_err(internal)?;
         let ready = sandboxes.into_iter().find(|sandbox| sandbox.ready);
