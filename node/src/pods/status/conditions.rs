@@ -1,12 +1,15 @@
 //! Computes the agent's own conditions of a pod, in the order in which the kubelet writes them.
 
-use super::{StatusBuilder, rfc3339};
+use super::{StatusBuilder, cut, rfc3339};
 use crate::pods::observed::is_sidecar;
 use crate::pods::plan::restart_rules::can_restart_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PodCondition as Condition, PodStatus};
 use serde_json::{Value, json};
+use std::collections::HashMap;
 
+/// A longer status of a readiness gate is truncated in messages. The API accepts any text, and thousands of equal gates.
+const GATE_STATUS_BYTES_MAX: usize = 32;
 const NO_SANDBOX: &str = "PodSandboxNotReady";
 /// The conditions that the agent writes.
 pub(super) const OWN: [&str; 8] = [
@@ -53,10 +56,14 @@ impl StatusBuilder<'_> {
         };
         let gates = self.spec.readiness_gates.iter().flatten().map(|gate| gate.condition_type.as_str());
         let conditions_of = old.conditions.as_deref().unwrap_or_default();
-        let closed = gates.filter_map(|gate| match conditions_of.iter().find(|condition| condition.type_ == gate) {
+        // The first condition of each type counts.
+        let by_type: HashMap<&str, &Condition> =
+            conditions_of.iter().rev().map(|one| (one.type_.as_str(), one)).collect();
+        let closed = gates.filter_map(|gate| match by_type.get(gate).copied() {
             None => Some(format!("corresponding condition of pod readiness gate {gate:?} does not exist.")),
             Some(condition) if condition.status == "True" => None,
             Some(Condition { status, .. }) => {
+                let status = cut(status, GATE_STATUS_BYTES_MAX);
                 Some(format!("the status of pod readiness gate {gate:?} is not \"True\", but {status}"))
             }
         });
@@ -125,5 +132,30 @@ impl StatusBuilder<'_> {
             conditions.push(condition);
         }
         json!(conditions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::Pod;
+
+    #[test]
+    fn readiness_gates_do_not_repeat_a_long_status() {
+        let spec = json!({"containers": [], "readinessGates": vec![json!({"conditionType": "a"}); 100]});
+        let status = json!({"conditions": [{"type": "a", "status": "x".repeat(10_000)}]});
+        let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": status})).unwrap();
+        let builder = StatusBuilder {
+            pod: &pod,
+            spec: pod.spec.as_ref().unwrap(),
+            observed: &Default::default(),
+            plan: &Default::default(),
+            to_start: Default::default(),
+            health: &Default::default(),
+            context: &Default::default(),
+        };
+        let old = pod.status.as_ref().unwrap();
+        let conditions = builder.conditions(old, "Running", &[], &[], Timestamp::UNIX_EPOCH).to_string();
+        assert!(conditions.contains("ReadinessGatesNotReady") && conditions.len() < 20_000);
     }
 }
