@@ -15,6 +15,10 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 /// Reason and message of a condition about a resize.
 pub(crate) type Obstacle = (&'static str, String);
 
+/// A pod's requests of the resources in [`RESIZABLE`].
+pub(crate) type Requests = [u64; 2];
+
+const RESIZABLE: [&str; 2] = ["memory", "cpu"];
 /// Reason of a resize that may fit when other pods end or shrink.
 pub(crate) const DEFERRED: &str = "Deferred";
 
@@ -79,19 +83,28 @@ pub(crate) fn as_reported(pod: &Pod) -> Pod {
     pod
 }
 
+pub(crate) fn requests(pod: &Pod) -> Requests {
+    RESIZABLE.map(|name| resources::request(pod, name))
+}
+
 /// Returns the reason why the node cannot grant the desired requests, with the kubelet's message. Lower requests always fit.
-pub(crate) fn obstacle(desired: &Pod, allocated: &Pod, others: &[&Pod], allocatable: &Capacity) -> Option<Obstacle> {
+pub(crate) fn obstacle(
+    desired: Requests,
+    allocated: Requests,
+    others: &[Requests],
+    allocatable: &Capacity,
+) -> Option<Obstacle> {
     let mut deferred = None;
-    for (name, all) in [("memory", allocatable.memory_bytes), ("cpu", allocatable.milli_cpu)] {
-        let requested = resources::request(desired, name);
-        if requested <= resources::request(allocated, name) {
+    for (at, all) in [allocatable.memory_bytes, allocatable.milli_cpu].into_iter().enumerate() {
+        let (name, requested) = (RESIZABLE[at], desired[at]);
+        if requested <= allocated[at] {
             continue;
         }
         if requested > all {
             let message = format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {all}");
             return Some(("Infeasible", message));
         }
-        let used = others.iter().map(|other| resources::request(other, name)).fold(0, u64::saturating_add);
+        let used = others.iter().map(|other| other[at]).fold(0, u64::saturating_add);
         if used > all - requested {
             let amounts = format!("requested: {requested}, used: {used}, capacity: {all}");
             deferred = Some((DEFERRED, format!("Node didn't have enough resource: {name}, {amounts}")));

@@ -4,7 +4,7 @@
 
 use super::observed::uid;
 use super::plan::{PodFailure, is_terminal};
-use super::resize::{self, Obstacle, Pinned};
+use super::resize::{self, Obstacle, Pinned, Requests};
 use crate::options::Capacity;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -32,6 +32,9 @@ pub(crate) struct Entry {
     /// The copy of a static pod in the API server.
     mirror: Option<Arc<Pod>>,
     desired: Arc<Pod>,
+    /// The requests of `pod` and `desired`. Cached because each retry of a deferred resize adds up the requests of all pods.
+    allocated_requests: Requests,
+    desired_requests: Requests,
     /// True if the pod has ended and its resources are free, even if the API server does not know that yet.
     has_ended: bool,
     wake: Arc<Notify>,
@@ -56,7 +59,17 @@ impl Roster {
             true => (Arc::clone(&desired), None),
             false => (Arc::new(reported), Some((resize::DEFERRED, String::new()))),
         };
-        let entry = Entry { pod, pending, termination: None, mirror: None, desired, has_ended: false, wake };
+        let entry = Entry {
+            allocated_requests: resize::requests(&pod),
+            desired_requests: resize::requests(&desired),
+            pod,
+            pending,
+            termination: None,
+            mirror: None,
+            desired,
+            has_ended: false,
+            wake,
+        };
         self.0.lock().insert(uid(&entry.pod).to_owned(), entry);
     }
 
@@ -64,6 +77,9 @@ impl Roster {
     pub(crate) fn update(&self, desired: &Arc<Pod>, allocatable: &Capacity) {
         let mut entries = self.0.lock();
         let Some(entry) = entries.get_mut(uid(desired)) else { return };
+        if !resize::has_same_resources(desired, &entry.desired) {
+            entry.desired_requests = resize::requests(desired);
+        }
         entry.desired = Arc::clone(desired);
         if resize::has_same_resources(desired, &entry.pod) {
             (entry.pod, entry.pending) = (Arc::clone(desired), None);
@@ -157,11 +173,13 @@ impl Roster {
 
 fn allocate(entries: &mut BTreeMap<String, Entry>, key: &str, allocatable: &Capacity, pinned: &[Pinned]) {
     let Some((key, mut entry)) = entries.remove_entry(key) else { return };
-    let others: Vec<&Pod> = entries.values().filter(|other| other.is_active()).map(|other| &*other.pod).collect();
+    let others: Vec<Requests> =
+        entries.values().filter(|other| other.is_active()).map(|other| other.allocated_requests).collect();
     let pending = pinned.iter().find_map(|pinned| pinned.obstacle(&entry.desired, &entry.pod));
-    let pending = pending.or_else(|| resize::obstacle(&entry.desired, &entry.pod, &others, allocatable));
+    let pending =
+        pending.or_else(|| resize::obstacle(entry.desired_requests, entry.allocated_requests, &others, allocatable));
     if pending.is_none() {
-        entry.pod = Arc::clone(&entry.desired);
+        (entry.pod, entry.allocated_requests) = (Arc::clone(&entry.desired), entry.desired_requests);
     }
     if pending != entry.pending {
         entry.pending = pending;
@@ -204,5 +222,17 @@ mod tests {
         assert_eq!(state(), (3000, Some("Deferred")));
         roster.set_ended("b");
         assert_eq!(state(), (4000, None));
+    }
+
+    #[test]
+    fn deferred_resizes_do_not_read_the_containers_of_other_pods() {
+        let roster = Roster::default();
+        roster.add(pod("a", "3"), Arc::default());
+        roster.add(pod("b", "2"), Arc::default());
+        // Bypasses `update`, so only a retry that reads the containers again sees this request.
+        roster.0.lock().get_mut("b").unwrap().pod = pod("b", "4");
+        roster.retry_resizes(&NODE);
+        let (_, message) = roster.get("a").unwrap().pending.unwrap();
+        assert!(message.ends_with("requested: 3000, used: 2000, capacity: 4000"), "{message}");
     }
 }
