@@ -85,17 +85,14 @@ fn insufficient_extended_resource<'a>(
 }
 
 fn host_port_conflict<'a>(pod: &Pod, others: impl Iterator<Item = &'a Pod>) -> Option<Rejection> {
-    let wanted = host_ports(pod);
-    let taken: BTreeSet<Port> = others.flat_map(host_ports).collect();
-    let numbers: BTreeSet<(&str, i32)> = taken.iter().map(|(protocol, _, port)| (protocol.as_str(), *port)).collect();
-    let meets = |own: &Port| {
-        let (protocol, ip, port) = own;
-        match ip == ANY_ADDRESS {
-            true => numbers.contains(&(protocol.as_str(), *port)),
-            false => taken.contains(own) || taken.contains(&(protocol.clone(), ANY_ADDRESS.to_owned(), *port)),
-        }
-    };
-    let is_taken = wanted.iter().any(meets);
+    // Only the ports of this pod are collected: the others can have millions together.
+    let wanted: BTreeSet<Port> = host_ports(pod).collect();
+    let numbers: BTreeSet<(i32, &str)> = wanted.iter().map(|&(port, protocol, _)| (port, protocol)).collect();
+    let is_taken = !wanted.is_empty()
+        && others.flat_map(host_ports).any(|(port, protocol, ip)| match ip {
+            ANY_ADDRESS => numbers.contains(&(port, protocol)),
+            _ => wanted.contains(&(port, protocol, ip)) || wanted.contains(&(port, protocol, ANY_ADDRESS)),
+        });
     is_taken.then(|| predicate("NodePorts", "node(s) didn't have free ports for the requested pod ports"))
 }
 
@@ -122,18 +119,16 @@ fn request(pod: &Pod, name: &str) -> i128 {
 
 const ANY_ADDRESS: &str = "0.0.0.0";
 
-/// Protocol, address, port.
-type Port = (String, String, i32);
+/// Port, protocol, address.
+type Port<'a> = (i32, &'a str, &'a str);
 
-fn host_ports(pod: &Pod) -> Vec<Port> {
+fn host_ports(pod: &Pod) -> impl Iterator<Item = Port<'_>> {
     let containers = pod.spec.iter().flat_map(long_running);
-    let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    let port = |port: &k8s_openapi::api::core::v1::ContainerPort| {
+    containers.flat_map(|container| container.ports.iter().flatten()).filter_map(|port| {
         let number = port.host_port.filter(|number| *number > 0)?;
-        let ip = port.host_ip.clone().filter(|ip| !ip.is_empty()).unwrap_or_else(|| ANY_ADDRESS.to_owned());
-        Some((port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), ip, number))
-    };
-    ports.filter_map(port).collect()
+        let ip = port.host_ip.as_deref().filter(|ip| !ip.is_empty()).unwrap_or(ANY_ADDRESS);
+        Some((number, port.protocol.as_deref().unwrap_or("TCP"), ip))
+    })
 }
 
 #[cfg(test)]
@@ -248,5 +243,15 @@ mod tests {
         let small = pod(json!({"cpu": "1"}), json!([]));
         let rejected = rejection(&small, std::iter::repeat_n(&large, 5000), &capacity, None).unwrap();
         assert!(rejected.message.ends_with("cpu, requested: 1000, used: 5000000, capacity: 5000000"));
+    }
+
+    #[test]
+    fn the_host_ports_of_other_pods_are_not_collected() {
+        let web = pod(json!({}), json!([{"containerPort": 80, "hostPort": 80}]));
+        for (new, is_rejected, read) in [(&pod(json!({}), json!([])), false, 0), (&web, true, 1)] {
+            let mut others = std::iter::repeat_n(&web, 10);
+            assert_eq!(host_port_conflict(new, &mut others).is_some(), is_rejected);
+            assert_eq!(others.len(), 10 - read);
+        }
     }
 }
