@@ -10,6 +10,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod turns;
 mod zone;
 
 pub use server::start;

@@ -3,6 +3,7 @@
 use crate::forward::Forwarder;
 use crate::resolver::Resolver;
 use crate::transport::{Transport, read_message, write_message};
+use crate::turns::{Queue, Turns};
 use crate::zone::Zone;
 use crate::{Informers, Options};
 use daemon::Supervisor;
@@ -74,17 +75,20 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: 
 
 async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, supervisor: Supervisor) {
     let quota = Quota::new(QUERIES_MAX, QUERIES_PER_CLIENT_MAX);
+    let mut turns = Turns::default();
     loop {
         let (mut stream, slot) = accept(&listener, &quota).await;
-        let resolver = Arc::clone(&resolver);
-        let work =
-            async move { while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver)).await {} };
+        let (resolver, queue) = (Arc::clone(&resolver), turns.queue_of(slot.client()));
+        let work = async move {
+            while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver, &queue)).await {}
+        };
         spawn(&supervisor, "DNS connection", slot.hold(work));
     }
 }
 
-async fn exchange(stream: &mut TcpStream, resolver: &Resolver) -> io::Result<()> {
+async fn exchange(stream: &mut TcpStream, resolver: &Resolver, queue: &Queue) -> io::Result<()> {
     let query = read_message(stream, QUERY_BYTES_MAX).await?;
+    queue.wait_for_turn().await;
     let response = resolver.respond(&query, Transport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
     write_message(stream, &response).await
 }

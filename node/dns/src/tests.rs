@@ -194,3 +194,28 @@ async fn damaged_queries_get_a_valid_response_or_none() {
         }
     }
 }
+
+#[tokio::test]
+async fn other_tasks_run_between_queries_over_tcp() {
+    use std::io::Write;
+    const CONNECTIONS: usize = 16;
+    let (informers, resolver) = cluster();
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    let (listen, supervisor) = (SocketAddr::from(([127, a | 128, b, c], 15354)), Supervisor::new());
+    let message = query("web@", TYPE::A);
+    let response_bytes = 2 + resolver.respond(&message, Tcp).await.unwrap().len();
+    let queries = [&(message.len() as u16).to_be_bytes()[..], &message[..]].concat().repeat(CONNECTIONS);
+    start(informers, options(listen, "cluster.local"), &supervisor).await.unwrap();
+    let clients = [(); CONNECTIONS].map(|()| {
+        let mut client = std::net::TcpStream::connect(listen).unwrap();
+        client.write_all(&queries).unwrap();
+        client.set_nonblocking(true).unwrap();
+        client
+    });
+    let mut received_bytes: usize = 0;
+    while received_bytes == 0 {
+        tokio::task::yield_now().await;
+        received_bytes = clients.iter().map(|client| client.peek(&mut [0; 4096]).unwrap_or(0)).sum();
+    }
+    assert!(received_bytes < CONNECTIONS * response_bytes, "{received_bytes}");
+}
