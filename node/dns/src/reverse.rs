@@ -4,17 +4,17 @@ use crate::Informers;
 use crate::zone::cluster_ips;
 use api_client::{Key, slices};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 /// Maximum number of Services that one query examines.
 const SERVICES_MAX: usize = 16;
 
-/// The Services by their cluster addresses and by those of their endpoints with a host name. A Service is listed once for each
-/// time that it has the address.
+/// The Services by their cluster addresses and by those of their endpoints with a host name. The number is a
+/// reference count, because several endpoints of a Service can have the same address.
 #[derive(Default)]
-pub(crate) struct Owners(Mutex<HashMap<IpAddr, Vec<Key>>>);
+pub(crate) struct Owners(Mutex<HashMap<IpAddr, BTreeMap<Key, usize>>>);
 
 /// A Service and some of its addresses.
 type Entry = Option<(Key, Vec<IpAddr>)>;
@@ -36,7 +36,7 @@ impl Owners {
     }
 
     pub(crate) fn of(&self, address: IpAddr) -> Vec<Key> {
-        self.0.lock().get(&address).into_iter().flatten().take(SERVICES_MAX).cloned().collect()
+        self.0.lock().get(&address).into_iter().flat_map(BTreeMap::keys).take(SERVICES_MAX).cloned().collect()
     }
 
     fn replace(&self, [old, new]: [Entry; 2]) {
@@ -44,8 +44,8 @@ impl Owners {
         let (service, addresses) = old.unwrap_or_default();
         for address in addresses {
             let services = owners.entry(address).or_default();
-            if let Some(position) = services.iter().position(|other| *other == service) {
-                services.swap_remove(position);
+            if let Some((key, count @ 2..)) = services.remove_entry(&service) {
+                services.insert(key, count - 1);
             }
             if services.is_empty() {
                 owners.remove(&address);
@@ -53,7 +53,7 @@ impl Owners {
         }
         let (service, addresses) = new.unwrap_or_default();
         for address in addresses {
-            owners.entry(address).or_default().push(service.clone());
+            *owners.entry(address).or_default().entry(service.clone()).or_default() += 1;
         }
     }
 }

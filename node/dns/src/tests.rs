@@ -219,3 +219,18 @@ async fn other_tasks_run_between_queries_over_tcp() {
     }
     assert!(received_bytes < CONNECTIONS * response_bytes, "{received_bytes}");
 }
+
+#[test]
+fn endpoints_that_share_an_address_cause_few_reverse_records() {
+    let (informers, resolver) = cluster();
+    let endpoint = |host: u32| json!({"addresses": ["10.42.0.2"], "hostname": format!("h{host}")});
+    for (endpoints, wanted) in [(1000, 33), (2, 2), (0, 0)] {
+        informers.slices.delete(&Key::new("ns", "db-x"));
+        set_endpoints(&informers, (0..endpoints).map(endpoint).collect());
+        let found = match resolver.zone.lookup("2.0.42.10.in-addr.arpa", false, 33) {
+            crate::zone::Lookup::Found(records) => records.len(),
+            _ => 0,
+        };
+        assert_eq!(found, wanted);
+    }
+}

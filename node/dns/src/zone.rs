@@ -54,10 +54,10 @@ impl Zone {
     }
 
     /// `name` is in lower case and has no final dot. SRV records of the name of a Service, of which there can be many, are
-    /// computed only with `wants_ports`. No name gets more than `ports_max` SRV records.
-    pub(crate) fn lookup(&self, name: &str, wants_ports: bool, ports_max: usize) -> Lookup {
+    /// computed only with `wants_ports`. No name gets more than `records_max` SRV or PTR records.
+    pub(crate) fn lookup(&self, name: &str, wants_ports: bool, records_max: usize) -> Lookup {
         let Some(prefix) = prefix_in(name, &self.domain) else {
-            let names = reverse::address(name).map(|address| self.names_of(address)).unwrap_or_default();
+            let names = reverse::address(name).map(|address| self.names_of(address, records_max)).unwrap_or_default();
             return if names.is_empty() { Lookup::Foreign } else { Lookup::Found(names) };
         };
         if !self.informers.services.is_synced() || !self.informers.slices.is_synced() {
@@ -73,7 +73,7 @@ impl Zone {
             [namespace, "svc"] => (!self.informers.services.index().in_namespace(namespace).is_empty()).then(Vec::new),
             [address, _, "pod"] => undashed(address).map(|address| vec![Record::Address(address)]),
             [ref below @ .., service, namespace, "svc"] => match self.service(Key::new(namespace, service)) {
-                Some(service) => service.records(below, wants_ports, ports_max),
+                Some(service) => service.records(below, wants_ports, records_max),
                 // Configurations of nginx name the DNS server in this way.
                 None if prefix == "kube-dns.kube-system.svc." => own(),
                 None => None,
@@ -83,13 +83,13 @@ impl Zone {
         records.map_or(Lookup::Missing, Lookup::Found)
     }
 
-    fn names_of(&self, address: IpAddr) -> Vec<Record> {
+    fn names_of(&self, address: IpAddr, records_max: usize) -> Vec<Record> {
         let mut names = Vec::new();
         for service in self.owners.of(address).into_iter().filter_map(|key| self.service(key)) {
             if service.cluster_ips.contains(&address) {
                 return vec![Record::Ptr(service.name)];
             }
-            let own = service.endpoints().filter(|(ip, _)| *ip == address);
+            let own = service.endpoints().filter(|(ip, _)| *ip == address).take(records_max - names.len());
             names.extend(own.map(|(ip, endpoint)| Record::Ptr(service.name_of(ip, endpoint))));
         }
         names
@@ -117,7 +117,7 @@ struct Named {
 
 impl Named {
     /// The records of the name that has the labels `below` in front of the Service's name.
-    fn records(&self, below: &[&str], wants_ports: bool, ports_max: usize) -> Option<Vec<Record>> {
+    fn records(&self, below: &[&str], wants_ports: bool, records_max: usize) -> Option<Vec<Record>> {
         let spec = self.object.spec.as_ref()?;
         if spec.type_.as_deref() == Some("ExternalName") {
             let target = spec.external_name.as_ref()?.trim_end_matches('.');
@@ -128,7 +128,7 @@ impl Named {
         let records: Vec<_> = match below {
             [] => {
                 let headless = self.endpoints().take_while(|_| self.cluster_ips.is_empty()).map(|(ip, _)| ip);
-                let ports = if wants_ports { self.ports(spec, None, ports_max) } else { Vec::new() };
+                let ports = if wants_ports { self.ports(spec, None, records_max) } else { Vec::new() };
                 self.cluster_ips.iter().copied().chain(headless).map(Record::Address).chain(ports).collect()
             }
             [host] => {
@@ -138,7 +138,7 @@ impl Named {
                 self.endpoints().filter(is_named).map(|(ip, _)| Record::Address(ip)).collect()
             }
             [port, protocol] => {
-                self.ports(spec, Some((port.strip_prefix('_')?, protocol.strip_prefix('_')?)), ports_max)
+                self.ports(spec, Some((port.strip_prefix('_')?, protocol.strip_prefix('_')?)), records_max)
             }
             _ => return None,
         };
