@@ -53,7 +53,7 @@ pub struct Config {
     pub consistency_check_interval: Duration,
     /// Size of the state at which writes are rejected and the NOSPACE alarm is raised; 0 for no limit.
     pub quota_bytes: u64,
-    /// Free space to keep on the disk of the data directory.
+    /// Free space to keep on the disk of the data directory, and on that of the log.
     pub disk_limits: DiskLimits,
     /// Largest request of a client; at most [`REQUEST_BYTES_LIMIT`].
     pub request_bytes_max: usize,

@@ -7,9 +7,12 @@
 //!
 //! The file is shorter than configured from the first shortage on until there is enough space again. That outlives a
 //! restart, and distinguishes this alarm from one that the quota has raised: only this one ends by itself.
+//!
+//! A log on another file system (`--wal-dir`) has the same limits and a reserve of its own.
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,32 +37,72 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(20);
 /// The reserve is never shorter than this, so that the shortage is remembered. Nothing is allocated for a file of this length.
 const RESERVE_BYTES_MIN: u64 = 4096;
 
-/// The space on the disk of one member.
+/// The space on the disks of one member.
 pub(crate) struct DiskSpace {
+    disks: Vec<Disk>,
+}
+
+/// One file system, with its reserve in `directory`.
+struct Disk {
     directory: PathBuf,
     limits: DiskLimits,
     released_at: Mutex<Option<Instant>>,
 }
 
-/// Result of a measurement of the free space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Space {
+/// Result of a measurement of the free space. Ordered from best to worst; with several disks, the worst counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Space {
     /// Nothing to do.
     Enough,
-    /// The member must pause, or raise the alarm.
-    Short,
     /// The alarm can end; then [`DiskSpace::refill`].
     EnoughAgain,
+    /// The member must pause, or raise the alarm.
+    Short,
 }
 
 impl DiskSpace {
     pub(crate) fn new(data_dir: &Path, limits: DiskLimits) -> Self {
-        Self { directory: data_dir.to_owned(), limits, released_at: Mutex::default() }
+        let mut disks = vec![Disk::new(data_dir, limits)];
+        let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+        let wal = data_dir.join("wal");
+        // A simulated log has no real files.
+        if !cfg!(simulation) && device(&wal).is_some_and(|own| Some(own) != device(data_dir)) {
+            disks.push(Disk::new(&wal, limits));
+        }
+        Self { disks }
     }
 
-    /// Releases space if a start needs it, or allocates the reserve at the first start. Errors are logged: the member may be able
+    /// Releases space if a start needs it, or allocates the reserves at the first start. Errors are logged: the member may be able
     /// to start all the same.
     pub(crate) fn prepare(&self) {
+        self.disks.iter().for_each(Disk::prepare);
+    }
+
+    fn measure(&self) -> io::Result<Space> {
+        let mut space = Space::Enough;
+        for disk in &self.disks {
+            space = space.max(disk.assess(free_bytes(&disk.directory)?)?);
+        }
+        Ok(space)
+    }
+
+    /// Allocates the whole reserves again. Skips a disk that never had space for one, because it would become short.
+    fn refill(&self) -> io::Result<()> {
+        for disk in &self.disks {
+            if disk.reserved_bytes()?.is_some() {
+                disk.refill()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Disk {
+    fn new(directory: &Path, limits: DiskLimits) -> Self {
+        Self { directory: directory.to_owned(), limits, released_at: Mutex::default() }
+    }
+
+    fn prepare(&self) {
         if self.limits.free_bytes_min == 0 {
             return;
         }
@@ -69,7 +112,7 @@ impl DiskSpace {
     }
 
     /// Compares the free space with the limits. Releases some of the reserve if the disk is full, and allocates the first one.
-    pub(crate) fn assess(&self, free: u64) -> io::Result<Space> {
+    fn assess(&self, free: u64) -> io::Result<Space> {
         let DiskLimits { free_bytes_min, reserve_bytes } = self.limits;
         let found = self.reserved_bytes()?;
         let reserved = found.unwrap_or(0);
@@ -94,7 +137,7 @@ impl DiskSpace {
     }
 
     /// Allocates the whole reserve again.
-    pub(crate) fn refill(&self) -> io::Result<()> {
+    fn refill(&self) -> io::Result<()> {
         self.resize(self.limits.reserve_bytes)
     }
 
@@ -124,7 +167,7 @@ impl DiskSpace {
             return Ok(());
         }
         if length > bytes {
-            tracing::info!(bytes = length - bytes, "releasing reserved disk space");
+            tracing::info!(directory = %self.directory.display(), bytes = length - bytes, "releasing reserved disk space");
         } else if bytes > RESERVE_BYTES_MIN {
             match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
                 Ok(()) => return Ok(()),
@@ -155,7 +198,7 @@ pub(crate) async fn monitor(
             _ = ticks.tick() => {}
         }
         let measured = Arc::clone(&space);
-        let measured = crate::blocking::run(move || measured.assess(free_bytes(&measured.directory)?)).await;
+        let measured = crate::blocking::run(move || measured.measure()).await;
         let state = match measured {
             Err(_) => return Ok(()),
             Ok(Err(error)) => {
@@ -208,8 +251,8 @@ mod tests {
 
     const LIMITS: DiskLimits = DiskLimits { free_bytes_min: 1 << 20, reserve_bytes: 256 << 10 };
 
-    fn space(directory: &Path) -> DiskSpace {
-        DiskSpace::new(directory, LIMITS)
+    fn space(directory: &Path) -> Disk {
+        Disk::new(directory, LIMITS)
     }
 
     #[tokio::test(start_paused = true)]
@@ -256,6 +299,6 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(space(directory.path()).assess(0).unwrap(), Space::Short);
         let file = fs::metadata(directory.path().join(RESERVE_FILE)).unwrap();
-        assert_eq!((file.len(), std::os::unix::fs::MetadataExt::blocks(&file)), (RESERVE_BYTES_MIN, 0));
+        assert_eq!((file.len(), file.blocks()), (RESERVE_BYTES_MIN, 0));
     }
 }

@@ -1,45 +1,24 @@
 //! A member whose disk is full. The disk is a small file system in memory, in its own mount namespace.
 
+use crate::mounts::{in_namespace, mount_tmpfs};
 use crate::support::*;
 use std::path::Path;
-use std::process::Command;
 use store::{DiskLimits, start};
 use store_client::Error;
 use store_types::etcdserverpb as pb;
 
-const IN_NAMESPACE: &str = "STORE_TEST_IN_NAMESPACE";
-const TEST: &str = "full_disk::a_member_on_a_full_disk_deletes_starts_and_recovers";
 const DISK_BYTES: u64 = 384 << 20;
 const LIMITS: DiskLimits = DiskLimits { free_bytes_min: 48 << 20, reserve_bytes: 160 << 20 };
 
 // proves: ST-16
 #[test]
 fn a_member_on_a_full_disk_deletes_starts_and_recovers() {
-    if std::env::var_os(IN_NAMESPACE).is_some() {
-        tokio::runtime::Runtime::new().unwrap().block_on(scenario());
-        return;
-    }
-    let namespace = ["--user", "--map-root-user", "--mount"];
-    if !Command::new("unshare").args(namespace).arg("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: no mount namespace can be created");
-        return;
-    }
-    let test = std::env::current_exe().unwrap();
-    let status = Command::new("unshare")
-        .args(namespace)
-        .arg(test)
-        .args(["--exact", TEST, "--nocapture"])
-        .env(IN_NAMESPACE, "1")
-        .status()
-        .unwrap();
-    assert!(status.success());
+    in_namespace("full_disk::a_member_on_a_full_disk_deletes_starts_and_recovers", scenario());
 }
 
 async fn scenario() {
     let directory = tempfile::tempdir().unwrap();
-    let size = format!("size={DISK_BYTES}");
-    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(directory.path()).status();
-    assert!(mounted.unwrap().success());
+    mount_tmpfs(directory.path(), DISK_BYTES);
     let mut config = single(&directory.path().join("store"));
     config.disk_limits = LIMITS;
     config.flush_log_bytes = 8 << 20;
@@ -77,6 +56,32 @@ async fn scenario() {
     let alarms = store.status(pb::StatusRequest {}).await.unwrap().errors;
     assert_eq!(alarms, [""; 0]);
     member.shut_down().await;
+}
+
+#[test]
+fn a_full_disk_of_the_log_raises_the_alarm() {
+    in_namespace("full_disk::a_full_disk_of_the_log_raises_the_alarm", async {
+        let (data, wal) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        mount_tmpfs(wal.path(), 64 << 20);
+        std::os::unix::fs::symlink(wal.path(), data.path().join("wal")).unwrap();
+        let mut config = single(data.path());
+        config.disk_limits = DiskLimits { free_bytes_min: 16 << 20, reserve_bytes: 16 << 20 };
+        let member = start(config, &daemon::Supervisor::new()).await.unwrap();
+        assert!(wal.path().join("reserve").exists());
+        let store = member.client();
+        put_at(&store, "key", "value").await;
+
+        fill(wal.path(), "other-program");
+        eventually("writes are refused", || async {
+            (store.put(put("probe", "1")).await == Err(Error::NO_SPACE)).then_some(())
+        })
+        .await;
+        assert_eq!(store.delete_range(delete("key")).await.unwrap().deleted, 1);
+
+        std::fs::remove_file(wal.path().join("other-program")).unwrap();
+        eventually("writes are accepted", || async { store.put(put("probe", "1")).await.ok() }).await;
+        member.shut_down().await;
+    });
 }
 
 /// Allocates all free space.

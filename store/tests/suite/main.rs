@@ -13,6 +13,7 @@ mod lost_log;
 mod maintenance;
 mod members;
 mod metrics;
+mod mounts;
 mod old_data;
 mod quota;
 mod single;
