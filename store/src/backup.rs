@@ -20,6 +20,7 @@ mod survivor;
 
 pub(crate) use running::BACKUPS_MAX;
 
+pub use crate::data_dir::finish_reset;
 pub use archive::{Archive, OpenError};
 pub use contents::Contents;
 pub use manifest::{AttachedFile, Manifest};

@@ -5,8 +5,11 @@
 //! acknowledged.
 
 mod offline;
+mod reset;
 
+pub use offline::finish_reset;
 pub(crate) use offline::{claim_stopped, write_restored};
+pub(crate) use reset::replace_content;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -93,7 +96,7 @@ pub(crate) struct StorageStatus {
 
 /// True if a member has started in this directory before.
 pub(crate) fn is_in_use(directory: &Path) -> io::Result<bool> {
-    Ok(read(directory)?.is_some())
+    Ok(reset::is_committed(directory)? || read(directory)?.is_some())
 }
 
 /// Creates and locks the data directory and checks that it belongs to this member. `joining` has the ids of a member that joins
@@ -149,12 +152,13 @@ fn owner(config: &Config, found: &Record) -> Result<Identity, StartError> {
     }
 }
 
+/// Locks the directory, and recovers it from an interrupted reset.
 fn lock(directory: &Path) -> Result<DirectoryLock, StartError> {
     let failed = |error| StartError::DataDir { path: directory.to_owned(), error };
     let file =
         File::options().create(true).truncate(false).write(true).open(directory.join(LOCK_FILE)).map_err(failed)?;
     match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(DirectoryLock { _file: file }),
+        Ok(()) => reset::recover(directory).map(|()| DirectoryLock { _file: file }).map_err(failed),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(StartError::DataDirInUse(directory.to_owned())),
         Err(error) => Err(failed(error.into())),
     }

@@ -151,6 +151,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         let data_dir = config.data_dir.clone();
         crate::files::create_private_folder(&data_dir)?;
         crate::restore::finish(&data_dir)?;
+        store::backup::finish_reset(&data_dir)?;
         if force_new_cluster {
             reset(&config).await?;
         }
@@ -179,8 +180,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
 async fn reset(config: &store::Config) -> Result<()> {
     // A start with invalid flags must not change the data.
     config.validate().map_err(store::StartError::Config)?;
-    let failed = "--force-new-cluster failed to replace the data directory (it must not be a mount point)";
-    if let Some(survivor) = store::backup::force_new_cluster(&config.data_dir).await.context(failed)? {
+    if let Some(survivor) = store::backup::force_new_cluster(&config.data_dir).await.context("--force-new-cluster")? {
         tracing::info!(old_data = %survivor.old_data.display(), "this member is the only one of a new cluster");
     }
     tracing::warn!("remove --force-new-cluster before adding members: each start with it drops all others");

@@ -1,17 +1,16 @@
 //! A way out when the quorum is lost for good: one member goes on alone, as a new cluster with new ids, so that the others cannot
 //! come back with other data.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::restore::{Origin, Restored, restore};
 use super::save::{Source, save};
 use super::{Archive, RestoreError};
 use crate::config::Config;
-use crate::data_dir::{self, sync_directory};
+use crate::data_dir;
 use crate::error::StartError;
 use crate::raft::recover_offline;
 
@@ -27,7 +26,7 @@ pub struct Survivor {
 }
 
 /// Makes the member of a data directory that no process uses the only one of a new cluster. All entries of its log count, since it
-/// is unknown which of them the lost members had confirmed. The old directory is replaced at once, and kept beside the new one.
+/// is unknown which of them the lost members had confirmed. The old data is kept in a subdirectory.
 ///
 /// # Errors
 /// The directory is in use or damaged, or there is no space for a copy.
@@ -37,23 +36,10 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     let recovered = recover_offline(&Config::single(&data_dir), identity.member_id, true).await?;
     let membership = recovered.state.position().membership;
     let node = membership.get_node(&identity.member_id).cloned();
-    let kept = tokio::task::spawn_blocking(move || {
+    let kept = tokio::task::spawn_blocking(move || -> io::Result<Survivor> {
         let name = node.as_ref().map_or_else(|| "default".to_owned(), |node| node.name.clone());
-        let (backup, new) = (beside(&data_dir, "reset-backup"), beside(&data_dir, "reset-new"));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        // An attempt that was interrupted may have left both. After its exchange, `new` has the old data.
-        if data_dir::is_in_use(&new)? {
-            let leftover = beside(&data_dir, &format!("interrupted-{now}"));
-            fs::rename(&new, &leftover)?;
-            tracing::warn!(path = %leftover.display(), "kept the directory of an interrupted reset; it may have the old data");
-        } else if new.exists() {
-            fs::remove_dir_all(&new)?;
-        }
-        match fs::remove_file(&backup) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let copied = (|| {
+        let (restored, old_data) = data_dir::replace_content(&data_dir, |new| {
+            let backup = new.join("backup");
             let generation = recovered.state.generation();
             let source = Source {
                 generation: &generation,
@@ -67,26 +53,19 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
             drop(generation);
             recovered.close();
             let archive = Archive::open(&backup).map_err(io::Error::other)?;
+            // The archive keeps the file open.
+            fs::remove_file(&backup)?;
             let config = Config {
                 name: name.clone(),
                 initial_advertise_peer_urls: node.map(|node| node.peer_urls).unwrap_or_default(),
-                ..Config::single(&new)
+                ..Config::single(new)
             };
             let origin = Origin::new(&archive, None).map_err(io::Error::other)?;
             restore(&archive, &config, origin).map_err(|error| match error {
                 RestoreError::Io(error) => error,
                 error => io::Error::other(error),
             })
-        })();
-        let _ = fs::remove_file(&backup);
-        let restored = copied?;
-        sync_tree(&new)?;
-        // Both directories exist at any time: without one, the next start would begin an empty cluster.
-        let (cwd, exchange) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
-        rustix::fs::renameat_with(cwd, &new, cwd, &data_dir, exchange)?;
-        let old_data = beside(&data_dir, &format!("before-{now}"));
-        fs::rename(&new, &old_data)?;
-        sync_directory(data_dir.parent().unwrap_or(Path::new("/")))?;
+        })?;
         Ok(Survivor { name, restored, old_data })
     });
     kept.await.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)
@@ -111,23 +90,4 @@ pub async fn force_new_cluster(data_dir: &Path) -> Result<Option<Survivor>, Star
 
 fn failed(error: io::Error) -> StartError {
     StartError::State(error.to_string())
-}
-
-/// `DIRECTORY.SUFFIX`, on the same file system.
-fn beside(directory: &Path, suffix: &str) -> PathBuf {
-    let mut path = directory.as_os_str().to_owned();
-    path.push(".");
-    path.push(suffix);
-    path.into()
-}
-
-fn sync_tree(path: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => sync_tree(&entry.path())?,
-            false => File::open(entry.path())?.sync_all()?,
-        }
-    }
-    sync_directory(path)
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::{DirectoryLock, FORMAT, IDENTITY_FILE, Record, lock, read, restrict, write_durably};
+use super::{DirectoryLock, FORMAT, IDENTITY_FILE, Record, is_in_use, lock, read, reset, restrict, write_durably};
 use crate::config::Config;
 use crate::error::StartError;
 use crate::identity::Identity;
@@ -13,13 +13,24 @@ pub(crate) fn claim_stopped(directory: &Path) -> Result<(DirectoryLock, Identity
     let failed = |error| StartError::DataDir { path: directory.to_owned(), error };
     let unused = || failed(io::Error::new(io::ErrorKind::NotFound, "no store has run here"));
     // Before the lock, which would create a file.
-    read(directory).map_err(failed)?.ok_or_else(unused)?;
+    if !is_in_use(directory).map_err(failed)? {
+        return Err(unused());
+    }
     let lock = lock(directory)?;
     let record = read(directory).map_err(failed)?.ok_or_else(unused)?;
     if record.format != FORMAT {
         return Err(StartError::DataDirFormat { path: directory.to_owned(), found: record.format, known: FORMAT });
     }
     Ok((lock, record.identity.ok_or_else(unused)?))
+}
+
+/// Finishes a reset that crashed after its commit. A start does that too, so this is for callers that use the files earlier.
+///
+/// # Errors
+/// The reset is still running, or its files cannot be moved.
+pub fn finish_reset(directory: &Path) -> Result<(), StartError> {
+    let failed = |error| StartError::DataDir { path: directory.to_owned(), error };
+    if reset::is_committed(directory).map_err(failed)? { lock(directory).map(drop) } else { Ok(()) }
 }
 
 /// Binds a restored directory to its member and its log.

@@ -1,6 +1,7 @@
 //! Backups of running and stopped members, and clusters restored from them.
 
 use crate::channel::*;
+use crate::mounts::{in_namespace, mount_tmpfs};
 use crate::support::*;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -287,29 +288,8 @@ async fn a_reset_applies_no_uncommitted_write_to_the_old_data() {
     let (cluster, stopped, acknowledged) = stop_leader_with_an_uncommitted_write().await;
     let survivor = store::backup::keep_one_member(cluster.directory(stopped)).await.unwrap();
     let old = save_stopped(&survivor.old_data, Vec::new(), |_| Ok(std::io::sink())).await;
-    fs::remove_dir_all(&survivor.old_data).unwrap();
     assert_eq!(survivor.restored.keys, 2, "the new cluster has the whole log");
     assert_eq!(old.unwrap().1.manifest.revision, acknowledged);
-}
-
-#[tokio::test]
-async fn a_reset_keeps_the_old_data_of_an_interrupted_one() {
-    let parent = tempfile::tempdir().unwrap();
-    let (data_dir, new) = (parent.path().join("store"), parent.path().join("store.reset-new"));
-    let member = start_single(&data_dir).await;
-    put_at(&member.client(), "key", "value").await;
-    member.shut_down().await;
-    // As after a crash while the new directory was being filled.
-    fs::create_dir_all(new.join("state")).unwrap();
-    let old_data = store::backup::keep_one_member(&data_dir).await.unwrap().old_data;
-    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 2, "an incomplete directory is removed");
-
-    // As after a crash between the exchange of the directories and the rename of the old one.
-    let identity = |directory: &Path| fs::read(directory.join("identity.json")).unwrap();
-    let old_identity = identity(&old_data);
-    fs::rename(&old_data, &new).unwrap();
-    store::backup::keep_one_member(&data_dir).await.unwrap();
-    assert!(fs::read_dir(parent.path()).unwrap().any(|entry| identity(&entry.unwrap().path()) == old_identity));
 }
 
 #[tokio::test]
@@ -318,10 +298,46 @@ async fn a_new_cluster_is_forced_only_if_there_are_other_members() {
     let empty = tempfile::tempdir().unwrap();
     assert_eq!(force_new_cluster(empty.path()).await.unwrap(), None);
     let (mut cluster, stopped, _) = stop_leader_with_an_uncommitted_write().await;
-    let survivor = force_new_cluster(cluster.directory(stopped)).await.unwrap().unwrap();
-    fs::remove_dir_all(&survivor.old_data).unwrap();
+    assert!(force_new_cluster(cluster.directory(stopped)).await.unwrap().is_some());
     cluster.start_member(stopped).await;
     put_at(&cluster.client(stopped), "key", "alone").await;
     cluster.stop_member(stopped).await;
     assert_eq!(force_new_cluster(cluster.directory(stopped)).await.unwrap(), None);
+}
+
+#[test]
+fn a_reset_changes_nothing_if_the_state_is_a_mount_point() {
+    in_namespace("backup::a_reset_changes_nothing_if_the_state_is_a_mount_point", async {
+        let folder = tempfile::tempdir().unwrap();
+        let state = folder.path().join("state");
+        fs::create_dir(&state).unwrap();
+        mount_tmpfs(&state, 1 << 30);
+        let member = start_single(folder.path()).await;
+        let revision = put_at(&member.client(), "key", "value").await;
+        member.shut_down().await;
+
+        store::backup::keep_one_member(folder.path()).await.unwrap_err();
+        let (_, saved) = save_stopped(folder.path(), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+        assert_eq!(saved.manifest.revision, revision);
+    });
+}
+
+#[test]
+fn a_reset_works_in_a_mount_point() {
+    in_namespace("backup::a_reset_works_in_a_mount_point", async {
+        let parent = tempfile::tempdir().unwrap();
+        let data_dir = parent.path().join("volume");
+        fs::create_dir(&data_dir).unwrap();
+        mount_tmpfs(&data_dir, 1 << 30);
+        let member = start_single(&data_dir).await;
+        put_at(&member.client(), "key", "value").await;
+        member.shut_down().await;
+
+        let survivor = store::backup::keep_one_member(&data_dir).await.unwrap();
+        assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1, "nothing is kept outside the volume");
+        let member = start_single(&data_dir).await;
+        assert_eq!(member.status().identity, survivor.restored.identity);
+        assert_eq!(member.client().range(get("key")).await.unwrap().kvs[0].value, "value");
+        member.shut_down().await;
+    });
 }
