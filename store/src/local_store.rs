@@ -21,7 +21,7 @@ use crate::watch;
 /// progress notifications never overtake events, so clients request them. Clients do not use features that etcd added later
 /// (RangeStream in 3.7).
 pub const COMPATIBLE_VERSION: &str = "3.5.13";
-/// Version of the schema of etcd's database, as etcd shows it.
+/// Version of the schema of etcd's database, as etcd shows it. No other value suits all releases: see `backup/FORMAT.md`.
 pub(crate) const STORAGE_VERSION: &str = "3.5.0";
 
 /// The member in this process.

@@ -9,9 +9,11 @@ use store_types::KeyValue;
 use super::bolt::{Layout, Writer};
 use super::restore::Origin;
 use super::rows::{
-    FINISHED_COMPACTION, KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION, encode_lease, revision_key,
+    FINISHED_COMPACTION, KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION, STORAGE_VERSION_KEY,
+    encode_lease, revision_key,
 };
 use super::seal::Seal;
+use crate::local_store::STORAGE_VERSION;
 
 /// The state at one revision, in memory.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -64,6 +66,7 @@ impl Contents {
         let compacted = revision_key(Revision::new(self.revision, 0));
         writer.put(FINISHED_COMPACTION, &compacted)?;
         writer.put(SCHEDULED_COMPACTION, &compacted)?;
+        writer.put(STORAGE_VERSION_KEY, STORAGE_VERSION.as_bytes())?;
         writer.finish()
     }
 }

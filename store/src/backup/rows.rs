@@ -5,6 +5,7 @@
 //! | `key` | revision: main, `_`, sub (big endian); `t` after it if the change deleted the key | `mvccpb.KeyValue` |
 //! | `lease` | id (big endian) | `leasepb.Lease` |
 //! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | revision, as above |
+//! | `meta` | `storageVersion` | version of the schema, as text |
 
 use prost::Message;
 use std::io;
@@ -17,6 +18,7 @@ pub(crate) const LEASE_BUCKET: &str = "lease";
 pub(crate) const META_BUCKET: &str = "meta";
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
+pub(crate) const STORAGE_VERSION_KEY: &[u8] = b"storageVersion";
 
 const REVISION_BYTES: usize = 17;
 const TOMBSTONE: u8 = b't';

@@ -6,12 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::bolt::{Layout, Writer};
 use super::manifest::{AttachedFile, BUCKET, FILE_PREFIX, FORMAT, MANIFEST_KEY, Manifest};
 use super::rows::{
-    FINISHED_COMPACTION, KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION, encode_change, encode_lease,
-    revision_key,
+    FINISHED_COMPACTION, KEY_BUCKET, LEASE_BUCKET, META_BUCKET, SCHEDULED_COMPACTION, STORAGE_VERSION_KEY,
+    encode_change, encode_lease, revision_key,
 };
 use super::seal::{Seal, sealed_bytes};
 use crate::backend::{Generation, Image};
 use crate::identity::Identity;
+use crate::local_store::STORAGE_VERSION;
 use store_mvcc::Revision;
 
 /// A finished backup.
@@ -96,6 +97,7 @@ impl Source<'_> {
             writer.put(FINISHED_COMPACTION, &compacted)?;
             writer.put(SCHEDULED_COMPACTION, &compacted)?;
         }
+        writer.put(STORAGE_VERSION_KEY, STORAGE_VERSION.as_bytes())?;
         writer.bucket(BUCKET)?;
         for file in &self.files {
             writer.put(&[FILE_PREFIX, file.name.as_bytes()].concat(), &file.content)?;

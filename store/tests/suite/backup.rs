@@ -341,3 +341,16 @@ fn a_reset_works_in_a_mount_point() {
         member.shut_down().await;
     });
 }
+
+#[tokio::test]
+async fn backups_and_exports_have_a_storage_version() {
+    let folder = tempfile::tempdir().unwrap();
+    let (member, backup) = member_with_backup(&folder).await;
+    member.shut_down().await;
+    let export = store::backup::Contents::default().write(Vec::<u8>::new()).unwrap();
+    // In a page of bbolt, a value follows its key.
+    let row: &[u8] = b"storageVersion3.5.0";
+    for file in [fs::read(backup).unwrap(), export] {
+        assert!(file.windows(row.len()).any(|window| window == row));
+    }
+}
