@@ -26,6 +26,8 @@ pub struct Config {
     pub listen_client_urls: Vec<String>,
     /// Further URLs that serve `/metrics` and `/health`, like the client URLs.
     pub listen_metrics_urls: Vec<String>,
+    /// Unless empty, HTTP/1 requests to client URLs without TLS must name one of these hosts.
+    pub allowed_hosts: Vec<String>,
     /// URLs that serve the other members; required if there are any.
     pub listen_peer_urls: Vec<String>,
     /// URLs at which the others reach this member; default: those in `initial_cluster`.
@@ -168,6 +170,7 @@ impl Config {
             data_dir: data_dir.into(),
             listen_client_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
+            allowed_hosts: Vec::new(),
             listen_peer_urls: Vec::new(),
             initial_advertise_peer_urls: Vec::new(),
             advertise_client_urls: Vec::new(),

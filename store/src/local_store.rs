@@ -32,6 +32,7 @@ pub(crate) struct LocalStore {
     request_bytes_max: usize,
     txn_operations_max: usize,
     connections: ConnectionLimits,
+    allowed_hosts: Vec<String>,
     /// Slots for backups.
     backups: Arc<Semaphore>,
     /// Slots for hashes of the state.
@@ -47,6 +48,7 @@ impl LocalStore {
             request_bytes_max: config.request_bytes_max,
             txn_operations_max: config.txn_operations_max,
             connections: config.connections,
+            allowed_hosts: if config.client_tls.is_none() { config.allowed_hosts.clone() } else { Vec::new() },
             backups: slots(BACKUPS_MAX),
             hashes: slots(hash::HASHES_MAX),
         }
@@ -59,6 +61,11 @@ impl LocalStore {
     /// Limits of the connections of clients.
     pub(crate) fn connections(&self) -> ConnectionLimits {
         self.connections
+    }
+
+    /// See [`Config::allowed_hosts`]. Empty with TLS.
+    pub(crate) fn allowed_hosts(&self) -> &[String] {
+        &self.allowed_hosts
     }
 
     /// Largest request.

@@ -129,7 +129,11 @@ async fn start_member(config: Config, supervisor: &Supervisor) -> Result<Member,
     })
 }
 
-fn is_in_use(config: &Config) -> Result<bool, StartError> {
+/// True if a member has started in the data directory before, or was restored to it.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn is_in_use(config: &Config) -> Result<bool, StartError> {
     data_dir::is_in_use(&config.data_dir).map_err(|error| StartError::DataDir { path: config.data_dir.clone(), error })
 }
 

@@ -7,7 +7,7 @@ mod tls;
 
 use crate::config;
 use crate::runtimes::Runtimes;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use daemon::{Supervisor, logs, signals};
 use std::path::PathBuf;
@@ -18,6 +18,9 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 
 /// etcd's default quota.
 const QUOTA_BYTES: u64 = 2 << 30;
+
+/// etcd's flags that replace `--initial-cluster`. They matter only at the first start of a member.
+const DISCOVERY: [&str; 4] = ["discovery", "discovery-endpoints", "discovery-srv", "discovery-token"];
 
 /// Flags of `raftsman store`. [`etcd_flags::expand`] adds those that etcd's variables and configuration file set.
 #[derive(Args)]
@@ -43,6 +46,9 @@ pub(crate) struct Arguments {
     /// The same as --listen-metrics-urls
     #[arg(long, hide = true)]
     listen_client_http_urls: Option<String>,
+    /// Host names that HTTP/1 requests to client URLs without TLS may use, comma-separated
+    #[arg(long, default_value = "*")]
+    host_whitelist: String,
     /// URLs of this member for clients, comma-separated [default: the client URLs]
     #[arg(long)]
     advertise_client_urls: Option<String>,
@@ -144,6 +150,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     crate::install_tls_provider(arguments.tls.provider()?)?;
     crate::open_files::raise_limit();
     let (wal_dir, force_new_cluster) = (optional_path(arguments.wal_dir.as_deref()), arguments.force_new_cluster);
+    let ignored = arguments.ignored_setting.clone();
     let config = arguments.resolve()?;
     let runtimes = Runtimes::start()?;
     runtimes.requests.block_on(async {
@@ -152,6 +159,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         crate::files::create_private_folder(&data_dir)?;
         crate::restore::finish(&data_dir)?;
         store::backup::finish_reset(&data_dir)?;
+        check_discovery(&ignored, &config)?;
         if force_new_cluster {
             reset(&config).await?;
         }
@@ -177,6 +185,15 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     })
 }
 
+/// Fails if a new member depends on discovery. It would begin a cluster of its own.
+fn check_discovery(ignored: &[String], config: &store::Config) -> Result<()> {
+    if let Some(flag) = ignored.iter().find(|name| DISCOVERY.contains(&name.as_str())) {
+        let has_data = store::member::is_in_use(config)?;
+        ensure!(has_data, "--{flag} is not supported for a new member: replace it with --initial-cluster");
+    }
+    Ok(())
+}
+
 async fn reset(config: &store::Config) -> Result<()> {
     // A start with invalid flags must not change the data.
     config.validate().map_err(store::StartError::Config)?;
@@ -198,7 +215,15 @@ impl Arguments {
         let data_dir = self.data_dir.unwrap_or_else(|| format!("{}.etcd", self.name).into());
         let list = |text: Option<String>| text.as_deref().map(config::list).unwrap_or_default();
         let mut listen_metrics_urls = list(self.listen_metrics_urls);
-        listen_metrics_urls.extend(list(self.listen_client_http_urls));
+        let http_urls = list(self.listen_client_http_urls);
+        let mut allowed_hosts = config::list(&self.host_whitelist);
+        if allowed_hosts.iter().any(|host| host == "*") {
+            allowed_hosts.clear();
+        }
+        if !allowed_hosts.is_empty() && http_urls.iter().any(|url| url.starts_with("http://")) {
+            bail!("--host-whitelist does not protect --listen-client-http-urls: use only --listen-client-urls");
+        }
+        listen_metrics_urls.extend(http_urls);
         let check_intervals = [
             duration("--compact-hash-check-time", &self.compact_hash_check_time)?,
             duration("--corrupt-check-time", &self.corrupt_check_time)?,
@@ -207,6 +232,7 @@ impl Arguments {
             name: self.name,
             listen_client_urls: config::list(&self.listen_client_urls),
             listen_metrics_urls,
+            allowed_hosts,
             advertise_client_urls: list(self.advertise_client_urls),
             listen_peer_urls: config::list(&self.listen_peer_urls),
             initial_advertise_peer_urls: list(self.initial_advertise_peer_urls),
@@ -310,6 +336,35 @@ mod tests {
         for (mode, text) in [("revision", "5m"), ("revision", "-1"), ("sometimes", "1")] {
             assert!(retention(mode, text).is_err(), "{mode} {text}");
         }
+    }
+
+    #[test]
+    fn automatic_tls_is_an_error_only_if_a_listener_needs_it() {
+        for (flag, kind) in [("auto-tls", "client"), ("peer-auto-tls", "peer")] {
+            let arguments = |scheme: &str| parse(&format!("--{flag} --listen-{kind}-urls={scheme}://127.0.0.1:1"));
+            assert_eq!(arguments("http").ignored_setting, [flag]);
+            assert_eq!(arguments("http").resolve().unwrap().validate(), Ok(()));
+            assert!(arguments("https").resolve().unwrap().validate().unwrap_err().contains("needs a certificate"));
+        }
+    }
+
+    #[test]
+    fn a_host_whitelist_is_an_error_only_if_a_listener_would_ignore_it() {
+        let http = "--listen-client-http-urls=http://127.0.0.1:1";
+        assert_eq!(parse("--host-whitelist=a,b").resolve().unwrap().allowed_hosts, ["a", "b"]);
+        assert!(parse(&format!("--host-whitelist=a,* {http}")).resolve().is_ok());
+        assert!(parse(&format!("--host-whitelist=a,b {http}")).resolve().is_err());
+    }
+
+    #[tokio::test]
+    async fn discovery_is_an_error_only_for_a_new_member() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = store::Config::single(folder.path());
+        let is_accepted = |flag: &str| check_discovery(&parse(&format!("--{flag}=a")).ignored_setting, &config).is_ok();
+        assert!(is_accepted("discovery-user"));
+        assert_eq!(DISCOVERY.map(is_accepted), [false; 4]);
+        store::start(config.clone(), &Supervisor::new()).await.unwrap().shut_down().await;
+        assert_eq!(DISCOVERY.map(is_accepted), [true; 4]);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! gRPC's own errors get the messages of gRPC for Go, which clients and scripts of etcd compare.
 
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response, Uri, header};
+use http::uri::Authority;
+use http::{HeaderMap, Request, Response, Uri, Version, header};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use super::dispatch::Dispatch;
 use super::exchange::Exchange;
 use super::headers::{GRPC_TIMEOUT, deadline, is_grpc};
 use super::key_calls::KeyCall;
-use super::pages::page;
+use super::pages::{misdirected, page};
 use super::status::{deadline_exceeded, too_large};
 use crate::local_store::LocalStore;
 
@@ -61,6 +62,9 @@ impl HttpService {
 
 impl Service for HttpService {
     fn handle(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        if self.dispatch.is_some() && !has_allowed_host(&request, self.store.allowed_hosts()) {
+            return Box::pin(std::future::ready(misdirected()));
+        }
         if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) {
             return Box::pin(self.call(request));
         }
@@ -74,6 +78,18 @@ impl Service for HttpService {
             None => exchange.serve(|request| self.handle(request)),
         }
     }
+}
+
+/// Protects against DNS rebinding. As in etcd, HTTP/2 is not checked: browsers use it only with TLS.
+fn has_allowed_host(request: &Request<Body>, allowed: &[String]) -> bool {
+    if allowed.is_empty() || request.version() == Version::HTTP_2 {
+        return true;
+    }
+    let authority = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    authority.is_some_and(|authority| {
+        let host = authority.host().trim_start_matches('[').trim_end_matches(']');
+        allowed.iter().any(|name| name.eq_ignore_ascii_case(host))
+    })
 }
 
 /// The response, or DEADLINE_EXCEEDED when the client's deadline passes. The gRPC library would return CANCELLED.
@@ -131,6 +147,18 @@ fn unknown_method(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_host_of_http_1_is_compared_without_its_port() {
+        let allowed = ["store".to_owned(), "::1".to_owned()];
+        for (host, want) in [("store", true), ("store:1", true), ("[::1]:1", true), ("store.test", false), ("", false)]
+        {
+            let mut request = Request::builder().header(header::HOST, host).body(Body::empty()).unwrap();
+            assert_eq!(has_allowed_host(&request, &allowed), want, "{host}");
+            *request.version_mut() = Version::HTTP_2;
+            assert!(has_allowed_host(&request, &allowed), "{host}");
+        }
+    }
 
     #[test]
     fn unknown_methods_get_the_messages_of_grpc_for_go() {

@@ -50,6 +50,11 @@ pub(super) async fn page(store: &LocalStore, method: &Method, uri: &Uri) -> Resp
     }
 }
 
+/// The response to a request for a host that is not allowed.
+pub(super) fn misdirected() -> Response<Body> {
+    response(StatusCode::MISDIRECTED_REQUEST, TEXT, "the host of this request is not in --host-whitelist\n")
+}
+
 /// The checks of a page; `None` for other pages.
 fn checks(path: &str) -> Option<Vec<Check>> {
     let (page, name) = match path.strip_prefix('/')?.split_once('/') {

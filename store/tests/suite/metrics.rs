@@ -218,3 +218,21 @@ async fn a_member_without_a_quorum_is_healthy_only_for_serializable_reads() {
     assert!(body.contains("[-]linearizable_read failed: etcdserver: request timed out\n"), "{body}");
     cluster.member(2).shut_down().await;
 }
+
+#[tokio::test]
+async fn allowed_hosts_restrict_only_the_client_urls() {
+    for (host, want) in [("store", "HTTP/1.1 200 OK"), ("other", "HTTP/1.1 421 Misdirected Request")] {
+        let directory = tempfile::tempdir().unwrap();
+        let urls = vec!["http://127.0.0.1:0".to_owned()];
+        let config = Config {
+            listen_client_urls: urls.clone(),
+            listen_metrics_urls: urls,
+            allowed_hosts: vec![host.to_owned()],
+            ..single(directory.path())
+        };
+        let member = start(config, &daemon::Supervisor::new()).await.unwrap();
+        assert_eq!(request(member.client_addresses()[0], "GET", "/version").await.0, want);
+        assert_eq!(request(member.metrics_addresses()[0], "GET", "/version").await.0, "HTTP/1.1 200 OK");
+        member.shut_down().await;
+    }
+}

@@ -1,8 +1,8 @@
 //! Makes the command line of etcd 3.4 to 3.7 one that `raftsman store` can parse: flags with one dash, flags with the prefix
 //! `experimental-`, `ETCD_*` variables and a configuration file in YAML.
 //!
-//! Flags that mean nothing here are accepted and reported, so that scripts and unit files made for etcd work. A flag is
-//! rejected if a store without it would be less safe than its operator expects.
+//! Flags that mean nothing here are accepted and reported, so that scripts and unit files made for etcd work. `store/FLAGS.md`
+//! lists the cases in which the start fails later, because ignoring a flag would be unsafe.
 
 use anyhow::{Result, bail};
 use clap::{ArgAction, Args, Command};
@@ -22,6 +22,7 @@ const EXPERIMENTAL: &str = "experimental-";
 
 /// etcd's flags without a value that have no effect here, each with the value that describes this store.
 const SWITCHES: &[(&str, &str)] = &[
+    ("auto-tls", "false"),
     ("compact-hash-check-enabled", "true"),
     ("debug", "false"),
     ("discovery-insecure-skip-tls-verify", "false"),
@@ -36,6 +37,7 @@ const SWITCHES: &[(&str, &str)] = &[
     ("initial-corrupt-check", "true"),
     ("initial-election-tick-advance", "true"),
     ("memory-mlock", "false"),
+    ("peer-auto-tls", "false"),
     ("peer-skip-client-san-verification", "false"),
     ("pre-vote", "true"),
     ("socket-reuse-address", "true"),
@@ -59,9 +61,11 @@ const VALUES: &[(&str, &str)] = &[
     ("compaction-batch-limit", ""),
     ("compaction-sleep-interval", ""),
     ("cors", "*"),
+    ("discovery", ""),
     ("discovery-cacert", ""),
     ("discovery-cert", ""),
     ("discovery-dial-timeout", ""),
+    ("discovery-endpoints", ""),
     ("discovery-fallback", "exit"),
     ("discovery-keepalive-time", ""),
     ("discovery-keepalive-timeout", ""),
@@ -69,7 +73,9 @@ const VALUES: &[(&str, &str)] = &[
     ("discovery-password", ""),
     ("discovery-proxy", ""),
     ("discovery-request-timeout", ""),
+    ("discovery-srv", ""),
     ("discovery-srv-name", ""),
+    ("discovery-token", ""),
     ("discovery-user", ""),
     ("distributed-tracing-address", ""),
     ("distributed-tracing-instance-id", ""),
@@ -102,17 +108,6 @@ const VALUES: &[(&str, &str)] = &[
     ("warning-unary-request-duration", ""),
 ];
 
-/// etcd's flags that must not be ignored: name, the value that describes this store, and the reason.
-const REJECTED: &[(&str, &str, &str)] = &[
-    ("auto-tls", "false", "generated certificates are not supported; use --cert-file"),
-    ("discovery", "", "the members must be in --initial-cluster"),
-    ("discovery-endpoints", "", "the members must be in --initial-cluster"),
-    ("discovery-srv", "", "the members must be in --initial-cluster"),
-    ("discovery-token", "", "the members must be in --initial-cluster"),
-    ("host-whitelist", "*", "requests for other hosts would be accepted"),
-    ("peer-auto-tls", "false", "generated certificates are not supported; use --peer-cert-file"),
-];
-
 /// The syntax and the handling of a flag.
 #[derive(Clone, Copy)]
 struct Flag {
@@ -126,8 +121,6 @@ enum Effect {
     Used,
     /// No effect; reported unless it has this value.
     Ignored(&'static str),
-    /// An error unless it has this value.
-    Rejected(&'static str, &'static str),
 }
 
 /// Settings by the name of their flag.
@@ -136,7 +129,7 @@ pub(super) type Settings = BTreeMap<String, String>;
 /// Replaces the arguments of `raftsman store`. Those of other commands are returned unchanged.
 ///
 /// # Errors
-/// A flag is unknown, lacks its value, must not be ignored, or is also set by a variable.
+/// A flag is unknown, lacks its value, or is also set by a variable.
 pub(crate) fn expand(
     arguments: Vec<OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,
@@ -181,8 +174,6 @@ pub(crate) fn expand(
             },
             Effect::Ignored(described) if same(described) => {}
             Effect::Ignored(_) => ignored.push(name.to_owned()),
-            Effect::Rejected(described, _) if same(described) => {}
-            Effect::Rejected(_, reason) => bail!("--{name} is not supported: {reason}"),
         }
     }
     expanded.extend(ignored.into_iter().map(|name| format!("--{IGNORED}={name}").into()));
@@ -200,11 +191,7 @@ fn known() -> BTreeMap<String, Flag> {
     let flag = |name: &str, has_value, effect| (name.to_owned(), Flag { has_value, effect });
     let switches = SWITCHES.iter().map(|(name, value)| flag(name, false, Effect::Ignored(value)));
     let values = VALUES.iter().map(|(name, value)| flag(name, true, Effect::Ignored(value)));
-    let rejected = REJECTED.iter().map(|(name, value, reason)| {
-        let is_switch = parse_bool(value).is_some();
-        flag(name, !is_switch, Effect::Rejected(value, reason))
-    });
-    used.chain(switches).chain(values).chain(rejected).collect()
+    used.chain(switches).chain(values).collect()
 }
 
 /// Finds a flag under its current name or its former one, and returns the current one.
@@ -308,20 +295,15 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_restrict_access_or_find_members_are_not_ignored() {
+    fn invalid_flags_are_rejected() {
         for (arguments, error) in [
-            ("--host-whitelist a", "--host-whitelist is not supported: requests for other hosts would be accepted"),
-            (
-                "--discovery-srv example.org",
-                "--discovery-srv is not supported: the members must be in --initial-cluster",
-            ),
             ("--nonsense", "unknown flag --nonsense; `raftsman store --help` lists the flags"),
             ("--name", "--name needs a value"),
             ("store", "\"store\" is not a valid flag"),
         ] {
             assert_eq!(expanded(arguments, &[]).unwrap_err().to_string(), error);
         }
-        assert_eq!(expanded("--host-whitelist=* --auto-tls=false --force-new-cluster=0", &[]).unwrap(), [""; 0]);
+        assert_eq!(expanded("--discovery-srv= --auto-tls=false --force-new-cluster=0", &[]).unwrap(), [""; 0]);
     }
 
     #[test]
@@ -388,6 +370,6 @@ mod tests {
     fn every_flag_is_listed_once() {
         let command = Arguments::augment_args(Command::new("store"));
         let used = command.get_arguments().filter_map(clap::Arg::get_long).count();
-        assert_eq!(known().len(), used + SWITCHES.len() + VALUES.len() + REJECTED.len());
+        assert_eq!(known().len(), used + SWITCHES.len() + VALUES.len());
     }
 }
