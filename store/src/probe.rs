@@ -13,7 +13,10 @@ mod disabled {
     }
 
     /// Called before each change of a file.
-    pub(crate) const fn writing() {}
+    pub(crate) fn writing() {
+        #[cfg(test)]
+        crate::state::recorded_bugs::interrupt();
+    }
 
     /// Called when an entry was applied, with the revisions after it.
     pub(crate) fn applied(_position: LogId, _commands: &[Command], _changes: &[Change], _meta: Meta) {}

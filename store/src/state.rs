@@ -8,7 +8,7 @@ mod piece;
 mod range;
 mod read_txn;
 #[cfg(test)]
-mod recorded_bugs;
+pub(crate) mod recorded_bugs;
 #[cfg(test)]
 mod tests;
 

@@ -69,6 +69,8 @@ impl Batch<'_> {
 
     /// Writes everything at once, visible to readers when this returns, durable with the next flush.
     pub(crate) fn commit(self) -> io::Result<()> {
+        #[cfg(test)]
+        crate::state::recorded_bugs::interrupt();
         self.writes.commit()
     }
 }

@@ -2,16 +2,43 @@
 
 use super::State;
 use crate::raft::types::LogId;
+use crate::watch::{Step, Watcher};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
-use store_types::etcdserverpb::PutRequest;
+use store_types::etcdserverpb::{PutRequest, WatchCreateRequest};
 use store_types::{Command, Operation};
 
-/// Crashes of a test. A single one may happen at a harmless moment.
-const CRASHES: usize = 10;
+thread_local! {
+    static INTERRUPTION: Cell<Option<Box<dyn Fn()>>> = const { Cell::new(None) };
+}
+
+/// Runs the callback of [`interleave`], unless it is already running. Called before each batch and around each flush.
+pub(crate) fn interrupt() {
+    if let Some(interruption) = INTERRUPTION.take() {
+        interruption();
+        INTERRUPTION.set(Some(interruption));
+    }
+}
+
+/// Runs `work` on a new state, and `interruption` between its steps. Returns the position that a crash leaves afterwards.
+fn interleave(work: fn(&State), interruption: fn(&State, &Path)) -> u64 {
+    let folder = tempfile::tempdir().unwrap();
+    let state = Arc::new(open(folder.path()));
+    let (shared, root) = (Arc::clone(&state), folder.path().to_owned());
+    INTERRUPTION.set(Some(Box::new(move || interruption(&shared, &root))));
+    work(&state);
+    INTERRUPTION.set(None);
+    check_crash(folder.path())
+}
+
+fn put(value: Vec<u8>) -> Command {
+    let put = PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
+    Command { time_unix_ms: 0, operation: Operation::Put(put) }
+}
 
 pub(super) fn open(folder: &Path) -> State {
     let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
@@ -20,9 +47,7 @@ pub(super) fn open(folder: &Path) -> State {
 
 /// Applies the entry `index`, which makes the revision `index + 1`.
 pub(super) fn apply(state: &State, index: u64) {
-    let put = PutRequest { key: "k".into(), value: index.to_string().into(), ..Default::default() };
-    let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
-    state.apply(LogId::new_term_index(1, index), &[command]).unwrap();
+    state.apply(LogId::new_term_index(1, index), &[put(index.to_string().into_bytes())]).unwrap();
     state.publish_applied();
 }
 
@@ -72,33 +97,13 @@ fn check(state: &State) {
     assert_eq!(state.revision(), applied + 1);
 }
 
-/// Crashes after `maintain` ran beside writes, and checks the state that is found then.
-fn crash_after(maintain: impl Fn(&State)) {
-    let folder = tempfile::tempdir().unwrap();
-    let state = open(&folder.path().join("state"));
-    let mut next = 1;
-    for number in 0..CRASHES {
-        let is_over = AtomicBool::new(false);
-        next = std::thread::scope(|scope| {
-            let writer = scope.spawn(|| {
-                let mut index = next;
-                while !is_over.load(Ordering::Relaxed) {
-                    apply(&state, index);
-                    index += 1;
-                }
-                index
-            });
-            while state.applied_index() < next {
-                std::thread::yield_now();
-            }
-            maintain(&state);
-            is_over.store(true, Ordering::Relaxed);
-            writer.join().unwrap()
-        });
-        let copy = folder.path().join(number.to_string());
-        crash(&folder.path().join("state"), &copy);
-        check(&open(&copy));
-    }
+/// Checks the state that a crash would leave in `root` now, and returns its position.
+fn check_crash(root: &Path) -> u64 {
+    let copy = tempfile::tempdir().unwrap();
+    crash(root, copy.path());
+    let state = open(copy.path());
+    check(&state);
+    state.applied_index()
 }
 
 /// Copies of the state for another member, each with one more entry.
@@ -117,14 +122,83 @@ fn snapshots(folder: &Path, count: u64) -> Vec<PathBuf> {
 // proves: ST-40
 #[test]
 fn bug_13766_position_and_data_reach_the_disk_together() {
-    crash_after(|state| drop(state.flush().unwrap()));
+    let position = interleave(
+        |state| (1..=3).for_each(|index| apply(state, index)),
+        |state, root| {
+            state.generation().flush().unwrap();
+            check_crash(root);
+        },
+    );
+    assert_eq!(position, 2, "the last flush was before the third entry");
+}
+
+/// The same for the flushes that RocksDB starts when the write buffer of one column is full.
+#[test]
+fn bug_13766_a_full_write_buffer_is_flushed_with_the_position() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = open(folder.path());
+    // More than both write buffers hold, so the last writes wait for the first flush.
+    for index in 1..=50 {
+        state.apply(LogId::new_term_index(1, index), &[put(vec![0; 1 << 20])]).unwrap();
+        state.publish_applied();
+    }
+    assert!(check_crash(folder.path()) > 0);
 }
 
 /// etcd 14685: after a crash during a defragmentation, the revision was not that of the data.
 // proves: ST-40
 #[test]
-fn bug_14685_a_crash_after_a_defragmentation_leaves_data_and_position_together() {
-    crash_after(|state| state.generation().defragment().unwrap());
+fn bug_14685_a_crash_during_a_defragmentation_leaves_data_and_position_together() {
+    let position = interleave(
+        |state| state.generation().defragment().unwrap(),
+        |state, root| {
+            apply(state, state.applied_index() + 1);
+            check_crash(root);
+        },
+    );
+    assert!(position > 0, "the defragmentation wrote nothing");
+}
+
+/// Adds the revision of each event of the watcher's next step to `seen`. Returns false at the end of the history.
+async fn read_step(watcher: &mut Watcher, seen: &mut Vec<i64>) -> bool {
+    let Step::Selected(selected) = watcher.step().await.unwrap() else { return false };
+    for one in selected {
+        seen.extend(one.changes.events().iter().map(|event| event.kv.as_ref().unwrap().mod_revision));
+    }
+    true
+}
+
+/// etcd 17247: watchers got events twice, from the database and from a buffer in memory.
+// proves: ST-40
+// proves: ST-20
+#[tokio::test]
+async fn bug_17247_a_watcher_gets_each_event_once_when_it_catches_up_during_writes() {
+    const WRITES: u32 = 3;
+    let folder = tempfile::tempdir().unwrap();
+    let state = Arc::new(open(folder.path()));
+    let write = || state.apply(LogId::new_term_index(1, state.revision() as u64), &[put(Vec::new())]).unwrap().changes;
+    // Two bits per write select the steps of the watcher: one before the announcement, and one after it.
+    for schedule in 0..4_u32.pow(WRITES) {
+        // There is no watcher, so this revision is only in the database.
+        state.hub().announce(write());
+        let start_revision = state.revision();
+        let request = WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
+        let (mut watcher, _) = Watcher::open(&state, &request, 0, &Arc::default());
+        let mut seen = Vec::new();
+        for steps in (0..WRITES).map(|number| schedule >> (2 * number)) {
+            let changes = write();
+            if steps & 1 != 0 {
+                read_step(&mut watcher, &mut seen).await;
+            }
+            state.hub().announce(changes);
+            if steps & 2 != 0 {
+                read_step(&mut watcher, &mut seen).await;
+            }
+        }
+        let expected: Vec<i64> = (start_revision..=state.revision()).collect();
+        while seen.len() <= expected.len() && read_step(&mut watcher, &mut seen).await {}
+        assert_eq!(seen, expected, "schedule {schedule:06b}");
+    }
 }
 
 /// etcd 18055: a second snapshot arrived while the first one was being applied, and its clean-up deleted the first one's file.

@@ -1,5 +1,5 @@
 //! Tests for the correctness bugs that etcd has recorded, named after their numbers in etcd's issue tracker. Those of bugs 13766,
-//! 14685, 17780, 18055 and 20271 are in `src/state/recorded_bugs.rs`, and that of 18667 in `mvcc/tests/regressions.rs`.
+//! 14685, 17247, 17780, 18055 and 20271 are in `src/state/recorded_bugs.rs`. `mvcc/tests/regressions.rs` has further ones.
 
 use crate::channel::*;
 use crate::support::*;
@@ -12,6 +12,13 @@ use store_client::{Error, WatchEvent};
 use store_types::etcdserverpb as pb;
 use store_wal::disk::{Disk, File, RealDisk};
 use tokio::sync::watch;
+
+/// The revision of a member after it has applied all committed entries.
+async fn final_revision(cluster: &Cluster, index: usize) -> i64 {
+    let store = cluster.client(index);
+    let read = eventually("the member serves a read", || async { store.range(get("k")).await.ok() }).await;
+    read.header.unwrap().revision
+}
 
 /// etcd 14571: a member that got a snapshot lacked replicated state that decides over commands, and applied what the others
 /// rejected. In etcd that were users and roles; here it would be alarms.
@@ -54,8 +61,7 @@ async fn bug_14571_a_member_with_a_snapshot_rejects_what_the_others_reject() {
     let deleted = cluster.client(behind).delete_range(delete("k")).await.unwrap().header.unwrap().revision;
     assert_eq!(deleted, last + 1, "the rejected write made a revision");
     for index in 0..3 {
-        let caught_up = || async { (cluster.member(index).status().revision == deleted).then_some(()) };
-        eventually("the member has the same revision", caught_up).await;
+        assert_eq!(final_revision(&cluster, index).await, deleted);
     }
 }
 
@@ -256,51 +262,6 @@ async fn bug_15271_a_watch_keeps_its_position_across_a_snapshot() {
     assert!(responses.reached.load(Ordering::SeqCst) > 1, "the member received no piece of a snapshot");
 }
 
-/// etcd 17247: watchers got events twice.
-// proves: ST-40
-// proves: ST-20
-#[tokio::test(flavor = "multi_thread")]
-async fn bug_17247_a_watcher_gets_each_event_once_when_it_catches_up_during_writes() {
-    let directory = tempfile::tempdir().unwrap();
-    let member = start_single(directory.path()).await;
-    let store = member.client();
-    let first = put_at(&store, "k", "0").await;
-    let writer = async {
-        let mut last = first;
-        for round in 0..500 {
-            last = put_at(&store, "k", &round.to_string()).await;
-        }
-        last
-    };
-    let (stop, stopped) = watch::channel(0);
-    let reader = async {
-        let mut watchers = Vec::new();
-        // Each begins with the database and goes on with the newest events.
-        while *stopped.borrow() == 0 {
-            let mut watch = store.watch(watch_all(first)).await.unwrap();
-            let seen = revisions_until(&mut watch, member.status().revision).await;
-            let reached = *seen.last().unwrap();
-            assert_eq!(seen, (first..=reached).collect::<Vec<_>>());
-            watchers.push((watch, reached));
-            tokio::task::yield_now().await;
-        }
-        watchers
-    };
-    let writer = async {
-        let last = writer.await;
-        stop.send_replace(last);
-        last
-    };
-    let (last, watchers) = tokio::join!(writer, reader);
-    assert!(watchers.len() > 1);
-    for (mut watch, reached) in watchers {
-        if reached < last {
-            assert_eq!(revisions_until(&mut watch, last).await, (reached + 1..=last).collect::<Vec<_>>());
-        }
-    }
-    member.shut_down().await;
-}
-
 /// etcd 17529: compaction passed a starved watcher, which then silently missed events.
 // proves: ST-40
 // proves: ST-21
@@ -368,6 +329,25 @@ async fn bug_18089_19179_compaction_and_restart_keep_the_revision_and_the_tombst
     let compacted = store.range(pb::RangeRequest { revision: deleted - 1, ..get("k") }).await;
     assert_eq!(compacted, Err(Error::COMPACTED));
     member.shut_down().await;
+}
+
+/// etcd 18667: members without the client left out the reads of a transaction, so only one member rejected it.
+// proves: ST-40
+#[tokio::test]
+async fn bug_18667_all_members_reject_a_transaction_that_reads_a_compacted_revision() {
+    use pb::request_op::Request;
+    let cluster = Cluster::start(|config| config.election_timeout = std::time::Duration::from_secs(3)).await;
+    let store = cluster.client(cluster.leader().await);
+    let past = put_at(&store, "k", "1").await;
+    let kept = put_at(&store, "k", "2").await;
+    store.compact(pb::CompactionRequest { revision: kept, physical: false }).await.unwrap();
+    let read = pb::RangeRequest { revision: past, ..get("k") };
+    let operations = [Request::RequestPut(put("a", "1")), Request::RequestRange(read)];
+    let success = operations.map(|request| pb::RequestOp { request: Some(request) }).to_vec();
+    assert_eq!(store.txn(pb::TxnRequest { success, ..Default::default() }).await, Err(Error::COMPACTED));
+    for index in 0..3 {
+        assert_eq!(final_revision(&cluster, index).await, kept);
+    }
 }
 
 /// etcd 20221: a watch that starts in the future got progress notifications and old events at a member that was behind.
