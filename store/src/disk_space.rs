@@ -15,6 +15,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -47,6 +48,8 @@ struct Disk {
     directory: PathBuf,
     limits: DiskLimits,
     released_at: Mutex<Option<Instant>>,
+    /// True after a shortage during which the reserve could not be changed, so that its length may not show the shortage.
+    has_unrecorded_shortage: AtomicBool,
 }
 
 /// Result of a measurement of the free space. Ordered from best to worst; with several disks, the worst counts.
@@ -89,7 +92,7 @@ impl DiskSpace {
     /// Allocates the whole reserves again. Skips a disk that never had space for one, because it would become short.
     fn refill(&self) -> io::Result<()> {
         for disk in &self.disks {
-            if disk.reserved_bytes()?.is_some() {
+            if disk.reserved_bytes()?.is_some() || disk.has_unrecorded_shortage.load(Ordering::Relaxed) {
                 disk.refill()?;
             }
         }
@@ -99,7 +102,12 @@ impl DiskSpace {
 
 impl Disk {
     fn new(directory: &Path, limits: DiskLimits) -> Self {
-        Self { directory: directory.to_owned(), limits, released_at: Mutex::default() }
+        Self {
+            directory: directory.to_owned(),
+            limits,
+            released_at: Mutex::default(),
+            has_unrecorded_shortage: AtomicBool::new(false),
+        }
     }
 
     fn prepare(&self) {
@@ -119,25 +127,32 @@ impl Disk {
         if free < free_bytes_min {
             let needs_release = free < reserve_bytes / 2 && self.may_release();
             let target = if needs_release { reserved / 2 } else { reserved.min(reserve_bytes - RESERVE_BYTES_MIN) };
-            self.resize(target.max(RESERVE_BYTES_MIN))?;
+            // Creating the file needs space, and with copy-on-write so does truncating it.
+            if let Err(error) = self.resize(target.max(RESERVE_BYTES_MIN)) {
+                tracing::warn!(%error, "failed to release reserved disk space");
+                self.has_unrecorded_shortage.store(true, Ordering::Relaxed);
+            }
             return Ok(Space::Short);
         }
-        if reserved >= reserve_bytes {
+        let is_unrecorded = self.has_unrecorded_shortage.load(Ordering::Relaxed);
+        if reserved >= reserve_bytes && !is_unrecorded {
             return Ok(Space::Enough);
         }
         // A quarter more than needed, or the alarm would come and go.
-        let fits = free >= free_bytes_min + free_bytes_min / 4 + (reserve_bytes - reserved);
-        match found {
-            None if fits => self.refill().map(|()| Space::Enough),
+        let fits = free >= free_bytes_min + free_bytes_min / 4 + reserve_bytes.saturating_sub(reserved);
+        let was_short = found.is_some() || is_unrecorded;
+        match (was_short, fits) {
+            (false, true) => self.refill().map(|()| Space::Enough),
             // There was no shortage yet, only too little space for a reserve.
-            None => Ok(Space::Enough),
-            Some(_) if fits => Ok(Space::EnoughAgain),
-            Some(_) => Ok(Space::Short),
+            (false, false) => Ok(Space::Enough),
+            (true, true) => Ok(Space::EnoughAgain),
+            (true, false) => Ok(Space::Short),
         }
     }
 
     /// Allocates the whole reserve again.
     fn refill(&self) -> io::Result<()> {
+        self.has_unrecorded_shortage.store(false, Ordering::Relaxed);
         self.resize(self.limits.reserve_bytes)
     }
 
@@ -292,6 +307,18 @@ mod tests {
         assert_eq!(space.reserved_bytes().unwrap(), None);
         assert_eq!(space.assess(2 * LIMITS.free_bytes_min).unwrap(), Space::Enough);
         assert_eq!(space.reserved_bytes().unwrap(), Some(LIMITS.reserve_bytes));
+    }
+
+    #[test]
+    fn a_shortage_begins_and_ends_although_the_reserve_cannot_be_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("missing");
+        let space = space(&path);
+        assert_eq!(space.assess(0).unwrap(), Space::Short);
+        fs::create_dir(&path).unwrap();
+        assert_eq!(space.assess(2 * LIMITS.free_bytes_min).unwrap(), Space::EnoughAgain);
+        space.refill().unwrap();
+        assert_eq!(space.assess(2 * LIMITS.free_bytes_min).unwrap(), Space::Enough);
     }
 
     #[test]
