@@ -3,6 +3,7 @@
 use crate::server::free_port;
 use crate::{Process, binary};
 use anyhow::{Context, Result, bail, ensure};
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -113,6 +114,19 @@ impl Members {
     /// There is no leader in time, or the groups need root.
     pub async fn start_in(count: usize, groups: Groups) -> Result<Self> {
         let mut members = Self::prepare(count, groups)?;
+        members.start_all().await?;
+        Ok(members)
+    }
+
+    /// Like [`start`](Self::start), with the data and the output of member 0 in the directory `disk`.
+    ///
+    /// # Errors
+    /// `disk` is not writable, or there is no leader in time.
+    pub async fn start_with_disk(count: usize, disk: &Path) -> Result<Self> {
+        let mut members = Self::prepare(count, Groups::Inherited)?;
+        std::fs::create_dir(disk.join("data"))?;
+        symlink(disk.join("data"), members.data_dir(0))?;
+        symlink(disk.join("log"), members.data_dir(0).with_extension("log"))?;
         members.start_all().await?;
         Ok(members)
     }
