@@ -24,6 +24,15 @@ pub(crate) fn claim_stopped(directory: &Path) -> Result<(DirectoryLock, Identity
     Ok((lock, record.identity.ok_or_else(unused)?))
 }
 
+/// Fails if `identity.json` names another log, as when the disk of `--wal-dir` is not mounted. The directory must be locked.
+pub(crate) fn check_log(directory: &Path, log_id: u64) -> Result<(), StartError> {
+    let record = read(directory).map_err(|error| StartError::DataDir { path: directory.to_owned(), error })?;
+    match record.and_then(|record| record.log_id) {
+        Some(known) if known != log_id => Err(StartError::LogLost(directory.join("wal"))),
+        _ => Ok(()),
+    }
+}
+
 /// Finishes a reset that crashed after its commit. A start does that too, so this is for callers that use the files earlier.
 ///
 /// # Errors

@@ -204,6 +204,24 @@ async fn a_member_whose_log_was_deleted_does_not_start() {
 }
 
 #[tokio::test]
+async fn a_member_is_not_reset_while_its_log_is_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = start_single(directory.path()).await;
+    put_at(&member.client(), "key", "value").await;
+    member.shut_down().await;
+    // As if the disk of `--wal-dir` were not mounted.
+    let (wal, away) = (directory.path().join("wal"), directory.path().join("away"));
+    fs::rename(&wal, &away).unwrap();
+    fs::create_dir(&wal).unwrap();
+    let rejected = store::backup::force_new_cluster(directory.path()).await;
+    assert!(matches!(rejected, Err(StartError::LogLost(_))), "{rejected:?}");
+
+    fs::remove_dir_all(&wal).unwrap();
+    fs::rename(&away, &wal).unwrap();
+    assert_eq!(store::backup::keep_one_member(directory.path()).await.unwrap().restored.keys, 1);
+}
+
+#[tokio::test]
 async fn a_deleted_state_is_rebuilt_from_a_complete_log_and_an_error_without_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = single(directory.path());
