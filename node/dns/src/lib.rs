@@ -3,6 +3,7 @@
 //! The records are those of the "Kubernetes DNS-Based Service Discovery" specification 1.1.0. They are computed from the
 //! informers for each query, so they are never older than the watch. Other names are forwarded.
 
+mod backlog;
 mod forward;
 mod resolver;
 mod reverse;

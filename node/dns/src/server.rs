@@ -1,5 +1,6 @@
 //! Receives queries over UDP and TCP.
 
+use crate::backlog::Backlog;
 use crate::forward::Forwarder;
 use crate::resolver::Resolver;
 use crate::transport::{Transport, read_message, write_message};
@@ -9,18 +10,24 @@ use crate::{Informers, Options};
 use daemon::Supervisor;
 use node_sockets::{ERROR_PAUSE, Quota, accept, spawn};
 use std::io;
-use std::pin::pin;
+use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::task::{Context, Waker};
+use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
-/// Limits for UDP queries in progress, and separately for TCP connections. Further ones are dropped, or replace one
+/// Limits for forwarded UDP queries, and separately for TCP connections. Further ones are dropped, or replace one
 /// of a client that has more.
 const QUERIES_MAX: usize = 2048;
 const QUERIES_PER_CLIENT_MAX: usize = 256;
 const QUERY_BYTES_MAX: usize = 1232;
+/// Maximum number of datagrams that are read before the next response. The kernel's queue holds about as many.
+const READS_MAX: usize = 256;
+/// Longest time for which UDP queries are served without yielding to other tasks.
+const BUSY_MAX: Duration = Duration::from_millis(5);
 /// Time for the next query of a TCP connection and its response.
 const EXCHANGE_MAX: Duration = Duration::from_secs(15);
 /// The machine's name servers change when it joins another network.
@@ -48,28 +55,54 @@ pub async fn start(informers: Informers, options: Options, supervisor: &Supervis
 
 async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: Supervisor) {
     let quota = Quota::new(QUERIES_MAX, QUERIES_PER_CLIENT_MAX);
-    let mut buffer = [0; QUERY_BYTES_MAX];
-    loop {
-        let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
-            sleep(ERROR_PAUSE).await;
-            continue;
-        };
-        let Some(slot) = quota.take_or_evict(client.ip()) else {
-            // Slow forwarded queries hold the slots. Names of the cluster need none, since their response is ready at once.
-            let response = pin!(resolver.respond(&buffer[..length], Transport::Udp));
-            if let Poll::Ready(Some(response)) = response.poll(&mut Context::from_waker(Waker::noop())) {
-                let _ = socket.try_send_to(&response, client);
-            }
-            continue;
-        };
-        let (query, socket, resolver) = (buffer[..length].to_vec(), Arc::clone(&socket), Arc::clone(&resolver));
-        let work = async move {
+    let serve = |client: SocketAddr, query: Vec<u8>| {
+        let (began, socket, resolver) = (Instant::now(), Arc::clone(&socket), Arc::clone(&resolver));
+        let mut work = Box::pin(async move {
             if let Some(response) = resolver.respond(&query, Transport::Udp).await {
                 // The client repeats its query if the response gets lost.
                 let _ = socket.send_to(&response, client).await;
             }
-        };
-        spawn(&supervisor, "DNS query", slot.hold(work));
+        });
+        // Names of the cluster need no slot and no task, since their response is ready at once.
+        let poll = || work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
+        // A panic must end only this query, because nothing restarts the server.
+        let is_pending = catch_unwind(AssertUnwindSafe(poll)).unwrap_or(false);
+        if is_pending && let Some(slot) = quota.take_or_evict(client.ip()) {
+            spawn(&supervisor, "DNS query", slot.hold(work));
+        }
+        began.elapsed()
+    };
+    let mut backlog = Backlog::default();
+    loop {
+        // Without `unconstrained`, tokio would suspend sending after 128 responses.
+        if unconstrained(serve_batch(&socket, &mut backlog, &serve)).await.is_err() {
+            sleep(ERROR_PAUSE).await;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Waits for queries, and serves them for up to [`BUSY_MAX`].
+async fn serve_batch(
+    socket: &UdpSocket,
+    backlog: &mut Backlog,
+    serve: &impl Fn(SocketAddr, Vec<u8>) -> Duration,
+) -> io::Result<()> {
+    if backlog.is_empty() {
+        socket.readable().await?;
+    }
+    let (began, mut buffer) = (Instant::now(), [0_u8; QUERY_BYTES_MAX]);
+    loop {
+        for _ in 0..READS_MAX {
+            match socket.try_recv_from(&mut buffer) {
+                Ok((length, client)) => backlog.push(client, &buffer[..length]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        if !backlog.serve_next(serve) || began.elapsed() >= BUSY_MAX {
+            return Ok(());
+        }
     }
 }
 

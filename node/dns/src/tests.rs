@@ -234,3 +234,28 @@ fn endpoints_that_share_an_address_cause_few_reverse_records() {
         assert_eq!(found, wanted);
     }
 }
+
+/// The server of a stub domain sees the order in which the queries are processed.
+#[tokio::test]
+async fn a_query_over_udp_overtakes_the_flood_of_another_client() {
+    const FLOOD: usize = 100;
+    let (informers, _) = cluster();
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    let (listen, supervisor) = (SocketAddr::from(([127, a | 128, b, c], 15355)), Supervisor::new());
+    let stub = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    start(informers.clone(), options(listen, "cluster.local"), &supervisor).await.unwrap();
+    let stubs = json!({"corp": [stub.local_addr().unwrap()]}).to_string();
+    informers.settings.apply(from_value(json!({"data": {"stubDomains": stubs}})).unwrap());
+    let [flooder, other] = ["127.0.0.2:0", "127.0.0.3:0"].map(|address| std::net::UdpSocket::bind(address).unwrap());
+    for _ in 0..FLOOD {
+        flooder.send_to(&query("flood.corp", TYPE::A), listen).unwrap();
+    }
+    let wanted = query("other.corp", TYPE::A);
+    other.send_to(&wanted, listen).unwrap();
+    let (mut buffer, mut first) = ([0_u8; 512], Vec::new());
+    for _ in 0..FLOOD / 2 {
+        let (length, _) = stub.recv_from(&mut buffer).await.unwrap();
+        first.push(buffer[..length].to_vec());
+    }
+    assert!(first.contains(&wanted));
+}
