@@ -259,3 +259,23 @@ async fn a_query_over_udp_overtakes_the_flood_of_another_client() {
     }
     assert!(first.contains(&wanted));
 }
+
+/// Each slice has one ready endpoint, so the records show how many slices were examined.
+#[tokio::test]
+async fn a_query_examines_a_limited_number_of_ports_and_unready_endpoints() {
+    use k8s_openapi::api::discovery::v1::EndpointSlice;
+    let unready = json!({"addresses": [], "conditions": {"ready": false}});
+    for (endpoints, ports) in [(999, 0), (0, 999)] {
+        let (informers, resolver) = cluster();
+        let template = json!({"metadata": {"namespace": "ns", "labels": {"kubernetes.io/service-name": "empty"}},
+            "addressType": "IPv4", "ports": vec![json!({"port": 1}); ports], "endpoints": vec![&unready; endpoints]});
+        let template: EndpointSlice = from_value(template).unwrap();
+        for host in 0..70_u8 {
+            let (mut slice, ready) = (template.clone(), json!({"addresses": [format!("10.42.1.{host}")]}));
+            slice.metadata.name = Some(host.to_string());
+            slice.endpoints.get_or_insert_default().push(from_value(ready).unwrap());
+            informers.slices.apply(slice);
+        }
+        assert_eq!(ask(&resolver, "empty@", TYPE::A, Tcp).await.split(' ').count(), 65);
+    }
+}

@@ -12,8 +12,10 @@ use std::sync::Arc;
 const SPECIFICATION_VERSION: &str = "1.1.0";
 /// Maximum number of pairs of an endpoint and a port that one query examines. More records do not fit into a message.
 const PAIRS_MAX: usize = 4096;
-/// Maximum number of endpoints that one query examines.
+/// Maximum number of ready endpoints that one query examines.
 const ENDPOINTS_MAX: usize = 16_384;
+/// Maximum number of ports and endpoints, ready or not, in the slices of a Service. Further slices are ignored.
+const ENTRIES_MAX: usize = 4 * ENDPOINTS_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Record {
@@ -97,10 +99,16 @@ impl Zone {
 
     fn service(&self, key: Key) -> Option<Named> {
         let object = self.informers.services.index().get(&key)?;
+        let mut entries: usize = 0;
+        let mut slices = slices::of_service(self.informers.slices.index(), &key);
+        slices.retain(|slice| {
+            entries += slice.endpoints.as_ref().map_or(0, Vec::len) + slice.ports.as_ref().map_or(0, Vec::len);
+            entries <= ENTRIES_MAX
+        });
         Some(Named {
             name: format!("{}.{}.svc.{}", key.name, key.namespace, self.domain),
             cluster_ips: cluster_ips(&object),
-            slices: slices::of_service(self.informers.slices.index(), &key),
+            slices,
             object,
         })
     }
@@ -161,10 +169,13 @@ impl Named {
             return ports.filter(|port| seen.insert(*port)).map(record).take(records_max).collect();
         }
         let mut targets: BTreeMap<(String, u16), Vec<IpAddr>> = BTreeMap::new();
-        let serving = self.slices.iter().filter(|slice| slices::ready(slice).next().is_some());
-        let ports = serving.flat_map(|slice| slice.ports.iter().flatten().map(move |port| (slice, port)));
-        let ports = ports.filter_map(|(slice, port)| Some((slice, number(&port.name, &port.protocol, port.port?)?)));
-        let pairs = ports.flat_map(|(slice, port)| slices::ready(slice).map(move |endpoint| (endpoint, port)));
+        // Each slice is scanned once, not once per port.
+        let pairs = self.slices.iter().flat_map(|slice| {
+            let ports = slice.ports.iter().flatten().filter_map(|port| number(&port.name, &port.protocol, port.port?));
+            let ports: Vec<u16> = ports.take(PAIRS_MAX).collect();
+            let ready = slices::ready(slice).take(if ports.is_empty() { 0 } else { PAIRS_MAX });
+            ready.flat_map(move |endpoint| ports.clone().into_iter().map(move |port| (endpoint, port)))
+        });
         for ((ip, endpoint), port) in pairs.take(PAIRS_MAX) {
             targets.entry((self.name_of(ip, endpoint), port)).or_default().push(ip);
             if targets.len() >= records_max {
