@@ -21,6 +21,7 @@ pub mod options;
 mod ownership;
 pub mod strategy;
 pub mod subresource;
+mod typed_size;
 pub(crate) mod update;
 
 use crate::admission::dynamic::Dynamic;

@@ -24,6 +24,7 @@ mod security;
 mod services;
 mod storage;
 mod subresources;
+mod typed_size;
 mod views;
 mod watches;
 mod webhooks;

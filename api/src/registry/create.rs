@@ -6,7 +6,7 @@ use super::metadata::{self, GENERATED_NAME_ATTEMPTS_MAX};
 use super::ownership::validate_metadata;
 use super::strategy::{Claim, Cx, Reservation, WriteOutcome};
 use super::update::Part;
-use super::{Registry, Written};
+use super::{Registry, Written, typed_size};
 use crate::admission;
 use crate::admission::dynamic::{Operation, Request};
 use api_machinery::field::{Error, Path};
@@ -141,6 +141,7 @@ impl Registry {
             errors.extend(unusable_name(meta::name(object)));
         }
         errors.append(self.validated(kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await);
+        errors.extend(typed_size::validate(kind, object, None));
         if !errors.is_empty() {
             return Err(kind.invalid(meta::name(object), &errors));
         }

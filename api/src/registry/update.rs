@@ -9,7 +9,7 @@ use super::kind::Kind;
 use super::metadata;
 use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
-use super::{Registry, Written};
+use super::{Registry, Written, typed_size};
 use crate::admission::{self, Charges, Operation, dynamic};
 use api_machinery::apply;
 use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError};
@@ -249,6 +249,9 @@ impl Registry {
                 errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
             }
             Part::Exact => {}
+        }
+        if part != Part::Exact {
+            errors.extend(typed_size::validate(kind, new, Some(old)));
         }
         if let Some(request) = cx.request {
             errors.warnings().iter().for_each(|warning| request.warn(warning.to_string()));

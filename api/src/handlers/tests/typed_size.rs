@@ -1,0 +1,56 @@
+//! The limit for the memory that an object needs in controllers, scheduler and node agents.
+
+use super::{Server, deployment};
+use api_storage::NewObject;
+use serde_json::{Value, json};
+
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+
+fn named(count: usize) -> Value {
+    (0..count).map(|index| json!({"name": format!("n{index}")})).collect()
+}
+
+fn with_list(field: &str, list: Value) -> Value {
+    let mut object = deployment("a");
+    object["spec"]["template"]["spec"][field] = list;
+    object
+}
+
+#[tokio::test]
+async fn lists_that_need_too_much_memory_in_controllers_are_rejected() {
+    let server = Server::start().await;
+    let containers: Value = (0..7_500).map(|index| json!({"name": format!("n{index}"), "image": "i"})).collect();
+    let projected = |name: &str| json!({"name": name, "projected": {"sources": vec![json!({}); 16_000]}});
+    let nested = json!([projected("a"), projected("b")]);
+    for (field, list) in [("volumes", named(5_500)), ("initContainers", containers), ("volumes", nested)] {
+        let reply = server.post(DEPLOYMENTS, &with_list(field, list)).await;
+        assert_eq!(reply.code, 422, "{field}");
+        assert!(reply.rejection().2.contains("spec: Forbidden: has too many list items"), "{field}");
+    }
+    let mut large = with_list("volumes", named(2_000));
+    large["spec"]["template"]["spec"]["containers"][0]["env"] = named(10_000);
+    server.post(DEPLOYMENTS, &large).await.expect(201);
+}
+
+#[tokio::test]
+async fn a_stored_object_with_too_many_list_items_can_change_but_not_grow() {
+    let server = Server::start().await;
+    let mut object = server.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("a")).await.expect(201);
+    object["spec"]["template"]["spec"]["volumes"] = named(5_500);
+    let kind = server.handlers.registry().kinds().find("apps", "v1", "deployments").unwrap();
+    let new = NewObject { value: &object, fields: kind.strategy.fields(&object) };
+    kind.store().unwrap().create(Some("default"), "a", new, None).await.unwrap();
+
+    let path = format!("{DEPLOYMENTS}/a");
+    let patch = async |path: &str, patch: Value| server.patch(path, "merge-patch", &patch).await.code;
+    for (count, code) in [(5_501, 422), (5_499, 200)] {
+        assert_eq!(patch(&path, json!({"spec": {"template": {"spec": {"volumes": named(count)}}}})).await, code);
+    }
+    let held = json!({"metadata": {"finalizers": ["example.com/a"]}, "spec": {"replicas": 0}});
+    assert_eq!(patch(&path, held).await, 200);
+    let status = json!({"status": {"conditions": [{"type": "Available", "status": "True"}]}});
+    assert_eq!(patch(&format!("{path}/status"), status).await, 200);
+    assert_eq!(server.delete(&path).await.code, 200);
+    assert_eq!(patch(&path, json!({"metadata": {"finalizers": null}})).await, 200);
+    assert_eq!(server.get(&path).await.code, 404);
+}

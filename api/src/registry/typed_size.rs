@@ -1,0 +1,90 @@
+//! Limits the memory that one object needs in controllers, scheduler and node agents. kube-apiserver has no such limit.
+//!
+//! The structs of k8s-openapi store optional structs inline, where Go has pointers. So a volume of 30 bytes in JSON occupies 3 KB.
+//! Only lists can repeat such structs often: validation keeps maps of structs short, except in CustomResourceDefinitions, which
+//! informers do not keep as structs.
+
+use super::Kind;
+use api_machinery::field::{Error, Path};
+use api_machinery::schema::{Definition, Schema, Shape};
+use serde_json::Value;
+use std::sync::LazyLock;
+
+/// Memory for all list items below one top-level field: about 5,000 volumes, 7,000 containers or 46,000 variables. More get 422.
+/// Each field has its own limit, so that a full spec does not block new conditions or finalizers.
+const ITEMS_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The [`struct_bytes`] of the built-in definitions, by their position in the schema.
+static STRUCT_BYTES: LazyLock<Vec<usize>> =
+    LazyLock::new(|| Schema::built_in().definitions().iter().map(struct_bytes).collect());
+
+/// Returns an error if a top-level field exceeds [`ITEMS_BYTES_MAX`], and needs more memory than in the stored object `old`.
+pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<Error> {
+    if kind.custom().is_some() {
+        return None;
+    }
+    let (name, _) = kind.definition(Schema::built_in())?.fields().find(|&(name, field)| {
+        let bytes = items_bytes(&field.shape, &new[name]);
+        bytes > ITEMS_BYTES_MAX && old.is_none_or(|old| bytes > items_bytes(&field.shape, &old[name]))
+    })?;
+    let detail = format!(
+        "has too many list items, such as volumes or containers: controllers would need more than {} MiB for them",
+        ITEMS_BYTES_MAX / (1024 * 1024)
+    );
+    Some(Error::forbidden(&Path::root(name), detail))
+}
+
+/// Memory for the items of all lists in a value, without their texts and maps.
+fn items_bytes(shape: &Shape, value: &Value) -> usize {
+    match (shape, value) {
+        (Shape::List(item), Value::Array(items)) => {
+            let item_bytes = match item.shape {
+                Shape::Ref(at) => STRUCT_BYTES[usize::from(at)],
+                _ => size_of::<String>(),
+            };
+            items.iter().map(|value| item_bytes + items_bytes(&item.shape, value)).sum()
+        }
+        (Shape::Ref(at), Value::Object(fields)) => {
+            let definition = Schema::built_in().at(*at);
+            let nested = fields.iter().filter(|(_, value)| value.is_array() || value.is_object());
+            nested.filter_map(|(name, value)| Some(items_bytes(&definition.field(name)?.shape, value))).sum()
+        }
+        _ => 0,
+    }
+}
+
+/// Approximate size of the type that k8s-openapi has for a definition.
+fn struct_bytes(definition: &Definition) -> usize {
+    if definition.scalar.is_some() {
+        return size_of::<String>();
+    }
+    let schema = Schema::built_in();
+    let sizes = definition.fields().map(|(_, field)| match field.shape {
+        // The only cycle outside of lists and maps is `JSONSchemaProps.not`, which is boxed.
+        Shape::Ref(at) if schema.at(at).name != definition.name => struct_bytes(schema.at(at)),
+        Shape::Boolean | Shape::Int32 => size_of::<Option<i32>>(),
+        _ => size_of::<String>(),
+    });
+    sizes.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1;
+
+    #[test]
+    fn estimates_are_close_to_the_sizes_of_the_largest_list_items() {
+        for (name, bytes) in [
+            ("Volume", size_of::<v1::Volume>()),
+            ("Container", size_of::<v1::Container>()),
+            ("PersistentVolumeClaim", size_of::<v1::PersistentVolumeClaim>()),
+            ("ContainerStatus", size_of::<v1::ContainerStatus>()),
+            ("VolumeProjection", size_of::<v1::VolumeProjection>()),
+            ("EnvVar", size_of::<v1::EnvVar>()),
+        ] {
+            let estimate = struct_bytes(Schema::built_in().named(&format!("io.k8s.api.core.v1.{name}")).unwrap());
+            assert!(estimate.abs_diff(bytes) < bytes / 5, "{name}: {estimate} instead of {bytes}");
+        }
+    }
+}
