@@ -3,6 +3,7 @@
 mod dns;
 mod eviction;
 mod images;
+mod isolation;
 mod readiness;
 mod restarts;
 mod runtime_features;

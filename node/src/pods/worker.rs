@@ -276,7 +276,12 @@ impl Worker {
         if !is_ending && (plan.actions.iter().any(creates) || self.volumes.is_made() || keeps_running) {
             self.ensure_volumes(pod, &observed, &plan, now).await?;
         }
+        // The report above has normally stored the addresses, so this causes no delay.
+        let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed);
         for action in &plan.actions {
+            if !may_start && matches!(action, Action::Start { .. }) {
+                continue;
+            }
             if *action == Action::Finish {
                 // Report the final status once, while the containers still exist: a finalizer may keep the pod for long.
                 self.report(pod, &observed, &plan, now).await?;
@@ -303,7 +308,8 @@ impl Worker {
         }
         reported?;
         let is_waiting = !self.context.waiting.is_empty() || self.context.resize_in_progress.is_some();
-        let retry = is_waiting.then_some(RETRY_WAITING);
+        // `report` ignores a conflict, so the addresses can be missing although it has succeeded.
+        let retry = (is_waiting || !may_start).then_some(RETRY_WAITING);
         let again = plan.recheck_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0) + 1));
         let refresh = self.shared.setup.as_ref().and_then(|_| self.volumes.refresh_in(pod));
         let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
@@ -395,6 +401,25 @@ impl Worker {
         let message = format!("network is not ready: {}", firewall::MESSAGE);
         self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message.clone());
         Err(Failure::Sandbox(message))
+    }
+
+    /// Returns false and posts an event if NetworkPolicies cannot apply to the pod, because its stored status lacks an address of its
+    /// sandbox. The owner of a pod can make every write of the status fail, for example with a pod near the size limit.
+    fn check_stored_addresses(&mut self, pod: &Arc<Pod>, observed: &Observed) -> bool {
+        let has_firewall = self.shared.options.real.as_ref().is_some_and(|real| real.firewall.is_some());
+        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
+        if !has_firewall || on_host || is_static(pod) {
+            return true;
+        }
+        let newest = self.written.apply(Arc::clone(pod));
+        let stored = newest.status.as_ref().and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
+        let is_stored = |ip: &String| stored.iter().any(|one| one.ip == *ip);
+        let are_stored = observed.sandbox().is_none_or(|sandbox| sandbox.ips.iter().all(is_stored));
+        if !are_stored {
+            let message = "network is not ready: failed to write the pod's address to its status".to_owned();
+            self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message);
+        }
+        are_stored
     }
 
     async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {

@@ -1,0 +1,24 @@
+//! Containers start only while NetworkPolicies can select their pod.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn no_container_starts_before_the_address_of_its_pod_is_stored() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    // The address of an earlier sandbox. The fake API server stores no patch.
+    pod["status"]["podIPs"] = json!([{"ip": "192.0.2.9"}]);
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+    let (_is_current, firewall) = tokio::sync::watch::channel(true);
+    let mut options = options(folder.path()).0;
+    options.real.as_mut().unwrap().firewall = Some(firewall);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    let is_waiting = || api.writes().iter().any(|write| write.body["reason"] == "NetworkNotReady");
+    until(|| is_waiting() || runtime.was_called("create_container")).await;
+    assert!(!runtime.was_called("create_container"));
+
+    let sandboxes = runtime.inner.list_pod_sandboxes(Some("p")).await.unwrap();
+    pod["metadata"]["resourceVersion"] = json!("10");
+    pod["status"]["podIPs"] = json!([{"ip": sandboxes[0].ips[0]}]);
+    api.change("pods", pod);
+    until(|| runtime.was_called("create_container")).await;
+}
