@@ -288,7 +288,7 @@ impl Worker {
                 return self.finish(pod, &observed).await;
             }
             // The volumes and the actions before this one can have taken long.
-            if creates(action) && self.shared.roster.is_ending(uid(pod)) {
+            if creates(action) && (self.removed.is_cancelled() || self.shared.roster.is_ending(uid(pod))) {
                 return Ok(Outcome::Again);
             }
             // A start can fail without waiting for anything, and a pod can have thousands of containers.

@@ -22,3 +22,17 @@ async fn no_container_starts_before_the_address_of_its_pod_is_stored() {
     api.change("pods", pod);
     until(|| runtime.was_called("create_container")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_was_deleted_by_force_starts_no_further_containers() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["spec"]["containers"] = json!([{"name": "first", "image": "web"}, {"name": "second", "image": "web"}]);
+    let (api, supervisor) = (FakeApi::new([("pods", pod.clone())]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    runtime.inject("create_container", Fault::Takes(Duration::from_secs(5)));
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("create_container")).await;
+    api.remove("pods", pod);
+    until(|| runtime.was_called("remove_pod_sandbox")).await;
+    assert!(runtime.created().iter().all(|one| one.name == "first"));
+}
