@@ -2,7 +2,9 @@
 
 use crate::pods::observed::{containers, is_sidecar, long_running};
 use crate::pods::resources::{Size, qos_class};
-use k8s_openapi::api::core::v1::{Container, Pod, SELinuxOptions, SecurityContext};
+use crate::static_pods::is_static;
+use api_client::volumes::annotation;
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, SELinuxOptions, SecurityContext};
 use node_cri::{Image, Profile, Resources, SeLinux, Security};
 use std::path::Path;
 
@@ -24,8 +26,9 @@ pub fn security(pod: &Pod, container: &Container, root: &Path) -> Security {
         let file = root.join(SECCOMP_FOLDER).join(named.localhost_profile.unwrap_or_default());
         profile(&named.type_, file.display().to_string())
     });
-    let app_armor = own.app_armor_profile.or(of_pod.app_armor_profile);
-    let app_armor = app_armor.map(|named| profile(&named.type_, named.localhost_profile.unwrap_or_default()));
+    let of_field = |named: AppArmorProfile| profile(&named.type_, named.localhost_profile.unwrap_or_default());
+    let app_armor = own.app_armor_profile.map(of_field).or_else(|| annotated_app_armor(pod, container));
+    let app_armor = app_armor.or(of_pod.app_armor_profile.map(of_field));
     let mut groups = of_pod.supplemental_groups.unwrap_or_default();
     groups.extend(of_pod.fs_group.filter(|group| !groups.contains(group)));
     Security {
@@ -61,6 +64,17 @@ pub(super) fn selinux(options: SELinuxOptions) -> SeLinux {
     let SELinuxOptions { level, role, type_, user } = options;
     let [level, role, kind, user] = [level, role, type_, user].map(Option::unwrap_or_default);
     SeLinux { user, role, kind, level }
+}
+
+/// The AppArmor profile in the deprecated annotation of a static pod. For other pods the API server copies it to the container when
+/// they are created. An annotation that is added later has not passed PodSecurity.
+fn annotated_app_armor(pod: &Pod, container: &Container) -> Option<Profile> {
+    let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
+    match annotation(pod, &key).filter(|_| is_static(pod))? {
+        "runtime/default" => Some(Profile::RuntimeDefault),
+        "unconfined" => Some(Profile::Unconfined),
+        other => other.strip_prefix("localhost/").map(|name| Profile::Localhost(name.to_owned())),
+    }
 }
 
 fn profile(kind: &str, path: String) -> Profile {
@@ -185,6 +199,18 @@ mod tests {
         assert_eq!(local.seccomp, Profile::Localhost("/r/seccomp/a/b.json".to_owned()));
         assert_eq!(local.app_armor, Some(Profile::Localhost("mine".to_owned())));
         assert_eq!((got.add_capabilities, got.drop_capabilities), (vec!["NET_ADMIN".into()], vec!["ALL".into()]));
+    }
+
+    #[test]
+    fn a_static_pod_gets_the_app_armor_profile_of_its_annotation() {
+        let mut pod = pod(json!({}), "BestEffort");
+        let annotations = json!({"kubernetes.io/config.hash": "u",
+            "container.apparmor.security.beta.kubernetes.io/c": "localhost/strict"});
+        pod.metadata.annotations = serde_json::from_value(annotations).unwrap();
+        let selected = |pod: &Pod| security(pod, &container(json!({})), Path::new("/r")).app_armor;
+        assert_eq!(selected(&pod), Some(Profile::Localhost("strict".to_owned())));
+        pod.metadata.resource_version = Some("1".to_owned());
+        assert_eq!(selected(&pod), None, "a pod of the API server");
     }
 
     #[test]
