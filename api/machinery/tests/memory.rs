@@ -32,9 +32,9 @@ fn filled(head: &str, item: &str, tail: &str) -> String {
     format!("{head}{}{tail}", item.repeat(count))
 }
 
-/// YAML with a long list in 60 nested maps that have this key.
-fn below_keys(key: &str) -> String {
-    format!("{}{{a: [{}a]}}{}", format!("{{{key}: ").repeat(60), "a,".repeat(50_000), "}".repeat(60))
+/// YAML with a list of these items in 60 nested maps that have this key.
+fn below_keys(key: &str, items: &str) -> String {
+    format!("{}{{a: [{items}a]}}{}", format!("{{{key}: ").repeat(60), "}".repeat(60))
 }
 
 fn pod() -> GroupVersionKind {
@@ -79,8 +79,12 @@ fn bodies() {
         // After a key that is a number, the parser keeps the rest of the document.
         filled("1: 0\nb:\n", "- a\n", ""),
         // It keeps another copy for each such key, or merge key, around a value.
-        below_keys("1"),
-        below_keys("<<"),
+        below_keys("1", &"a,".repeat(50_000)),
+        below_keys("<<", &"a,".repeat(50_000)),
+        // These copies include tags and texts with escapes, also those that an alias or a directive repeats.
+        format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(16_000), below_keys("<<", &"*a ,".repeat(300))),
+        below_keys("<<", &format!("\"\\t{}\",", "x".repeat(3_000_000))),
+        format!("%TAG !t! {}\n--- {}", "x".repeat(1_000), below_keys("<<", &"!t!a a,".repeat(3_500))),
         format!("a: &a {}\nb:\n{}", "x".repeat(16_000), "- *a\n".repeat(900)),
     ];
     let bodies = json.iter().map(|body| (Format::Json, body)).chain(yaml.iter().map(|body| (Format::Yaml, body)));

@@ -5,7 +5,10 @@
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-use super::NODES_MAX;
+use super::{ANCHORED_BYTES_MAX, NODES_MAX};
+
+/// Approximate memory of a buffered node. Text counts as one more node for each multiple of this length.
+const NODE_BYTES: usize = 250;
 
 /// A list or map that has not ended yet.
 struct Level {
@@ -31,7 +34,7 @@ pub(super) fn exceed_limit(text: &str) -> bool {
             _ => continue,
         }
         let buffers = open.last_mut().map_or(0, |parent| parent.add(&event));
-        copies += buffers;
+        copies += buffers * (1 + text_bytes(&event) / NODE_BYTES);
         if copies > NODES_MAX || nodes > NODES_MAX {
             break;
         }
@@ -60,4 +63,15 @@ impl Level {
 fn is_text(node: &Event<'_>) -> bool {
     let Event::Scalar(text, style, _, None) = node else { return false };
     *style != ScalarStyle::Plain || !text.starts_with(|first: char| matches!(first, '0'..='9' | '+' | '-' | '<'))
+}
+
+/// Upper bound for the text that each buffer copies with a node. A tag includes the prefix of its `%TAG` directive.
+fn text_bytes(node: &Event<'_>) -> usize {
+    let (bytes, tag) = match node {
+        Event::Scalar(text, _, _, tag) => (text.len(), tag),
+        Event::SequenceStart(_, _, tag) | Event::MappingStart(_, _, tag) => (0, tag),
+        Event::Alias(_) => return ANCHORED_BYTES_MAX,
+        _ => return 0,
+    };
+    bytes + tag.as_ref().map_or(0, |tag| tag.to_string().len())
 }
