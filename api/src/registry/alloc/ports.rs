@@ -5,7 +5,7 @@ use crate::registry::strategy::Claim;
 use api_storage::{Resource, Storage, StorageError};
 use rand::Rng;
 use serde_json::Value;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
 /// Random attempts before the claimed ports are listed.
@@ -72,16 +72,24 @@ impl NodePorts {
         PortError::OutOfRange { first: *self.range.start(), last: *self.range.end() }
     }
 
-    /// Claims any free port.
+    /// Claims any free port that is not in `held`, the ports that this write has already claimed. A dry run does not store its claims.
     ///
     /// # Errors
     /// See [`PortError`].
-    pub async fn claim_any(&self, owner: &str, dry_run: bool) -> Result<(u16, Option<Box<dyn Claim>>), PortError> {
+    pub async fn claim_any(
+        &self,
+        owner: &str,
+        held: &BTreeSet<u16>,
+        dry_run: bool,
+    ) -> Result<(u16, Option<Box<dyn Claim>>), PortError> {
         let (first, last) = (*self.range.start(), *self.range.end());
         let size = last.saturating_sub(first);
         let dynamic = first + (size / 32).clamp(STATIC_BAND.0, STATIC_BAND.1).min(size);
         for _ in 0..RANDOM_PICKS_MAX {
             let port = rand::rng().random_range(dynamic..=last);
+            if held.contains(&port) {
+                continue;
+            }
             match self.claim(port, owner, dry_run).await {
                 Ok(claim) => return Ok((port, claim)),
                 Err(PortError::Taken) => {}
@@ -90,7 +98,7 @@ impl NodePorts {
         }
         let taken: HashSet<String> = self.claims.all().await?.into_iter().map(|taken| taken.name).collect();
         for port in (dynamic..=last).chain(first..dynamic) {
-            if taken.contains(&port.to_string()) {
+            if held.contains(&port) || taken.contains(&port.to_string()) {
                 continue;
             }
             match self.claim(port, owner, dry_run).await {

@@ -87,7 +87,7 @@ async fn allocate(cx: &Cx<'_>, registry: &Registry, new: &mut Value, old: &Value
     // Each claim stores the name, which has not been validated yet. A truncated name still matches no valid service.
     let own = format!("{}/{}", cx.namespace, &service[..service.floor_char_boundary(SUBDOMAIN_BYTES_MAX)]);
     let Some(spec) = existing_mut(new, "spec") else { return Ok(Reservation::new()) };
-    let mut write = Write { cx, registry, own, service, claims: Reservation::new() };
+    let mut write = Write { cx, registry, own, service, claims: Reservation::new(), ports: BTreeSet::new() };
     match write.run(spec, &old["spec"]).await {
         Ok(()) => Ok(write.claims),
         Err(status) => {
@@ -105,6 +105,8 @@ struct Write<'a> {
     own: String,
     service: String,
     claims: Reservation,
+    /// The node ports that this write has claimed.
+    ports: BTreeSet<u16>,
 }
 
 impl Write<'_> {
@@ -245,8 +247,9 @@ impl Write<'_> {
     }
 
     async fn claim_any_port(&mut self) -> Result<u16, Status> {
-        match self.registry.node_ports().claim_any(&self.own, self.cx.dry_run).await {
+        match self.registry.node_ports().claim_any(&self.own, &self.ports, self.cx.dry_run).await {
             Ok((number, claim)) => {
+                self.ports.insert(number);
                 self.claims.extend(claim);
                 Ok(number)
             }
@@ -257,6 +260,7 @@ impl Write<'_> {
     async fn claim_port(&mut self, number: u16, path: &Path) -> Result<(), Status> {
         match self.registry.node_ports().claim(number, &self.own, self.cx.dry_run).await {
             Ok(claim) => {
+                self.ports.insert(number);
                 self.claims.extend(claim);
                 Ok(())
             }

@@ -533,3 +533,16 @@ async fn an_update_can_use_one_node_port_for_two_protocols_of_different_ports() 
     let spec = services.merge("a", json!({"type": "NodePort", "ports": ports})).await;
     assert_eq!((node_port(&spec, 0), node_port(&spec, 1)), (30_000, 30_000));
 }
+
+#[tokio::test]
+async fn a_dry_run_gets_each_free_node_port_only_once() {
+    let services = Services::start("10.96.0.0/24").await;
+    let with_ports = |count: u16| {
+        let ports: Vec<Value> = (1..=count).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+        json!({"type": "NodePort", "ports": ports})
+    };
+    let spec = services.try_create("a", with_ports(2), true).await.expect("two ports are free");
+    assert_ne!(node_port(&spec, 0), node_port(&spec, 1));
+    let status = services.try_create("a", with_ports(3), true).await.expect_err("no third port is free");
+    assert!(status.message.ends_with("range is full"), "{}", status.message);
+}
