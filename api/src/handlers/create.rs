@@ -25,7 +25,7 @@ impl Call<'_> {
             let written = self.registry().create(self.kind, &cx, object).await?;
             self.written(&written)
         }
-        .instrument(tracing::trace_span!("verb"))
+        .instrument(tracing::debug_span!("verb"))
         .await
     }
 

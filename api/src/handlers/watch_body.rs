@@ -141,7 +141,7 @@ impl WatchBody {
     }
 
     fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {
-        tracing::trace_span!("wire").in_scope(|| match &mut self.encoder {
+        tracing::debug_span!("wire").in_scope(|| match &mut self.encoder {
             None => item.wire(),
             Some(encoder) => encoder.encode(item),
         })

@@ -49,7 +49,7 @@ impl Registry {
     /// # Errors
     /// The Status that kube-apiserver returns in the same case.
     pub async fn create(&self, kind: &Kind, cx: &Cx<'_>, mut object: Value) -> Result<Written, Status> {
-        let _memory = self.admit_new(kind, cx, &mut object).instrument(tracing::trace_span!("registry")).await?;
+        let _memory = self.admit_new(kind, cx, &mut object).instrument(tracing::debug_span!("registry")).await?;
         // Names are generated after admission, so that its messages do not depend on the attempt.
         let generated = meta::name(&object).is_empty() && !meta::generate_name(&object).is_empty();
         let mut attempts_left = if generated { GENERATED_NAME_ATTEMPTS_MAX } else { 1 };
@@ -95,7 +95,7 @@ impl Registry {
     /// Creates an object that has been admitted and has a name.
     async fn create_named(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Written, Status> {
         let (claims, warnings) =
-            self.prepare_new(kind, cx, object).instrument(tracing::trace_span!("registry")).await?;
+            self.prepare_new(kind, cx, object).instrument(tracing::debug_span!("registry")).await?;
         let mut stored = self.store_new(kind, cx, object).await;
         if stored.as_ref().is_err_and(|failure| failure.is_too_large) && !cx.manager.has_applied {
             metadata::drop_owners(object);

@@ -132,8 +132,8 @@ impl App {
     async fn respond(self: Arc<Self>, caller: Caller, request: Request<RequestBody>) -> Response<Body> {
         let id = audit_id::of(request.headers());
         let method = request.method().clone();
-        let filtered = self.filtered(&caller, &id, request).instrument(tracing::trace_span!("filters"));
-        let outcome = filtered.instrument(tracing::trace_span!("http")).await;
+        let filtered = self.filtered(&caller, &id, request).instrument(tracing::debug_span!("filters"));
+        let outcome = filtered.instrument(tracing::debug_span!("http")).await;
         let mut response = outcome.unwrap_or_else(|status| respond::status(&status));
         if method == Method::GET && caller.reads_too_little() {
             response = Rejected::IN_FLIGHT.response();

@@ -302,7 +302,7 @@ impl Cache {
 
     /// Applies events in order. Each revision must be complete. All events become visible at once.
     pub(crate) fn apply<'a>(&self, events: impl Iterator<Item = &'a Event>) -> Result<(), StorageError> {
-        let _span = tracing::trace_span!("watch_cache", resource = %self.resource.resource).entered();
+        let _span = tracing::debug_span!("watch_cache", resource = %self.resource.resource).entered();
         let now = Instant::now();
         let mut wakers = Vec::new();
         let mut count = 0;

@@ -139,7 +139,7 @@ async fn conditional(
         transaction.success.push(pb::RequestOp { request: Some(Request::RequestPut(put)) });
         transaction.failure.push(read(key));
     }
-    let response = store.txn(transaction).instrument(tracing::trace_span!("store_call")).await?;
+    let response = store.txn(transaction).instrument(tracing::debug_span!("store_call")).await?;
     if response.succeeded {
         let revision = header_revision(response.header.as_ref());
         companions.iter_mut().try_for_each(|companion| companion.set_written(revision))?;

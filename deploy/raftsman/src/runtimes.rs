@@ -2,6 +2,9 @@
 //! cannot delay a heartbeat, a vote or the renewal of a lease.
 
 use anyhow::{Context, Result};
+use thread_priority::{
+    NormalThreadSchedulePolicy as Policy, ThreadPriority, ThreadPriorityOsValue, ThreadSchedulePolicy,
+};
 use tokio::runtime::{Builder, Runtime};
 
 /// Threads of consensus: one applies entries while the other sends heartbeats. Its work is short, and log and state have
@@ -20,11 +23,42 @@ pub(crate) struct Runtimes {
 }
 
 impl Runtimes {
-    pub(crate) fn start() -> Result<Self> {
-        let mut consensus = Builder::new_multi_thread();
-        consensus.worker_threads(CONSENSUS_THREADS).thread_name("consensus");
-        Ok(Self { requests: one()?, consensus: start(&mut consensus)? })
+    pub(crate) fn for_server() -> Result<Self> {
+        Ok(Self { requests: one()?, consensus: consensus()? })
     }
+
+    /// The threads for requests have the policy `SCHED_BATCH`: on busy cores a new request does not preempt another thread, so that
+    /// several are read at once. See `store/decisions/2026-12-27-batch-scheduling.md`.
+    pub(crate) fn for_store() -> Result<Self> {
+        // Threads inherit the policy. The calling thread must keep its own, because it starts the threads of the log.
+        let requests = std::thread::spawn(|| {
+            if let Err(error) = use_batch_policy() {
+                tracing::info!(%error, "failed to set the scheduling policy SCHED_BATCH; continuing without it");
+            }
+            one()
+        });
+        let requests = requests.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok(Self { requests, consensus: consensus()? })
+    }
+}
+
+fn consensus() -> Result<Runtime> {
+    start(Builder::new_multi_thread().worker_threads(CONSENSUS_THREADS).thread_name("consensus"))
+}
+
+/// Sets `SCHED_BATCH` for this thread, unless the operator has chosen a policy or a nice value.
+fn use_batch_policy() -> Result<()> {
+    let has_default_policy = thread_priority::thread_schedule_policy()? == ThreadSchedulePolicy::Normal(Policy::Other);
+    if has_default_policy && rustix::process::getpriority_process(None)? == 0 {
+        let (thread, nice_zero) =
+            (thread_priority::thread_native_id(), ThreadPriority::Os(ThreadPriorityOsValue::default()));
+        thread_priority::set_thread_priority_and_policy(
+            thread,
+            nice_zero,
+            ThreadSchedulePolicy::Normal(Policy::Batch),
+        )?;
+    }
+    Ok(())
 }
 
 /// A runtime with one thread per core.
@@ -63,4 +97,34 @@ impl ClientThreads {
 
 fn start(builder: &mut Builder) -> Result<Runtime> {
     builder.enable_all().build().context("cannot start the runtime")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::process::{getpriority_process, setpriority_process};
+    use thread_priority::thread_schedule_policy;
+
+    fn policy_of(runtime: &Runtime) -> ThreadSchedulePolicy {
+        runtime.block_on(runtime.spawn(async { thread_schedule_policy() })).unwrap().unwrap()
+    }
+
+    #[test]
+    fn only_the_requests_of_a_store_with_default_scheduling_get_the_batch_policy() {
+        // In a thread of its own, because it changes the nice value.
+        let test = std::thread::spawn(|| {
+            let inherited = thread_schedule_policy().unwrap();
+            let is_default =
+                inherited == ThreadSchedulePolicy::Normal(Policy::Other) && getpriority_process(None) == Ok(0);
+            let store = Runtimes::for_store().unwrap();
+            let want = if is_default { ThreadSchedulePolicy::Normal(Policy::Batch) } else { inherited };
+            assert_eq!(policy_of(&store.requests), want);
+            assert_eq!(policy_of(&store.consensus), inherited);
+            assert_eq!(policy_of(&Runtimes::for_server().unwrap().requests), inherited);
+
+            setpriority_process(None, 19).unwrap();
+            assert_eq!(policy_of(&Runtimes::for_store().unwrap().requests), inherited);
+        });
+        test.join().unwrap();
+    }
 }

@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         tracing::info!(data_dir = %config.data_dir.display(), "completed an interrupted restore");
     }
     open_files::raise_limit();
-    let runtimes = Runtimes::start()?;
+    let runtimes = Runtimes::for_server()?;
     let threads = ClientThreads::start()?;
     let config = runtimes.requests.block_on(nodes::check(config));
     runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), &threads)))

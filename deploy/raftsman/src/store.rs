@@ -152,7 +152,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let (wal_dir, force_new_cluster) = (optional_path(arguments.wal_dir.as_deref()), arguments.force_new_cluster);
     let ignored = arguments.ignored_setting.clone();
     let config = arguments.resolve()?;
-    let runtimes = Runtimes::start()?;
+    let runtimes = Runtimes::for_store()?;
     runtimes.requests.block_on(async {
         let supervisor = Supervisor::new().on(runtimes.consensus.handle().clone());
         let data_dir = config.data_dir.clone();

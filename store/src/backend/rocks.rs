@@ -12,8 +12,7 @@ use super::columns::Column;
 /// Memory for unflushed writes of one column. When it is full, all columns are flushed together, while a second buffer takes
 /// new writes.
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
-/// A write buffer is allocated in blocks of this size. malloc reuses such blocks after a flush. It would return larger ones to the
-/// kernel, and each of their pages would cause a page fault again.
+/// A write buffer is allocated in blocks of this size, which the allocator reuses after a flush.
 const WRITE_BLOCK_BYTES: usize = 64 << 10;
 /// Memory for blocks read from disk.
 const BLOCK_CACHE_BYTES: usize = 32 << 20;

@@ -347,7 +347,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let span = tracing::trace_span!("raft_append").entered();
+        let span = tracing::debug_span!("raft_append").entered();
         let entries = entries.into_iter();
         let mut records = Vec::with_capacity(entries.size_hint().0 + 1);
         {

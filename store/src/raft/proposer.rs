@@ -139,7 +139,7 @@ impl Proposer {
             commands.push(Command { time_unix_ms, operation: with_lease_id(proposal.operation, &self.inputs) });
         }
         let batch = {
-            let _span = tracing::trace_span!("propose", commands = commands.len()).entered();
+            let _span = tracing::debug_span!("propose", commands = commands.len()).entered();
             Batch::new(commands, self.state.cluster_version())
         };
         let (proposed, returning) = (batch.clone(), Arc::clone(&self.returning));

@@ -93,7 +93,7 @@ impl StateMachine {
                 return self.finish(responder, Vec::new());
             }
         };
-        let span = tracing::trace_span!("apply", index = position.index).entered();
+        let span = tracing::debug_span!("apply", index = position.index).entered();
         let applied = self.state.apply(position, batch.commands()?)?;
         drop(span);
         self.lessor.apply_changes(&applied.leases);

@@ -103,7 +103,7 @@ impl Hub {
     /// Announces the changes of one or more whole revisions, in order.
     pub(crate) fn announce(&self, changes: Vec<Change>) {
         let Some(last) = changes.last().map(|change| change.revision.main) else { return };
-        let span = tracing::trace_span!("announce", revision = last).entered();
+        let span = tracing::debug_span!("announce", revision = last).entered();
         let mut woken: Vec<Arc<WatcherGroup>> = Vec::new();
         {
             let mut inner = self.inner.lock();

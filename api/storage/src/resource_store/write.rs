@@ -41,7 +41,7 @@ impl ResourceStore {
         let key = self.resource.key(namespace, name)?;
         let envelope = envelope::encode(object.value, &object.fields, self.hub.store.cluster_version())?;
         let (value, encrypted_with) = self.hub.encryption.of(&self.resource).seal(&key, &envelope);
-        let put = self.put(&key, 0, value, ttl, companions).instrument(tracing::trace_span!("storage"));
+        let put = self.put(&key, 0, value, ttl, companions).instrument(tracing::debug_span!("storage"));
         match put.await? {
             Conditional::Done(revision) => self.stored(key, (envelope, encrypted_with), revision).map(Some),
             Conditional::Lost(Some(_)) => {
