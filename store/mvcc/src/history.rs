@@ -53,6 +53,11 @@ impl KeyHistory {
         self.marks.push(mark);
     }
 
+    /// Appends all changes of `newer`.
+    pub(crate) fn append(&mut self, newer: Self) {
+        newer.marks.into_iter().for_each(|mark| self.push(mark));
+    }
+
     pub fn newest(&self) -> Option<&Mark> {
         self.marks.last()
     }

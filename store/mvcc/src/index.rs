@@ -3,6 +3,7 @@
 mod load;
 
 pub(crate) use load::Loader;
+pub use load::SortedRows;
 
 use crate::history::{KeyHistory, Mark};
 use crate::revision::Revision;

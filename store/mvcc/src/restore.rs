@@ -2,7 +2,7 @@
 
 use crate::alarm::Alarms;
 use crate::history::Mark;
-use crate::index::Loader;
+use crate::index::{Index, Loader, SortedRows};
 use crate::lease::{LeaseRecord, Leases};
 use crate::mvcc::{Meta, Mvcc, Sweep};
 use crate::record::{DecodeError, Head};
@@ -14,10 +14,16 @@ use store_types::{KeyRange, version};
 #[derive(Debug)]
 pub struct Restore {
     meta: Meta,
-    index: Loader,
     leases: Leases,
     alarms: Alarms,
     cluster_version: u8,
+}
+
+/// Collects the rows of one range of revisions.
+#[derive(Debug)]
+pub struct Rows {
+    meta: Meta,
+    index: Loader,
     last: Revision,
 }
 
@@ -38,14 +44,7 @@ pub enum RestoreError {
 impl Restore {
     /// Starts a restore. A backend without stored meta is empty and needs none.
     pub fn new(meta: Meta) -> Self {
-        Self {
-            meta,
-            index: Loader::default(),
-            leases: Leases::default(),
-            alarms: Alarms::default(),
-            cluster_version: version::OLDEST,
-            last: Revision::default(),
-        }
+        Self { meta, leases: Leases::default(), alarms: Alarms::default(), cluster_version: version::OLDEST }
     }
 
     pub fn lease(&mut self, record: LeaseRecord) {
@@ -60,24 +59,9 @@ impl Restore {
         self.cluster_version = version;
     }
 
-    /// Adds a row. Rows must be added in revision order. The value is not decoded.
-    pub fn row(&mut self, revision: Revision, row: &[u8]) -> Result<(), RestoreError> {
-        let head = Head::decode(row).map_err(|error| RestoreError::Row(revision, error))?;
-        if revision <= self.last {
-            return Err(RestoreError::Order(revision, self.last));
-        }
-        if revision.main > self.meta.revision {
-            return Err(RestoreError::Ahead(revision, self.meta.revision));
-        }
-        self.last = revision;
-        let mark = Mark { revision, create: head.create, version: head.version, lease: head.lease };
-        self.index.add(head.key, mark);
-        Ok(())
-    }
-
-    /// Returns the state. An interrupted compaction must be continued with [`Mvcc::sweep`].
-    pub fn finish(mut self) -> Mvcc {
-        let index = self.index.finish();
+    /// Returns the state with the rows of `ranges`, oldest first. An interrupted compaction must be continued with [`Mvcc::sweep`].
+    pub fn finish(mut self, ranges: Vec<SortedRows>) -> Mvcc {
+        let index = Index::load(ranges);
         for (key, mark) in index.live(&KeyRange::From(bytes::Bytes::new()), self.meta.revision) {
             if mark.lease != 0 {
                 self.leases.attach(mark.lease, key);
@@ -93,5 +77,30 @@ impl Restore {
             meta: self.meta,
             load_previous: true,
         }
+    }
+}
+
+impl Rows {
+    pub fn new(meta: Meta) -> Self {
+        Self { meta, index: Loader::default(), last: Revision::default() }
+    }
+
+    /// Adds a row. Rows must be added in revision order. The value is not decoded.
+    pub fn add(&mut self, revision: Revision, row: &[u8]) -> Result<(), RestoreError> {
+        let head = Head::decode(row).map_err(|error| RestoreError::Row(revision, error))?;
+        if revision <= self.last {
+            return Err(RestoreError::Order(revision, self.last));
+        }
+        if revision.main > self.meta.revision {
+            return Err(RestoreError::Ahead(revision, self.meta.revision));
+        }
+        self.last = revision;
+        let mark = Mark { revision, create: head.create, version: head.version, lease: head.lease };
+        self.index.add(head.key, mark);
+        Ok(())
+    }
+
+    pub fn sort(self) -> SortedRows {
+        self.index.sort()
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use store_mvcc::read_txn::{Shared, read_txn};
 use store_mvcc::restore::RestoreError;
-use store_mvcc::{Applied, Error, LeaseRecord, LeaseWrite, Meta, Mvcc, Pending, Record, Restore, Revision};
+use store_mvcc::{Applied, Error, LeaseRecord, LeaseWrite, Meta, Mvcc, Pending, Record, Restore, Revision, Rows};
 use store_types::command::{Command, CommandResponse, Operation};
 use store_types::etcdserverpb as pb;
 use store_types::etcdserverpb::request_op::Request;
@@ -64,12 +64,13 @@ impl Member {
     fn restart(&mut self) {
         let mut restore = Restore::new(self.mvcc.meta());
         self.leases.values().for_each(|lease| restore.lease(*lease));
+        let mut rows = Rows::new(self.mvcc.meta());
         for (revision, record) in &self.rows {
             let mut row = Vec::new();
             store_mvcc::record::encode_event(&record.clone().into_event(*revision), &mut row);
-            restore.row(*revision, &row).unwrap();
+            rows.add(*revision, &row).unwrap();
         }
-        self.mvcc = restore.finish();
+        self.mvcc = restore.finish(vec![rows.sort()]);
     }
 
     fn get(&self, key: &'static str, revision: i64) -> Result<Option<i64>, Error> {
@@ -182,14 +183,11 @@ fn bug_18667_members_agree_on_a_transaction_that_reads_a_compacted_revision() {
 #[test]
 fn bug_13766_rows_ahead_of_the_stored_revision_are_rejected() {
     let row = b"\x02k";
-    let mut restore = Restore::new(Meta { revision: 5, compacted: 0 });
-    assert_eq!(restore.row(Revision::new(5, 0), row), Ok(()));
-    assert_eq!(
-        restore.row(Revision::new(5, 0), row),
-        Err(RestoreError::Order(Revision::new(5, 0), Revision::new(5, 0)))
-    );
-    assert_eq!(restore.row(Revision::new(6, 0), row), Err(RestoreError::Ahead(Revision::new(6, 0), 5)));
-    assert!(matches!(restore.row(Revision::new(5, 1), b"\x07"), Err(RestoreError::Row(..))));
+    let mut rows = Rows::new(Meta { revision: 5, compacted: 0 });
+    assert_eq!(rows.add(Revision::new(5, 0), row), Ok(()));
+    assert_eq!(rows.add(Revision::new(5, 0), row), Err(RestoreError::Order(Revision::new(5, 0), Revision::new(5, 0))));
+    assert_eq!(rows.add(Revision::new(6, 0), row), Err(RestoreError::Ahead(Revision::new(6, 0), 5)));
+    assert!(matches!(rows.add(Revision::new(5, 1), b"\x07"), Err(RestoreError::Row(..))));
 }
 
 // proves: ST-14

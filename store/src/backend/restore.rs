@@ -1,8 +1,8 @@
-//! Loads the database at a start: reads the position in the log, and rebuilds the index by one scan.
+//! Loads the database at a start: reads the position in the log, and rebuilds the index from all rows, with several threads.
 
 use bytes::Bytes;
-use std::io;
-use store_mvcc::{Alarms, LeaseRecord, Meta, Mvcc, Restore};
+use std::{io, thread};
+use store_mvcc::{Alarms, LeaseRecord, Meta, Mvcc, Restore, Revision, Rows, SortedRows};
 
 use store_types::etcdserverpb::AlarmMember;
 use store_types::version;
@@ -13,6 +13,9 @@ use crate::error::TooOld;
 use crate::raft::codec;
 use crate::raft::records::{LogIdRecord, decode_stored_membership};
 use crate::raft::types::{LogId, StoredMembership};
+
+/// Threads that read and sort rows. More would gain little, because one thread merges their results.
+const THREADS_MAX: usize = 4;
 
 /// The state as the last flush left it.
 pub(crate) struct RecoveredState {
@@ -51,11 +54,49 @@ impl Generation {
             TooOld::check(version, version::NEWEST).map_err(io::Error::other)?;
             restore.cluster_version(version);
         }
-        self.scan(0, |revision, row| {
-            restore.row(revision, row).map_err(|error| invalid(error.to_string()))?;
+        let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        Ok(RecoveredState { last, membership, mvcc: restore.finish(self.read_ranges(meta, threads)?) })
+    }
+
+    /// Reads all rows in up to `threads` ranges of revisions, oldest first. The calling thread reads the first range.
+    fn read_ranges(&self, meta: Meta, threads: usize) -> io::Result<Vec<SortedRows>> {
+        let bounds = self.range_bounds(threads)?;
+        thread::scope(|scope| {
+            let mut others = Vec::new();
+            for (at, &start) in bounds.iter().enumerate() {
+                let end = bounds.get(at + 1).copied();
+                let read = move || self.read_range(meta, start, end);
+                others.push(thread::Builder::new().name("load-index".into()).spawn_scoped(scope, read)?);
+            }
+            let mut ranges = vec![self.read_range(meta, Revision::default(), bounds.first().copied())?];
+            for other in others {
+                ranges.push(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+            }
+            Ok(ranges)
+        })
+    }
+
+    /// The revisions that divide the rows into up to `ranges` ranges with equally many files. Equally many revisions would not
+    /// divide the work, because compaction leaves few of the old ones.
+    fn range_bounds(&self, ranges: usize) -> io::Result<Vec<Revision>> {
+        let keys = self.database()?.first_keys_of_files(Column::Revisions)?;
+        let mut starts: Vec<_> = keys.iter().filter_map(|key| Revision::from_key(key)).collect();
+        starts.sort_unstable();
+        let ranges = ranges.min(starts.len());
+        Ok((1..ranges).map(|range| starts[range * starts.len() / ranges]).collect())
+    }
+
+    /// Reads the rows from `start` on and before `end`.
+    fn read_range(&self, meta: Meta, start: Revision, end: Option<Revision>) -> io::Result<SortedRows> {
+        let mut rows = Rows::new(meta);
+        self.scan_from(start, |revision, row| {
+            if end.is_some_and(|end| revision >= end) {
+                return Ok(false);
+            }
+            rows.add(revision, row).map_err(|error| invalid(error.to_string()))?;
             Ok(true)
         })?;
-        Ok(RecoveredState { last, membership, mvcc: restore.finish() })
+        Ok(rows.sort())
     }
 
     /// The log position of the database, and the members at that position.
@@ -65,5 +106,41 @@ impl Generation {
         let last = row(APPLIED_ROW)?.map(|row| codec::decode::<LogIdRecord>(&row)).transpose()?.map(LogId::from);
         let membership = row(MEMBERSHIP_ROW)?.map(|row| decode_stored_membership(&row)).transpose()?;
         Ok((last, membership.unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::Backend;
+    use store_types::etcdserverpb::PutRequest;
+    use store_types::{Command, Operation};
+
+    #[test]
+    fn the_index_does_not_depend_on_the_number_of_threads() {
+        // RocksDB would merge a fourth file with the others.
+        const FILES: usize = 3;
+        let directory = tempfile::tempdir().unwrap();
+        let backend = Backend::open(directory.path()).unwrap();
+        let (generation, mut written) = (backend.generation(), Mvcc::new());
+        written.set_load_previous(false);
+        for file in 0..FILES {
+            let mut batch = generation.batch(0).unwrap();
+            for key in ["shared".to_owned(), format!("key-{}", FILES - file)] {
+                let operation = Operation::Put(PutRequest { key: key.into(), ..Default::default() });
+                let applied = written.apply(&*generation, &Command { time_unix_ms: 0, operation }).unwrap();
+                applied.changes.iter().for_each(|change| batch.change(change));
+            }
+            batch.commit().unwrap();
+            generation.flush().unwrap();
+        }
+        let load = |threads: usize| {
+            let ranges = generation.read_ranges(written.meta(), threads).unwrap();
+            assert_eq!(ranges.len(), threads.min(FILES));
+            format!("{:?}", Restore::new(written.meta()).finish(ranges))
+        };
+        for threads in 2..=THREADS_MAX {
+            assert_eq!(load(threads), load(1));
+        }
     }
 }

@@ -129,6 +129,12 @@ impl Database {
         self.sum("rocksdb.cur-size-all-mem-tables")
     }
 
+    /// The first key of each file of a column, in any order.
+    pub(super) fn first_keys_of_files(&self, column: Column) -> io::Result<Vec<Vec<u8>>> {
+        let files = self.db.live_files().map_err(failed)?.into_iter();
+        Ok(files.filter(|file| file.column_family_name == column.name()).filter_map(|file| file.start_key).collect())
+    }
+
     /// Bytes of the files.
     pub(super) fn file_bytes(&self) -> u64 {
         self.sum("rocksdb.total-sst-files-size")

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use store_mvcc::{LeaseRecord, Meta, Mvcc, Restore, Revision};
+use store_mvcc::{LeaseRecord, Meta, Mvcc, Restore, Revision, Rows};
 use store_types::etcdserverpb::RangeRequest;
 use store_types::{KeyValue, version};
 
@@ -134,8 +134,9 @@ impl Archive {
             state.lease(lease);
             Ok(())
         })?;
-        self.changes(0, |revision, row| state.row(revision, row).map_err(|error| invalid(error.to_string())))?;
-        count_keys(&state.finish())
+        let mut rows = Rows::new(self.meta);
+        self.changes(0, |revision, row| rows.add(revision, row).map_err(|error| invalid(error.to_string())))?;
+        count_keys(&state.finish(vec![rows.sort()]))
     }
 
     /// The keys at the backup's revision in their order, and the leases.

@@ -121,6 +121,11 @@ impl Database {
         self.inner.read().unflushed.len() as u64
     }
 
+    /// Returns no keys, so that the index is loaded in the only thread of the simulation.
+    pub(crate) fn first_keys_of_files(&self, _column: Column) -> io::Result<Vec<Vec<u8>>> {
+        Ok(Vec::new())
+    }
+
     pub(crate) fn file_bytes(&self) -> u64 {
         self.inner.read().file_bytes
     }

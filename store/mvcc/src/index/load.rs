@@ -2,17 +2,20 @@
 //!
 //! They are stored in revision order, so inserting them one by one would miss the processor's caches at every level of the tree,
 //! and leave a third of its nodes empty. They are sorted first instead, by a few bytes of their keys at a time: these are copied
-//! beside each change, so that comparisons do not follow pointers.
+//! beside each change, so that comparisons do not follow pointers. Several threads can each sort a range of revisions.
 
 use super::Index;
 use crate::history::{KeyHistory, Mark};
 use std::ops::Range;
+use std::vec;
 
 /// Bytes of a key that are compared at a time.
 const PART_BYTES: usize = size_of::<u64>();
 /// Changes that are this few, or whose keys share this many bytes, are sorted by their whole keys. The latter limits the recursion.
 const FEW_CHANGES: usize = 8;
 const SHARED_BYTES_MAX: usize = 256;
+
+type Entry = (Box<[u8]>, KeyHistory);
 
 /// Collects changes in any order.
 #[derive(Debug, Default)]
@@ -21,6 +24,10 @@ pub(crate) struct Loader {
     keys: Vec<u8>,
     changes: Vec<Stored>,
 }
+
+/// The histories that the rows of a range of revisions contain, in key order.
+#[derive(Debug)]
+pub struct SortedRows(Vec<Entry>);
 
 #[derive(Debug)]
 struct Stored {
@@ -44,14 +51,10 @@ impl Loader {
         self.changes.push(Stored { part: 0, key: start..self.keys.len(), mark });
     }
 
-    pub(crate) fn finish(self) -> Index {
-        Index { keys: self.into_histories().into_iter().collect() }
-    }
-
     /// The keys are allocated in their order, so that neighbors in the index are neighbors in memory.
-    fn into_histories(mut self) -> Vec<(Box<[u8]>, KeyHistory)> {
+    pub(crate) fn sort(mut self) -> SortedRows {
         sort(&mut self.changes, &self.keys, 0);
-        let mut histories: Vec<(Box<[u8]>, KeyHistory)> = Vec::with_capacity(self.changes.len());
+        let mut histories: Vec<Entry> = Vec::with_capacity(self.changes.len());
         for change in &self.changes {
             let key = change.key(&self.keys);
             match histories.last_mut() {
@@ -59,8 +62,32 @@ impl Loader {
                 _ => histories.push((key.into(), KeyHistory::new(change.mark))),
             }
         }
-        histories
+        SortedRows(histories)
     }
+}
+
+impl Index {
+    /// Builds the index from ranges of revisions, oldest first.
+    pub(crate) fn load(ranges: Vec<SortedRows>) -> Self {
+        let mut merged: Vec<Entry> = Vec::with_capacity(ranges.iter().map(|rows| rows.0.len()).sum());
+        let mut ranges: Vec<_> = ranges.into_iter().map(|rows| rows.0.into_iter()).collect();
+        while let Some((key, history)) = take_first(&mut ranges) {
+            match merged.last_mut() {
+                Some((last, older)) if *last == key => older.append(history),
+                _ => merged.push((key, history)),
+            }
+        }
+        // Frees their memory before the tree is built.
+        drop(ranges);
+        Self { keys: merged.into_iter().collect() }
+    }
+}
+
+/// Takes the lowest key from the oldest range that has it.
+fn take_first(ranges: &mut [vec::IntoIter<Entry>]) -> Option<Entry> {
+    let first_keys = ranges.iter().enumerate().filter_map(|(at, rest)| Some((&rest.as_slice().first()?.0, at)));
+    let (_, at) = first_keys.min()?;
+    ranges[at].next()
 }
 
 /// Sorts by key and revision. All keys have the same parts before `offset`.
@@ -100,14 +127,16 @@ mod tests {
                 keys.push(Bytes::from([&vec![b'k'; length], end].concat()));
             }
         }
-        for puts in [0, keys.len(), 2 * FEW_CHANGES * keys.len()] {
-            let (mut written, mut loader) = (Index::default(), Loader::default());
+        let many = 2 * FEW_CHANGES * keys.len();
+        for (puts, ranges) in [(0, 1), (1, 3), (keys.len(), 1), (keys.len(), 2), (many, 1), (many, 3)] {
+            let mut written = Index::default();
+            let mut loaders: Vec<_> = std::iter::repeat_with(Loader::default).take(ranges).collect();
             for put in 0..puts {
                 // A prime, so that all keys are visited out of order.
                 let key = &keys[put * 37 % keys.len()];
-                loader.add(key, written.put(key, Revision::new(put as i64 + 2, 0), 0).0);
+                loaders[put * ranges / puts].add(key, written.put(key, Revision::new(put as i64 + 2, 0), 0).0);
             }
-            assert_eq!(loader.finish().keys, written.keys);
+            assert_eq!(Index::load(loaders.into_iter().map(Loader::sort).collect()).keys, written.keys);
         }
     }
 }

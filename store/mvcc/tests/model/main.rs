@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use store_mvcc::read_txn::{Shared, read_txn};
-use store_mvcc::{Alarms, LeaseRecord, LeaseWrite, Meta, Mvcc, Record, Restore, Revision, Values};
+use store_mvcc::{Alarms, LeaseRecord, LeaseWrite, Meta, Mvcc, Record, Restore, Revision, Rows, Values};
 use store_types::command::{Command, CommandResponse, Operation};
 use store_types::etcdserverpb as pb;
 use store_types::etcdserverpb::request_op::Request;
@@ -55,16 +55,18 @@ impl Disk {
 
     fn restore(&self) -> Mvcc {
         let Some(meta) = &self.meta else { return Mvcc::new() };
-        let mut restore = Restore::new(Meta::decode(meta).unwrap());
+        let meta = Meta::decode(meta).unwrap();
+        let mut restore = Restore::new(meta);
         self.leases.values().for_each(|row| restore.lease(LeaseRecord::decode(row).unwrap()));
         restore.alarms(Alarms::restore(self.alarms.clone()));
         if let Some(version) = self.cluster_version {
             restore.cluster_version(version);
         }
-        for (key, row) in &self.rows {
-            restore.row(Revision::from_key(key).unwrap(), row).unwrap();
+        let mut ranges = [(); 3].map(|()| Rows::new(meta));
+        for (at, (key, row)) in self.rows.iter().enumerate() {
+            ranges[3 * at / self.rows.len()].add(Revision::from_key(key).unwrap(), row).unwrap();
         }
-        restore.finish()
+        restore.finish(ranges.map(Rows::sort).into())
     }
 }
 
