@@ -1,6 +1,7 @@
 //! Servers and members of the store that join, are lost and are replaced while the cluster serves.
 
 use anyhow::{Context, Result, ensure};
+use e2e::members::Release;
 use e2e::{Members, Servers};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -126,8 +127,19 @@ async fn a_member_lost_with_its_disk_under_load_is_replaced_without_loss() -> Re
     members.until_caught_up(new).await?;
     let all =
         pb::RangeRequest { key: "load/".into(), range_end: "load0".into(), count_only: true, ..Default::default() };
-    let found = members.client_of(new)?.range(all).await?.count;
+    let found = members.client_of(new)?.range(all.clone()).await?.count;
     ensure!(found as usize == written, "{written} writes were acknowledged, {found} are there");
+
+    // The quorum is lost. The last member continues alone, although its `--initial-cluster` names the others.
+    members.kill(leader)?;
+    members.replace_release(new, &Release { flags: vec!["--force-new-cluster".into()], ..Release::current()? })?;
+    members.leader().await?;
+    let store = members.client_of(new)?;
+    let listed = store.member_list(pb::MemberListRequest::default()).await?.members;
+    ensure!(listed.len() == 1, "{listed:?}");
+    let kept = store.range(all).await?.count;
+    ensure!(kept == found, "the new cluster has {kept} of {found} keys");
+    store.put(pb::PutRequest { key: "alone".into(), ..Default::default() }).await?;
     Ok(())
 }
 
@@ -201,6 +213,10 @@ async fn a_lost_server_is_replaced_and_the_last_one_goes_on_alone() -> Result<()
     create(&maps, "still-alone").await?;
     let listed: Value = serde_json::from_str(&servers.run(replacement, &["member", "list", "-o", "json"])?)?;
     ensure!(listed["members"].as_array().is_some_and(|members| members.len() == 1), "{listed}");
+
+    let voter = listed["members"][0]["id"].as_str().context("the member has no id")?;
+    let rejected = servers.run(replacement, &["member", "promote", voter]).map_err(|error| format!("{error:#}"));
+    ensure!(rejected.as_ref().is_err_and(|error| error.contains("can only promote a learner")), "{rejected:?}");
     Ok(())
 }
 
