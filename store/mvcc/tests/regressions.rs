@@ -112,15 +112,14 @@ fn bug_17780_the_revision_does_not_fall_when_a_restart_interrupts_a_compaction()
     for key in ["a", "b", "c"] {
         member.delete(key);
     }
-    let current = member.mvcc.revision();
     member.put("last");
     let last = member.delete("last");
     member.compact(last);
-    for _ in 0..2 {
-        member.sweep(1);
+    let mut done = false;
+    while !done {
+        done = member.sweep(1);
         member.restart();
         assert_eq!(member.mvcc.revision(), last);
-        assert!(last > current);
     }
     member.sweep_all();
     member.compact(last);
@@ -152,6 +151,8 @@ fn bug_19179_a_tombstone_stays_watchable_when_its_put_was_compacted_before() {
     member.compact(gone);
     member.sweep_all();
     member.restart();
+    // A restart repeats the compaction, now with an index that has never seen the put.
+    member.sweep_all();
     assert_eq!(member.history(gone), [(true, gone)]);
     assert_eq!(member.get("k", gone), Ok(None), "the tombstone without its put does not bring the key back");
     let again = member.put("k");
@@ -161,7 +162,7 @@ fn bug_19179_a_tombstone_stays_watchable_when_its_put_was_compacted_before() {
 }
 
 #[test]
-fn bug_18667_members_agree_on_a_transaction_that_reads_a_compacted_revision() {
+fn members_agree_on_a_transaction_that_reads_a_compacted_revision() {
     let mut one = Member::default();
     let past = one.put("k");
     let kept = one.put("k");
@@ -181,7 +182,7 @@ fn bug_18667_members_agree_on_a_transaction_that_reads_a_compacted_revision() {
 }
 
 #[test]
-fn bug_13766_rows_ahead_of_the_stored_revision_are_rejected() {
+fn rows_ahead_of_the_stored_revision_are_rejected() {
     let row = b"\x02k";
     let mut rows = Rows::new(Meta { revision: 5, compacted: 0 });
     assert_eq!(rows.add(Revision::new(5, 0), row), Ok(()));

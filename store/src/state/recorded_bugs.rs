@@ -206,7 +206,8 @@ async fn bug_17247_a_watcher_gets_each_event_once_when_it_catches_up_during_writ
 #[test]
 fn bug_18055_a_second_snapshot_leaves_the_first_one_alone() {
     let folder = tempfile::tempdir().unwrap();
-    let state = open(&folder.path().join("state"));
+    let root = folder.path().join("state");
+    let state = open(&root);
     let paths = snapshots(folder.path(), 3);
     let [first, second, abandoned] = [0, 1, 2].map(|number| state.prepare(&paths[number]).unwrap());
     drop(abandoned);
@@ -214,10 +215,12 @@ fn bug_18055_a_second_snapshot_leaves_the_first_one_alone() {
         state.install(snapshot).unwrap();
         assert_eq!(state.applied_index(), index);
         check(&state);
+        // An open database can still read files that were deleted.
+        assert_eq!(check_crash(&root), index);
     }
 }
 
-/// etcd 20271: a defragmentation during the installation of a snapshot used the closed database.
+/// etcd 20271: a defragmentation during the installation of a snapshot worked on the replaced database, and could damage the new one.
 // proves: ST-40
 #[test]
 fn bug_20271_a_database_stays_intact_while_it_is_defragmented() {
@@ -232,6 +235,9 @@ fn bug_20271_a_database_stays_intact_while_it_is_defragmented() {
             state.install(snapshot).unwrap();
             defragmentation.join().unwrap().unwrap();
         });
+        // This one ends after the installation, whatever the order of the threads was.
+        replaced.defragment().unwrap();
+        assert_eq!(check_crash(&root), number as u64 + 1);
         // All its files are still there.
         replaced.checkpoint(&folder.path().join(number.to_string())).unwrap();
         check(&state);

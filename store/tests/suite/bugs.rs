@@ -1,5 +1,5 @@
 //! Tests for the correctness bugs that etcd has recorded, named after their numbers in etcd's issue tracker. Those of bugs 13766,
-//! 14685, 17247, 17780, 18055 and 20271 are in `src/state/recorded_bugs.rs`. `mvcc/tests/regressions.rs` has further ones.
+//! 14685, 17247, 17780, 18055 and 20271 are in `src/state/recorded_bugs.rs`. `mvcc/tests/regressions.rs` has 19179 and further ones.
 
 use crate::channel::*;
 use crate::support::*;
@@ -130,7 +130,8 @@ impl File for GatedFile {
     }
 
     fn write_durable(&self, blocks: &[u8], offset: u64) -> std::io::Result<()> {
-        while !*self.open.borrow() {
+        // A test that fails drops the closed gate, and must not hang.
+        while !*self.open.borrow() && self.open.has_changed().is_ok() {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         self.inner.write_durable(blocks, offset)
@@ -308,10 +309,10 @@ async fn bug_17529_a_watcher_below_the_compaction_is_cancelled_and_never_skips()
     member.shut_down().await;
 }
 
-/// etcd 18089 and 19179: a deletion exactly at the compaction revision was lost.
+/// etcd 18089: a deletion exactly at the compaction revision was lost.
 // proves: ST-40
 #[tokio::test]
-async fn bug_18089_19179_compaction_and_restart_keep_the_revision_and_the_tombstone() {
+async fn bug_18089_compaction_and_restart_keep_the_revision_and_the_tombstone() {
     let directory = tempfile::tempdir().unwrap();
     let member = start_single(directory.path()).await;
     let store = member.client();
