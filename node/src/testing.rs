@@ -21,6 +21,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         cluster_domain: "cluster.local".to_owned(),
         cluster_dns: Vec::new(),
         firewall: None,
+        sandboxes: tokio::sync::watch::Sender::default(),
         secrets_in_memory: false,
     };
     let options = Options {

@@ -2,6 +2,10 @@
 //!
 //! Nodes may not read the pods of other nodes, so they cannot resolve selectors themselves. Each policy is a ConfigMap.
 
+mod sandboxes;
+
+pub use sandboxes::Sandboxes;
+
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

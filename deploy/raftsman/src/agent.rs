@@ -116,7 +116,11 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
             crate::network::start(machine.clone(), &config, &addresses, supervisor).await?
         }
         // Another cluster has its own service proxy and DNS.
-        Peers::None(_) => crate::network::NodeNetwork { cluster_dns: config.cluster_dns.clone(), firewall: None },
+        Peers::None(_) => crate::network::NodeNetwork {
+            cluster_dns: config.cluster_dns.clone(),
+            firewall: None,
+            sandboxes: tokio::sync::watch::Sender::default(),
+        },
     };
     let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()), network)?;
     options.labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());

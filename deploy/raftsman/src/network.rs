@@ -2,6 +2,7 @@
 
 use crate::config::{Component, Config, PodNetwork};
 use anyhow::{Context, Result, ensure};
+use api_client::isolation::Sandboxes;
 use api_client::{Informer, InformerFactory, Recorder, isolation};
 use daemon::Supervisor;
 use kube::api::WatchParams;
@@ -24,6 +25,7 @@ pub(crate) struct NodeNetwork {
     pub(crate) cluster_dns: Vec<IpAddr>,
     /// See [`node::Real::firewall`].
     pub(crate) firewall: Option<watch::Receiver<bool>>,
+    pub(crate) sandboxes: watch::Sender<Sandboxes>,
 }
 
 /// Starts the services that are not disabled. Errors of the service proxy and DNS are only logged, since many pods work without
@@ -39,10 +41,11 @@ pub(crate) async fn start(
 ) -> Result<NodeNetwork> {
     let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
     let mut firewall = None;
+    let sandboxes = watch::Sender::new(Sandboxes::default());
     let started = match host::lock() {
         Ok(lock) => {
             if has_policies {
-                let started = start_firewall(client.clone(), config, supervisor).await;
+                let started = start_firewall(client.clone(), config, sandboxes.subscribe(), supervisor).await;
                 firewall = Some(started.context(NO_FIREWALL)?);
             } else {
                 firewall::remove().await;
@@ -61,7 +64,7 @@ pub(crate) async fn start(
         None
     });
     let cluster_dns = if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() };
-    Ok(NodeNetwork { cluster_dns, firewall })
+    Ok(NodeNetwork { cluster_dns, firewall, sandboxes })
 }
 
 /// Checks the machine's requirements for NetworkPolicies, without changing its network.
@@ -118,14 +121,19 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     own.into_iter().chain(fixed).chain(of_etcd).collect()
 }
 
-async fn start_firewall(client: Client, config: &Config, supervisor: &Supervisor) -> Result<watch::Receiver<bool>> {
+async fn start_firewall(
+    client: Client,
+    config: &Config,
+    sandboxes: watch::Receiver<Sandboxes>,
+    supervisor: &Supervisor,
+) -> Result<watch::Receiver<bool>> {
     if !has_foreign_cni(config) {
         host::filter_bridges().await.context(NO_BRIDGE_FILTER)?;
     }
     let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);
     let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-    Ok(firewall::start(&resolved, config.node.name.clone(), recorder, supervisor).await)
+    Ok(firewall::start(&resolved, config.node.name.clone(), sandboxes, recorder, supervisor).await)
 }
 
 fn has_foreign_cni(config: &Config) -> bool {

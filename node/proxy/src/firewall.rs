@@ -7,7 +7,7 @@ use crate::command::{Error, run};
 use crate::nftables::{execute, has_chain, removal};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
-use api_client::isolation::Policy;
+use api_client::isolation::{Policy, Sandboxes};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
@@ -29,6 +29,7 @@ const SLOW_UPDATE_THRESHOLD: Duration = Duration::from_secs(10);
 pub async fn start(
     resolved: &Informer<ConfigMap>,
     node: String,
+    mut sandboxes: watch::Receiver<Sandboxes>,
     recorder: Recorder,
     supervisor: &Supervisor,
 ) -> watch::Receiver<bool> {
@@ -37,7 +38,8 @@ pub async fn start(
     let (is_current, mut receiver) = watch::channel(false);
     node_sockets::spawn(supervisor, "firewall", async move {
         loop {
-            let current: Vec<_> = policies.borrow_and_update().values().cloned().collect();
+            let selecting: Vec<_> = policies.borrow_and_update().values().cloned().collect();
+            let current = sandboxes.borrow_and_update().confine(selecting.clone());
             // Also without policies, to detect a machine that could not enforce later ones.
             match update(&current, &is_current).await {
                 Ok(cut) => cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace)),
@@ -52,9 +54,16 @@ pub async fn start(
             }
             sleep(PAUSE).await;
             // Waits for a change, or until the table and the need for it differ because of another program or an error.
-            while timeout(CHECK_INTERVAL, policies.changed()).await.is_err()
-                && has_chain(&format!("{TABLE} forward")).await != current.is_empty()
-            {}
+            loop {
+                tokio::select! {
+                    _ = policies.changed() => break,
+                    () = reassigned(&mut sandboxes, &selecting, &current) => break,
+                    () = sleep(CHECK_INTERVAL) => {}
+                }
+                if has_chain(&format!("{TABLE} forward")).await == current.is_empty() {
+                    break;
+                }
+            }
         }
     });
     // If the task has ended, the value stays false.
@@ -98,6 +107,17 @@ async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> R
     };
     is_current.send_replace(outcome.is_ok());
     outcome
+}
+
+/// Waits until the confined form of `policies` differs from `current`. Most new sandboxes need no update of the rules.
+async fn reassigned(sandboxes: &mut watch::Receiver<Sandboxes>, policies: &[Arc<Policy>], current: &[Arc<Policy>]) {
+    while sandboxes.changed().await.is_ok() {
+        let confined = sandboxes.borrow_and_update().confine(policies.to_vec());
+        if confined != current {
+            return;
+        }
+    }
+    std::future::pending::<()>().await;
 }
 
 /// The event is in the namespace itself, where its users can read it. The recorder limits the rate of repetitions.

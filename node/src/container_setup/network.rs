@@ -187,6 +187,7 @@ mod tests {
             cluster_domain: "cluster.local".into(),
             cluster_dns: vec!["10.0.0.10".parse().unwrap()],
             firewall: None,
+            sandboxes: tokio::sync::watch::Sender::default(),
             secrets_in_memory: false,
         }
     }

@@ -41,6 +41,7 @@ use kube::{Api, Client};
 use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -77,6 +78,7 @@ impl Shared {
     /// Releases the resources of a stopped pod that are outside of its folder. The folder must stay until this has succeeded.
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
+        real.sandboxes.send_if_modified(|all| all.remove(uid));
         // First, since other pods may be waiting for it.
         self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
         if let Some(cgroups) = &self.cgroups
@@ -227,6 +229,7 @@ impl Worker {
 
     async fn step(&mut self, pod: &Arc<Pod>) -> Result<Outcome, Failure> {
         let mut observed = Observed::read(self.shared.runtime.as_ref(), uid(pod)).await?;
+        self.record_addresses(pod, &observed);
         if !plan::is_terminal(pod) {
             observed.reset_interrupted_starts(self.began_at);
         }
@@ -390,6 +393,15 @@ impl Worker {
             pod_ip: probes::address(observed, &self.shared.options.node_ip.to_string()),
             runtime: Arc::clone(&self.shared.runtime),
         }
+    }
+
+    /// Reports the addresses of the sandbox to the firewall, so that no policy of another namespace applies to them.
+    fn record_addresses(&self, pod: &Pod, observed: &Observed) {
+        let Some(real) = &self.shared.options.real else { return };
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
+        let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
+        real.sandboxes.send_if_modified(|all| all.set(uid(pod), namespace, addresses));
     }
 
     /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.

@@ -173,6 +173,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, network: NodeNetwo
             cluster_domain,
             cluster_dns,
             firewall: network.firewall,
+            sandboxes: network.sandboxes,
             secrets_in_memory: true,
         }),
     })

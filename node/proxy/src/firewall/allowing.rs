@@ -6,9 +6,10 @@
 use crate::nftables::set;
 use crate::route::{Family, Protocol};
 use api_client::isolation::{Policy, Rule};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Limit for the cost of one namespace. A rule costs 1. Further rules are left out, but their pods stay isolated.
 const COST_MAX: usize = 10_000;
@@ -26,9 +27,25 @@ pub(super) struct Builder {
     numbers: HashMap<String, usize>,
     /// Cost of the current namespace.
     cost: usize,
+    /// Addresses that policies of several namespaces select. No rule applies to them until the agent has reported their sandbox.
+    contested: HashSet<IpAddr>,
 }
 
 impl Builder {
+    pub(super) fn new(policies: &[Arc<Policy>]) -> Self {
+        let mut first: HashMap<IpAddr, &str> = HashMap::new();
+        let mut contested = HashSet::new();
+        for policy in policies {
+            let namespace = policy.namespace.as_str();
+            for address in policy.pods.values().flatten() {
+                if *first.entry(*address).or_insert(namespace) != namespace {
+                    contested.insert(*address);
+                }
+            }
+        }
+        Self { contested, ..Self::default() }
+    }
+
     /// Adds all policies of one namespace. Returns false if rules are left out because of [`COST_MAX`].
     pub(super) fn add_namespace(&mut self, policies: &[&Policy]) -> bool {
         self.cost = 0;
@@ -44,11 +61,13 @@ impl Builder {
     /// `pod` and `peer` are the fields of a packet that have the addresses of the selected pod and of the other side.
     fn rules(&mut self, policy: &Policy, rules: &[Rule], pod: &str, peer: &str) -> String {
         let mut text = String::new();
+        let own: Vec<IpAddr> =
+            policy.pods.values().flatten().copied().filter(|one| !self.contested.contains(one)).collect();
         for ip in Family::ALL {
             if rules.is_empty() || self.cost > COST_MAX {
                 break;
             }
-            let Some(pods) = self.addresses(ip, policy.pods.values().flatten().map(|&one| (one, one))) else {
+            let Some(pods) = self.addresses(ip, own.iter().map(|&one| (one, one))) else {
                 continue;
             };
             for rule in rules {

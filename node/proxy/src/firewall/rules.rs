@@ -27,7 +27,7 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> (String, Vec<&str>) {
     for policy in policies {
         namespaces.entry(policy.namespace.as_str()).or_default().push(policy.as_ref());
     }
-    let (mut builder, mut cut) = (Builder::default(), Vec::new());
+    let (mut builder, mut cut) = (Builder::new(policies), Vec::new());
     for (namespace, own) in namespaces {
         if !builder.add_namespace(&own) {
             cut.push(namespace);

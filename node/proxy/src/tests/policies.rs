@@ -104,6 +104,19 @@ fn large_policies_do_not_block_those_of_another_namespace() {
 }
 
 #[test]
+fn a_policy_does_not_open_an_address_that_another_namespace_isolates() {
+    let Some(lab) = Lab::new("contested") else { return };
+    let policies = json!([
+        {"namespace": "old", "pods": {"node": ["10.42.0.2", "10.42.0.4"]}, "ingress": [{}], "egress": [{}]},
+        {"namespace": "new", "pods": {"node": ["10.42.0.2"]}, "ingress": [], "egress": []},
+    ]);
+    lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap())).unwrap();
+    assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
+    lab.assert_blocked("b", "10.42.0.2:8080");
+    lab.assert_blocked("a", "10.42.0.3:8080");
+}
+
+#[test]
 fn only_another_node_can_hold_the_lock_of_the_rules() {
     let Some(lab) = Lab::new("lock") else { return };
     // Every user can bind such a name.

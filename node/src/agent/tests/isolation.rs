@@ -1,6 +1,7 @@
 //! Containers start only while NetworkPolicies can select their pod.
 
 use super::*;
+use api_client::isolation::Policy;
 
 #[tokio::test(start_paused = true)]
 async fn no_container_starts_before_the_address_of_its_pod_is_stored() {
@@ -35,4 +36,26 @@ async fn a_pod_that_was_deleted_by_force_starts_no_further_containers() {
     api.remove("pods", pod);
     until(|| runtime.was_called("remove_pod_sandbox")).await;
     assert!(runtime.created().iter().all(|one| one.name == "first"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_policies_of_its_namespace_select_the_address_of_a_sandbox() {
+    let (folder, runtime, pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+    let options = options(folder.path()).0;
+    let sandboxes = options.real.as_ref().unwrap().sandboxes.subscribe();
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("create_container")).await;
+
+    let sandbox = runtime.inner.list_pod_sandboxes(Some("p")).await.unwrap().remove(0);
+    let selects = |namespace: &str| {
+        let policy = json!({"namespace": namespace, "pods": {"node": sandbox.ips}});
+        let policy: Policy = serde_json::from_value(policy).unwrap();
+        let confined = sandboxes.borrow().confine(vec![Arc::new(policy)]);
+        !confined[0].pods["node"].is_empty()
+    };
+    assert!(selects(&sandbox.namespace));
+    assert!(!selects("other"));
+    api.remove("pods", pod);
+    until(|| selects("other")).await;
 }
