@@ -46,6 +46,7 @@ pub mod volume_expansion;
 
 mod discover;
 mod history;
+mod lists;
 mod objects;
 mod ownership;
 mod pods;

@@ -147,4 +147,12 @@ mod tests {
         reconcile(&server.client(), "a", &deletion_times("u")).await.unwrap();
         assert_eq!(server.writes()[0], "DELETE /api/v1/namespaces/a/configmaps/m");
     }
+
+    #[tokio::test]
+    async fn the_deleted_objects_of_a_namespace_are_read_in_pieces() {
+        let server = server("u", true);
+        let (client, maps) = (server.client(), "/api/v1/namespaces/a/configmaps");
+        let findings = crate::testing::assert_reads_in_pieces(&server, maps, empty::empty(&client, "a")).await;
+        assert!(findings.is_empty());
+    }
 }

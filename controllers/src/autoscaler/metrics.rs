@@ -2,6 +2,7 @@
 
 use super::replicas::{Proposal, Sample, Workload, millis};
 use crate::discover::{self, Kind};
+use crate::lists;
 use crate::objects::{error_message, selector_text};
 use api_client::key::escape;
 use api_machinery::selector::LabelSelector;
@@ -164,13 +165,15 @@ impl Reader<'_> {
         let failed = |error: String| format!("unable to fetch metrics from {api} metrics API: {error}");
         let request = http::Request::get(format!("/apis/{api_version}/namespaces/{}/{path}", self.namespace));
         let request = request.body(Vec::new()).map_err(|error| failed(error.to_string()))?;
-        let response = tokio::time::timeout_at(self.deadline, self.client.request::<Value>(request)).await;
-        let mut list =
-            response.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_message(&error)))?;
-        match list.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) if !items.is_empty() => Ok(items),
-            _ => Err(format!("no metrics returned from {api} metrics API")),
-        }
+        let mut items = Vec::new();
+        let list = lists::for_each(self.client, request, |mut item: Value| {
+            // The metrics of a pod include all of its labels.
+            api_machinery::value::remove(&mut item, &["metadata", "labels"]);
+            items.push(item);
+        });
+        let response = tokio::time::timeout_at(self.deadline, list).await;
+        response.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error_message(&error)))?;
+        if items.is_empty() { Err(format!("no metrics returned from {api} metrics API")) } else { Ok(items) }
     }
 }
 

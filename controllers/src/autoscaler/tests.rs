@@ -275,3 +275,16 @@ async fn a_second_autoscaler_of_a_large_workload_is_found_among_many() {
     let events = posted_events(&server).await;
     assert!(events.iter().any(|event| event.ends_with("multiple HPAs: [a/web2 a/web1]")), "{events:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_metrics_of_pods_are_read_in_pieces() {
+    let server = api_client::testing::Server::default();
+    let (client, deadline) = (server.client(), tokio::time::Instant::now() + std::time::Duration::from_secs(15));
+    let workload = Workload { replicas: 1, existing: 1, pods: Vec::new(), tolerated: 0.9..=1.1, now: at(0) };
+    let reader =
+        super::metrics::Reader { client: &client, kinds: &[], namespace: "a", selector: "a", workload, deadline };
+    let metric = crate::testing::typed(json!({"resource": {"name": "cpu", "target": {"averageUtilization": 50}}}));
+    let pods = "/apis/metrics.k8s.io/v1beta1/namespaces/a/pods";
+    let outcome = crate::testing::assert_reads_in_pieces(&server, pods, reader.measure(&metric)).await;
+    assert!(outcome.is_err_and(|error| error.contains("no pods returned by selector")));
+}

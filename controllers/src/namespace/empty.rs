@@ -2,12 +2,15 @@
 
 use super::plan::{self, Findings};
 use crate::discover::{self, Kind};
+use crate::lists;
 use crate::objects::{error_message, ignore_gone_or_changed, name};
 use api_client::key::escape;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
+use kube::core::{PartialObjectMeta, Request};
 use kube::{Client, Error};
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 /// Finalizer that keeps a namespace until it is empty.
@@ -58,28 +61,37 @@ async fn empty_kind(client: &Client, namespace: &str, kind: &Kind, findings: &mu
     if api.list_metadata(&ListParams::default().limit(1)).await?.items.is_empty() {
         return Ok(());
     }
+    let collection = Request::new(api.resource_url());
     if kind.supports("deletecollection") {
-        match api.delete_collection(&DeleteParams::background(), &ListParams::default()).await {
+        let request = collection
+            .delete_collection(&DeleteParams::background(), &ListParams::default())
+            .map_err(Error::BuildRequest)?;
+        // The response contains all deleted objects.
+        match lists::for_each(client, request, |_: IgnoredAny| ()).await {
             Err(Error::Api(status)) if status.code == 404 => return Ok(()),
             outcome => drop(outcome?),
         }
     } else if !delete_each(&api).await? {
         return Ok(());
     }
-    let list = api.list_metadata(&ListParams::default().limit(LISTED_MAX)).await?;
-    let unlisted = list.metadata.remaining_item_count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-    let left = list.items;
-    if left.is_empty() {
+    let request = collection.list_metadata(&ListParams::default().limit(LISTED_MAX)).map_err(Error::BuildRequest)?;
+    let (mut left, mut has_finalizers) = (0_usize, false);
+    let count = |object: PartialObjectMeta<DynamicObject>| {
+        left += 1;
+        for finalizer in object.metadata.finalizers.unwrap_or_default() {
+            has_finalizers = true;
+            *findings.finalizers.entry(finalizer).or_default() += 1;
+        }
+    };
+    let list = lists::for_each(client, request, count).await?;
+    let unlisted = list.remaining_item_count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    if left == 0 {
         return Ok(());
     }
     let (group, version, plural) = (&kind.resource.group, &kind.resource.version, &kind.resource.plural);
-    findings.remaining.insert(format!("{plural}.{group}"), left.len() + unlisted);
-    let finalizers = || left.iter().flat_map(|item| item.metadata.finalizers.iter().flatten());
-    for finalizer in finalizers() {
-        *findings.finalizers.entry(finalizer.clone()).or_default() += 1;
-    }
+    findings.remaining.insert(format!("{plural}.{group}"), left + unlisted);
     // Pods need time to stop, and finalizers delay a deletion. Other objects must be gone by now.
-    if !is_pods(kind) && finalizers().next().is_none() {
+    if !is_pods(kind) && !has_finalizers {
         findings.deletion.push(format!(
             "unexpected items still remain in namespace: {namespace} for gvr: {group}/{version}, Resource={plural}"
         ));

@@ -4,7 +4,7 @@ use super::plan::{self, Counting};
 use crate::discover::{self, Kind};
 use crate::informers::{MetadataInformer, on_metadata};
 use crate::objects::name;
-use crate::{Context, Informers};
+use crate::{Context, Informers, lists};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue};
 use api_machinery::amounts::{Amounts, add};
@@ -12,11 +12,11 @@ use api_machinery::gvk::GroupResource;
 use daemon::Supervisor;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{DynamicObject, ListParams, PostParams};
 use kube::{Api, Client, Error};
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,13 +95,6 @@ pub(super) struct Kinds {
     pub(super) discovered: Option<Instant>,
 }
 
-/// A page of a list, with whole objects.
-#[derive(Deserialize)]
-struct Page {
-    metadata: ListMeta,
-    items: Vec<Value>,
-}
-
 impl Controller {
     pub(super) fn new(client: Client, informers: Arc<Informers>, term: Supervisor) -> Self {
         let queue = Queue::new("resource-quota");
@@ -174,30 +167,29 @@ impl Controller {
 
     /// The part of a quota that the objects of one kind use.
     async fn usage(self: &Arc<Self>, quota: &ResourceQuota, kind: &Kind) -> Result<Amounts, Error> {
-        let (mut used, resource, now) = (Amounts::new(), group_resource(kind), Timestamp::now());
+        let (resource, now) = (group_resource(kind), Timestamp::now());
         self.watch(kind);
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &kind.resource);
+        let collection = kube::core::Request::new(api.resource_url());
         if plan::counting(quota, resource) == Counting::Number {
-            let page = self.page(&api, &ListParams::default().limit(1)).await?;
-            let rest = page.metadata.remaining_item_count.and_then(|rest| usize::try_from(rest).ok()).unwrap_or(0);
-            plan::add_number(quota, resource, page.items.len() + rest, &mut used);
+            let (mut used, mut listed) = (Amounts::new(), 0);
+            let request = collection.list(&ListParams::default().limit(1)).map_err(Error::BuildRequest)?;
+            let page = lists::for_each(&self.client, request, |_: IgnoredAny| listed += 1).await?;
+            let rest = page.remaining_item_count.and_then(|rest| usize::try_from(rest).ok()).unwrap_or(0);
+            plan::add_number(quota, resource, listed + rest, &mut used);
             return Ok(used);
         }
-        let mut params = ListParams::default().limit(PAGE_OBJECTS);
+        let (mut sum, mut params) = (plan::Sum::new(quota, resource), ListParams::default().limit(PAGE_OBJECTS));
         loop {
-            let page = self.page(&api, &params).await?;
-            plan::add_objects(quota, resource, &page.items, now, &mut used);
-            match page.metadata.continue_.filter(|token| !token.is_empty()) {
+            let request = collection.list(&params).map_err(Error::BuildRequest)?;
+            let page =
+                lists::for_each(&self.client, request, |object: Value| sum.count(resource, &object, now)).await?;
+            match page.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => params = params.continue_token(&token),
-                None => return Ok(used),
+                None => return Ok(sum.used),
             }
         }
-    }
-
-    async fn page(&self, api: &Api<DynamicObject>, params: &ListParams) -> Result<Page, Error> {
-        let request = kube::core::Request::new(api.resource_url()).list(params).map_err(Error::BuildRequest)?;
-        self.client.request(request).await
     }
 
     /// The kinds that a quota limits. They are discovered again if a limit fits none of them.

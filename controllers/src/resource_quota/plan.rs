@@ -44,23 +44,28 @@ pub(super) fn add_number(quota: &ResourceQuota, resource: GroupResource<'_>, cou
     used.extend(hard(quota).into_keys().filter(|name| quota::is_limited(resource, name)).map(|name| (name, count)));
 }
 
-/// Adds the usage of objects that are counted by their content. Limits that no object uses are added, too.
-pub(super) fn add_objects(
-    quota: &ResourceQuota,
-    resource: GroupResource<'_>,
-    objects: &[Value],
-    now: Timestamp,
-    used: &mut Amounts,
-) {
-    let hard = hard(quota);
-    for name in hard.keys().filter(|name| quota::is_limited(resource, name)) {
-        used.entry(name.clone()).or_insert(Quantity::ZERO);
+/// The usage of the objects of one kind that are counted by their content.
+pub(super) struct Sum {
+    hard: BTreeMap<String, Text>,
+    spec: Value,
+    /// Includes the limits that no object uses.
+    pub(super) used: Amounts,
+}
+
+impl Sum {
+    pub(super) fn new(quota: &ResourceQuota, resource: GroupResource<'_>) -> Self {
+        let hard = hard(quota);
+        let limits = hard.keys().filter(|name| quota::is_limited(resource, name));
+        let used = limits.map(|name| (name.clone(), Quantity::ZERO)).collect();
+        Self { hard, spec: serde_json::to_value(&quota.spec).unwrap_or_default(), used }
     }
-    let spec = serde_json::to_value(&quota.spec).unwrap_or_default();
-    for object in objects.iter().filter(|object| quota::is_in_scope(&spec, resource, object)) {
-        let mut usage = quota::usage(resource, object, now);
-        usage.retain(|name, _| hard.contains_key(name));
-        add(used, &usage);
+
+    pub(super) fn count(&mut self, resource: GroupResource<'_>, object: &Value, now: Timestamp) {
+        if quota::is_in_scope(&self.spec, resource, object) {
+            let mut usage = quota::usage(resource, object, now);
+            usage.retain(|name, _| self.hard.contains_key(name));
+            add(&mut self.used, &usage);
+        }
     }
 }
 

@@ -135,3 +135,11 @@ fn a_resize_of_a_sidecar_or_of_the_whole_pod_is_recounted() {
     assert!(plan::is_recounted(&pod("2", "4"), &pod("1", "4")));
     assert!(plan::is_recounted(&pod("2", "4"), &pod("2", "3")));
 }
+
+#[tokio::test]
+async fn the_pods_of_a_quota_are_read_in_pieces() {
+    let server = Server::with([(QUOTA, quota(json!({"pods": "100"}), json!({})))]);
+    let (controller, key) = (controller(&server).await, Key::new("a", "q"));
+    testing::assert_reads_in_pieces(&server, "/api/v1/namespaces/a/pods", controller.work(&key)).await.unwrap();
+    assert_eq!(server.get(QUOTA).unwrap()["status"]["used"]["pods"], "64");
+}

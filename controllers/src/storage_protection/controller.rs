@@ -2,7 +2,7 @@
 
 use super::plan::{self, Step, class_of_volume, classes_of_claim};
 use crate::objects::{ignore_gone_or_changed, name};
-use crate::{Context, Informers};
+use crate::{Context, Informers, lists};
 use api_client::worker::{self, Next};
 use api_client::{Cached, Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -58,11 +58,13 @@ async fn is_claim_used(client: &Client, informers: &Informers, claim: &Persisten
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let mut params = ListParams::default().limit(PAGE_PODS);
     loop {
-        let page = pods.list(&params).await?;
-        if page.items.iter().any(|pod| plan::uses(pod, claim)) {
+        let request = kube::core::Request::new(pods.resource_url()).list(&params).map_err(Error::BuildRequest)?;
+        let mut is_used = false;
+        let page = lists::for_each(client, request, |pod: Pod| is_used |= plan::uses(&pod, claim)).await?;
+        if is_used {
             return Ok(true);
         }
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+        match page.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),
             None => return Ok(false),
         }

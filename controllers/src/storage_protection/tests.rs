@@ -117,3 +117,13 @@ fn the_owners_of_a_claim_are_not_read_for_each_volume() {
     claim["metadata"]["ownerReferences"] = vec![owner; 25_000].into();
     assert!(!plan::uses(&crate::testing::typed(pod), &crate::testing::typed(claim)));
 }
+
+#[tokio::test]
+async fn the_possible_users_of_a_claim_are_read_in_pieces() {
+    let server = Server::with([(CLAIM, deleted("PersistentVolumeClaim", "c", plan::CLAIM))]);
+    let (client, informers, key) = (server.client(), Informers::detached(), Key::new("a", "c"));
+    show(&server, CLAIM, &informers.claims);
+    let work = reconcile_claim(&client, &informers, &key);
+    crate::testing::assert_reads_in_pieces(&server, "/api/v1/namespaces/a/pods", work).await.unwrap();
+    assert_eq!(server.get(CLAIM), None);
+}
