@@ -76,18 +76,18 @@ pub(crate) async fn create(
     kind: &Kind,
     cx: &Cx<'_>,
     object: &mut Value,
-) -> Result<Option<Reserved>, Status> {
-    let mut memory = None;
+) -> Result<Vec<Reserved>, Status> {
+    let mut memory = Vec::new();
     let has = |plugin| registry.plugins().has(plugin);
     namespace_lifecycle::create(registry, kind, cx, name_of(object)).await?;
     scheduling_group::drop_if_disabled(registry, kind, object, None);
     match kind.key() {
         ("", "pods") => {
             if has(Plugin::LimitRanger) {
-                limit_ranger::set_defaults(registry, cx, object).await?;
+                memory.extend(limit_ranger::set_defaults(registry, cx, object).await?);
             }
             if has(Plugin::ServiceAccount) {
-                memory = service_account::create(registry, kind, cx, object).await?;
+                memory.extend(service_account::create(registry, kind, cx, object).await?);
             }
             node_restriction::create(registry, kind, cx, object).await?;
             if has(Plugin::PodNodeSelector) {
@@ -190,6 +190,7 @@ pub async fn update(
                 && meta::deletion_timestamp(old).is_none()
                 && has(Plugin::LimitRanger) =>
         {
+            // The memory is not kept: validation rejects a resize that adds other resources than CPU and memory.
             limit_ranger::set_defaults(registry, cx, new).await?;
         }
         ("certificates.k8s.io", "certificatesigningrequests", Part::Status) => {

@@ -4,8 +4,10 @@
 mod checks;
 
 use crate::filters::body_limit::BODY_BYTES_MAX;
+use crate::registry::memory::Reserved;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::amounts::{Amounts, read};
+use api_machinery::codec::memory_bytes;
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::Status;
 use api_machinery::value::{self, items_at, items_mut, str_or_empty};
@@ -19,10 +21,20 @@ const DEFAULTS_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Minimum length of an amount in JSON, without its name.
 const AMOUNT_BYTES_MIN: usize = r#""":"0","#.len();
 
-/// Sets defaults in a new or resized pod.
-pub(super) async fn set_defaults(registry: &Registry, cx: &Cx<'_>, pod: &mut Value) -> Result<(), Status> {
-    let mut added_bytes = 0;
-    for_each_range(registry, cx, |range| set_defaults_of(pod, range, &mut added_bytes)).await
+/// Sets defaults in a new or resized pod. Returns the memory for them, which can be far larger than the request.
+pub(super) async fn set_defaults(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    pod: &mut Value,
+) -> Result<Option<Reserved>, Status> {
+    let (mut added_bytes, mut bytes_before) = (0, None::<usize>);
+    let apply = |range: &Value| {
+        bytes_before.get_or_insert_with(|| memory_bytes(pod));
+        set_defaults_of(pod, range, &mut added_bytes)
+    };
+    for_each_range(registry, cx, apply).await?;
+    let Some(bytes_before) = bytes_before else { return Ok(None) };
+    registry.memory().reserve(cx.user.owner(), memory_bytes(pod).saturating_sub(bytes_before)).map(Some)
 }
 
 /// Checks a new or resized pod, or a new or changed claim.

@@ -72,7 +72,7 @@ impl Registry {
         }
     }
 
-    async fn admit_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Option<Reserved>, Status> {
+    async fn admit_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Vec<Reserved>, Status> {
         // In kube-apiserver this is an error of the storage, which a dry run does not reach.
         if !cx.dry_run && !matches!(meta::resource_version(object), "" | "0") {
             return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created"));

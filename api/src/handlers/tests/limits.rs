@@ -80,3 +80,20 @@ async fn only_large_or_many_limit_ranges_and_quotas_wait_for_the_slow_lane() {
         slow.await.expect(201);
     }
 }
+
+#[tokio::test]
+async fn the_defaults_of_a_limit_range_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    let defaults: serde_json::Value = (0..100).map(|index| (format!("example.com/r{index}"), json!("1"))).collect();
+    let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Container", "default": defaults}]}});
+    server.post("/api/v1/namespaces/default/limitranges", &range).await.expect(201);
+    let mut large = pod("large");
+    large["spec"]["containers"] = (0..20).map(|index| json!({"name": format!("c{index}"), "image": "i"})).collect();
+
+    let bytes = 4 * api_machinery::codec::DECODED_BYTES_MAX;
+    let all = server.handlers.registry.memory().reserve(server.user.owner(), bytes).expect("no request is in flight");
+    server.post(PODS, &large).await.expect(429);
+    server.post(PODS, &pod("small")).await.expect(201);
+    drop(all);
+    server.post(PODS, &large).await.expect(201);
+}
