@@ -3,9 +3,16 @@
 use super::*;
 use api_client::isolation::Policy;
 
+/// The fake API server has no Services, which the environment of a container would need.
+fn pod_without_service_links() -> Value {
+    let mut pod = pod("p");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod
+}
+
 #[tokio::test(start_paused = true)]
 async fn no_container_starts_before_the_address_of_its_pod_is_stored() {
-    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod_without_service_links());
     // The address of an earlier sandbox. The fake API server stores no patch.
     pod["status"]["podIPs"] = json!([{"ip": "192.0.2.9"}]);
     let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
@@ -40,7 +47,7 @@ async fn a_pod_that_was_deleted_by_force_starts_no_further_containers() {
 
 #[tokio::test(start_paused = true)]
 async fn only_policies_of_its_namespace_select_the_address_of_a_sandbox() {
-    let (folder, runtime, pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let (folder, runtime, pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod_without_service_links());
     let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
     let options = options(folder.path()).0;
     let sandboxes = options.real.as_ref().unwrap().sandboxes.subscribe();
