@@ -34,10 +34,6 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     let data_dir = std::path::absolute(data_dir).map_err(failed)?;
     let (_lock, identity) = data_dir::claim_stopped(&data_dir)?;
     let recovered = recover_offline(&Config::single(&data_dir), identity.member_id, true).await?;
-    if let Err(error) = data_dir::check_log(&data_dir, recovered.log_id()) {
-        let _ = tokio::task::spawn_blocking(move || recovered.close()).await;
-        return Err(error);
-    }
     let membership = recovered.state.position().membership;
     let node = membership.get_node(&identity.member_id).cloned();
     let kept = tokio::task::spawn_blocking(move || -> io::Result<Survivor> {

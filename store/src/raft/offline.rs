@@ -11,6 +11,7 @@ use super::records::LogIdRecord;
 use super::replica::open;
 use super::types::{Membership, Payload, StoredMembership};
 use crate::config::Config;
+use crate::data_dir;
 use crate::error::StartError;
 use crate::metrics::Metrics;
 use crate::state::State;
@@ -40,6 +41,10 @@ pub(crate) struct Stopped {
 /// too: if the other members are lost, it is unknown how much of it was committed.
 pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything: bool) -> Result<Stopped, StartError> {
     let (mut log, state) = open(config, &Metrics::new()).await?;
+    // The flushed state of a member that has lost its log can still be saved.
+    if everything || log.last().is_some() {
+        data_dir::check_log(&config.data_dir, log.id())?;
+    }
     // Reads of the log skip purged entries.
     if log.purged().map(|id| id.index) > state.applied().map(|id| id.index) {
         return Err(StartError::StateLost(config.data_dir.join("state")));
@@ -90,10 +95,6 @@ pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything:
 }
 
 impl Stopped {
-    pub(crate) fn log_id(&self) -> u64 {
-        self.log.id()
-    }
-
     /// Closes the files.
     pub(crate) fn close(self) {
         self.state.backend().close();

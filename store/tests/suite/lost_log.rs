@@ -222,6 +222,30 @@ async fn a_member_is_not_reset_while_its_log_is_missing() {
 }
 
 #[tokio::test]
+async fn the_log_of_another_store_is_not_applied_to_a_stopped_member() {
+    let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for (directory, keys) in [(&own, 1), (&other, 10)] {
+        let member = start_single(directory.path()).await;
+        for key in 0..keys {
+            put_at(&member.client(), &key.to_string(), "value").await;
+        }
+        member.shut_down().await;
+    }
+    // As if the wrong disk were mounted at `--wal-dir`.
+    let (wal, away) = (own.path().join("wal"), own.path().join("away"));
+    fs::rename(&wal, &away).unwrap();
+    fs::rename(other.path().join("wal"), &wal).unwrap();
+    let backup = store::backup::save_stopped(own.path(), Vec::new(), |_| Ok(Vec::new())).await;
+    assert!(matches!(backup, Err(StartError::LogLost(_))));
+    let reset = store::backup::force_new_cluster(own.path()).await;
+    assert!(matches!(reset, Err(StartError::LogLost(_))), "{reset:?}");
+
+    fs::remove_dir_all(&wal).unwrap();
+    fs::rename(&away, &wal).unwrap();
+    assert_eq!(store::backup::keep_one_member(own.path()).await.unwrap().restored.keys, 1);
+}
+
+#[tokio::test]
 async fn a_deleted_state_is_rebuilt_from_a_complete_log_and_an_error_without_one() {
     let directory = tempfile::tempdir().unwrap();
     let mut config = single(directory.path());
