@@ -81,12 +81,19 @@ impl DiskSpace {
         self.disks.iter().for_each(Disk::prepare);
     }
 
+    /// A shortage is reported even if another disk cannot be measured.
     fn measure(&self) -> io::Result<Space> {
-        let mut space = Space::Enough;
+        let (mut worst, mut failure) = (Space::Enough, None);
         for disk in &self.disks {
-            space = space.max(disk.assess(free_bytes(&disk.directory)?)?);
+            match free_bytes(&disk.directory).and_then(|free| disk.assess(free)) {
+                Ok(space) => worst = worst.max(space),
+                Err(error) => failure = Some(error),
+            }
         }
-        Ok(space)
+        match failure {
+            Some(error) if worst != Space::Short => Err(error),
+            _ => Ok(worst),
+        }
     }
 
     /// Allocates the whole reserves again. Skips a disk that never had space for one, because it would become short.
@@ -129,7 +136,7 @@ impl Disk {
             let target = if needs_release { reserved / 2 } else { reserved.min(reserve_bytes - RESERVE_BYTES_MIN) };
             // Creating the file needs space, and with copy-on-write so does truncating it.
             if let Err(error) = self.resize(target.max(RESERVE_BYTES_MIN)) {
-                tracing::warn!(%error, "failed to release reserved disk space");
+                tracing::warn!(%error, "failed to release reserved disk space; if NOSPACE outlasts a restart, run `etcdctl alarm disarm`");
                 self.has_unrecorded_shortage.store(true, Ordering::Relaxed);
             }
             return Ok(Space::Short);
@@ -319,6 +326,14 @@ mod tests {
         assert_eq!(space.assess(2 * LIMITS.free_bytes_min).unwrap(), Space::EnoughAgain);
         space.refill().unwrap();
         assert_eq!(space.assess(2 * LIMITS.free_bytes_min).unwrap(), Space::Enough);
+    }
+
+    #[test]
+    fn an_error_of_one_disk_does_not_hide_the_shortage_of_the_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let short = Disk::new(directory.path(), DiskLimits { free_bytes_min: u64::MAX, ..LIMITS });
+        let both = DiskSpace { disks: vec![space(&directory.path().join("missing")), short] };
+        assert_eq!(both.measure().unwrap(), Space::Short);
     }
 
     #[test]
