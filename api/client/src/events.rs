@@ -3,6 +3,7 @@
 
 mod correlate;
 
+use crate::key::escape;
 use crate::{Poster, metrics};
 use correlate::{Correlator, Decision};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -235,7 +236,7 @@ async fn repeat(poster: &Poster, mut event: Event, name: String, count: i32, now
         event.count = Some(count);
         json!({ "count": count, "lastTimestamp": Time(now), "message": event.message })
     };
-    match events.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
+    match events.patch(&escape(&name), &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => {}
         // The event has expired.
         Err(kube::Error::Api(status)) if status.code == 404 => create(poster, &event).await,
@@ -351,6 +352,14 @@ mod tests {
         };
         carry_out(notes, begin).await;
         assert_eq!(*log.lock(), ["create", "count"]);
+    }
+
+    #[tokio::test]
+    async fn the_name_of_an_object_cannot_select_another_event() {
+        let (server, name, now) = (crate::testing::Server::default(), "other?.0", Timestamp::UNIX_EPOCH);
+        let event = render(note(None), name.to_owned(), "host", now);
+        repeat(&Poster::from(server.client()), event, name.to_owned(), 2, now).await;
+        assert_eq!(server.writes()[0], "PATCH /api/v1/namespaces/a/events/other%3F.0");
     }
 
     #[test]

@@ -211,8 +211,9 @@ impl Controller {
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
         let fresh = PodDisruptionBudget { status: Some(status), ..budget.clone() };
+        let own = escape(name(&budget.metadata));
         // After a conflict the watch shows the change of the API server, which triggers the next reconciliation.
-        ignore_gone_or_changed(api.replace_status(name(&budget.metadata), &PostParams::default(), &fresh).await)
+        ignore_gone_or_changed(api.replace_status(&own, &PostParams::default(), &fresh).await)
     }
 
     /// Resets the condition of a pod that was to be evicted but was not deleted.

@@ -153,3 +153,12 @@ async fn a_long_selector_is_not_read_for_each_change_of_a_pod() {
         context.informers.pods.apply(typed(json!({"metadata": {"name": number.to_string()}})));
     }
 }
+
+#[tokio::test]
+async fn the_name_of_a_budget_cannot_change_the_path_of_its_status() {
+    let server = Server::default();
+    let context = context(&server.client());
+    context.informers.budgets.apply(typed(json!({"metadata": {"name": "web?x", "namespace": "a"}, "spec": {}})));
+    Controller::new(&context).reconcile(Key::new("a", "web?x")).await.unwrap();
+    assert_eq!(server.writes(), ["PUT /apis/policy/v1/namespaces/a/poddisruptionbudgets/web%3Fx/status"]);
+}
