@@ -10,6 +10,9 @@ use std::sync::Arc;
 /// The class that needs no IngressClass, and the controller that other classes can name.
 const CLASS: &str = "raftsman";
 const CONTROLLER: &str = "raftsman.io/ingress";
+/// Maximum number of rules, paths and TLS hosts of a namespace. The Ingress that exceeds it and all newer ones are left out.
+/// A host of 8 bytes can take 500 bytes here, and each change rebuilds all routes.
+const NAMESPACE_ENTRIES_MAX: usize = 100_000;
 
 /// True if the Ingress has one of this proxy's classes, or none while no other controller is the default.
 pub fn is_served(ingress: &Ingress, classes: &Index<IngressClass>) -> bool {
@@ -57,7 +60,20 @@ impl Routes {
     pub(crate) fn new(mut ingresses: Vec<Arc<Ingress>>) -> Self {
         ingresses.sort_by_key(|ingress| ingress.metadata.creation_timestamp.clone());
         let mut routes = Self::default();
-        ingresses.iter().for_each(|ingress| routes.add(ingress));
+        let mut by_namespace: HashMap<&str, usize> = HashMap::new();
+        for ingress in &ingresses {
+            let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
+            let entries = by_namespace.entry(namespace).or_default();
+            if *entries > NAMESPACE_ENTRIES_MAX {
+                continue;
+            }
+            *entries += count_entries(ingress);
+            if *entries <= NAMESPACE_ENTRIES_MAX {
+                routes.add(ingress);
+            } else {
+                tracing::warn!(namespace, "too many hosts and paths in a namespace; ignoring its newest Ingresses");
+            }
+        }
         for host in routes.hosts.values_mut() {
             host.paths.sort_by_key(|path| Reverse((path.is_exact, path.path.len())));
         }
@@ -104,6 +120,14 @@ pub(crate) fn for_host<'a, T>(entries: &'a HashMap<String, T>, host: &str) -> Op
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let wildcard = || entries.get(&format!("*.{}", host.split_once('.')?.1));
     entries.get(&host).or_else(wildcard).or_else(|| entries.get(""))
+}
+
+/// The number of rules, paths and TLS hosts.
+fn count_entries(ingress: &Ingress) -> usize {
+    let Some(spec) = &ingress.spec else { return 0 };
+    let rules = spec.rules.iter().flatten().map(|rule| 1 + rule.http.as_ref().map_or(0, |http| http.paths.len()));
+    let hosts = spec.tls.iter().flatten().map(|tls| tls.hosts.as_ref().map_or(1, |hosts| hosts.len().max(1)));
+    rules.chain(hosts).sum()
 }
 
 fn annotation<'a>(object: &'a ObjectMeta, key: &str) -> Option<&'a str> {

@@ -56,6 +56,21 @@ fn the_most_specific_host_and_path_of_the_oldest_ingress_win() {
 }
 
 #[test]
+fn the_hosts_and_paths_of_a_namespace_are_limited() {
+    let ingress = |namespace: &str, year: u16, host: &str| {
+        let metadata = json!({"namespace": namespace, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
+        let tls = json!({"secretName": "s", "hosts": vec![host; 60_000]});
+        let spec = json!({"rules": [rule(host, "Prefix", "/", "web")], "tls": [tls]});
+        from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    };
+    let routes = Routes::new(vec![ingress("a", 2021, "new"), ingress("a", 2020, "old"), ingress("b", 2022, "other")]);
+    for (host, is_kept) in [("old", true), ("new", false), ("other", true)] {
+        assert_eq!(routes.find(host, "/").is_some(), is_kept, "{host}");
+        assert_eq!(routes.secrets.contains_key(host), is_kept, "{host}");
+    }
+}
+
+#[test]
 fn ingresses_of_other_controllers_are_left_alone() {
     let classes = Informer::detached();
     let served = |class| is_served(&from_value(json!({"spec": {"ingressClassName": class}})).unwrap(), classes.index());
