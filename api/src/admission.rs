@@ -190,7 +190,7 @@ pub async fn update(
                 && meta::deletion_timestamp(old).is_none()
                 && has(Plugin::LimitRanger) =>
         {
-            // The memory is not kept: validation rejects a resize that adds other resources than CPU and memory.
+            // The memory reservation is dropped at once: validation rejects a resize that adds resources other than CPU and memory.
             limit_ranger::set_defaults(registry, cx, new).await?;
         }
         ("certificates.k8s.io", "certificatesigningrequests", Part::Status) => {

@@ -9,7 +9,7 @@ use kube::{Client, Error};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// Other tasks run after this part of a response.
+/// Size of the read buffer. [`for_each`] yields to other tasks each time it has read this many bytes.
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// Sends a request, calls `visit` with each item of the list in the response, and returns the metadata of the list.

@@ -96,7 +96,7 @@ impl DiskSpace {
         }
     }
 
-    /// Allocates the whole reserves again. Skips a disk that never had space for one, because it would become short.
+    /// Allocates the whole reserves again. Skips a disk that never had space for one, because a reserve would cause a shortage there.
     fn refill(&self) -> io::Result<()> {
         for disk in &self.disks {
             if disk.reserved_bytes()?.is_some() || disk.has_unrecorded_shortage.load(Ordering::Relaxed) {

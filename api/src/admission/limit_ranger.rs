@@ -21,7 +21,7 @@ const DEFAULTS_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Minimum length of an amount in JSON, without its name.
 const AMOUNT_BYTES_MIN: usize = r#""":"0","#.len();
 
-/// Sets defaults in a new or resized pod. Returns the memory for them, which can be far larger than the request.
+/// Sets defaults in a new or resized pod. Returns a memory reservation for them, because they can be far larger than the request.
 pub(super) async fn set_defaults(
     registry: &Registry,
     cx: &Cx<'_>,

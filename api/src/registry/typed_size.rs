@@ -10,8 +10,8 @@ use api_machinery::schema::{Definition, Schema, Shape};
 use serde_json::Value;
 use std::sync::LazyLock;
 
-/// Memory for all list items below one top-level field: about 5,000 volumes, 7,000 containers or 46,000 variables. More get 422.
-/// Each field has its own limit, so that a full spec does not block new conditions or finalizers.
+/// Limit for all list items below one top-level field: about 5,000 volumes, 7,000 containers or 46,000 environment variables.
+/// More get 422. Each field has its own limit, so that a full spec does not block new conditions or finalizers.
 const ITEMS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The [`struct_bytes`] of the built-in definitions, by their position in the schema.
@@ -34,7 +34,7 @@ pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<
     Some(Error::forbidden(&Path::root(name), detail))
 }
 
-/// Memory for the items of all lists in a value, without their texts and maps.
+/// Memory for the items of all lists in a value, without the contents of their strings and maps.
 fn items_bytes(shape: &Shape, value: &Value) -> usize {
     match (shape, value) {
         (Shape::List(item), Value::Array(items)) => {

@@ -167,7 +167,7 @@ impl Reader<'_> {
         let request = request.body(Vec::new()).map_err(|error| failed(error.to_string()))?;
         let mut items = Vec::new();
         let list = lists::for_each(self.client, request, |mut item: Value| {
-            // The metrics of a pod include all of its labels.
+            // The metrics of a pod include all of its labels, which can be large and are not needed.
             api_machinery::value::remove(&mut item, &["metadata", "labels"]);
             items.push(item);
         });

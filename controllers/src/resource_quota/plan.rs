@@ -44,11 +44,11 @@ pub(super) fn add_number(quota: &ResourceQuota, resource: GroupResource<'_>, cou
     used.extend(hard(quota).into_keys().filter(|name| quota::is_limited(resource, name)).map(|name| (name, count)));
 }
 
-/// The usage of the objects of one kind that are counted by their content.
+/// Adds up the quota usage of a kind whose usage depends on each object's fields, such as the CPU requests of pods.
 pub(super) struct Sum {
     hard: BTreeMap<String, Text>,
     spec: Value,
-    /// Includes the limits that no object uses.
+    /// Has a zero for each limited resource that no object uses.
     pub(super) used: Amounts,
 }
 

@@ -27,10 +27,10 @@ impl Runtimes {
         Ok(Self { requests: one()?, consensus: consensus()? })
     }
 
-    /// The threads for requests have the policy `SCHED_BATCH`: on busy cores a new request does not preempt another thread, so that
-    /// several are read at once. See `store/decisions/2026-12-27-batch-scheduling.md`.
+    /// Starts the runtimes with the policy `SCHED_BATCH` for request threads. On busy cores these do not preempt other threads, so they
+    /// read several requests per wakeup. See `store/decisions/2026-12-27-batch-scheduling.md`.
     pub(crate) fn for_store() -> Result<Self> {
-        // Threads inherit the policy. The calling thread must keep its own, because it starts the threads of the log.
+        // Threads inherit the policy. The calling thread must keep its own, because it starts the threads of the WAL.
         let requests = std::thread::spawn(|| {
             if let Err(error) = use_batch_policy() {
                 tracing::info!(%error, "failed to set the scheduling policy SCHED_BATCH; continuing without it");

@@ -185,7 +185,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     })
 }
 
-/// Fails if a new member depends on discovery. It would begin a cluster of its own.
+/// Fails if a new member has a discovery flag. Discovery is not implemented, so the member would start a cluster of its own.
 fn check_discovery(ignored: &[String], config: &store::Config) -> Result<()> {
     if let Some(flag) = ignored.iter().find(|name| DISCOVERY.contains(&name.as_str())) {
         let has_data = store::member::is_in_use(config)?;

@@ -1,7 +1,7 @@
 //! A fair queue for UDP queries: the client that has used the least processing time is served next.
 //!
 //! A query for a huge Service takes a thousand times as long as an ordinary one. In the kernel's queue, which all clients share, a few
-//! hundred of them per second would displace the others.
+//! hundred such queries per second would displace those of other clients.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +16,7 @@ const COST_MIN: Duration = Duration::from_micros(1);
 pub(crate) struct Backlog {
     /// The waiting queries. An empty queue stays until its next turn, so that its client is charged for the last query.
     by_client: HashMap<IpAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
-    /// The same clients, sorted by the virtual time of their next turn.
+    /// The same clients, sorted by the virtual time of their next turn: that of their last turn plus the time that its query took.
     order: BTreeSet<(Duration, IpAddr)>,
     /// Virtual time of the latest turn. New clients are queued at this time.
     current: Duration,

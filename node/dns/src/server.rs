@@ -63,7 +63,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: 
                 let _ = socket.send_to(&response, client).await;
             }
         });
-        // Names of the cluster need no slot and no task, since their response is ready at once.
+        // Poll once here: a query for a cluster name completes at once, and needs neither a slot nor a task.
         let poll = || work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
         // A panic must end only this query, because nothing restarts the server.
         let is_pending = catch_unwind(AssertUnwindSafe(poll)).unwrap_or(false);

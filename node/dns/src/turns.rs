@@ -1,4 +1,4 @@
-//! Lets the clients take turns with their queries over TCP.
+//! Round-robin scheduling of TCP queries among clients.
 //!
 //! A response of 64 KB takes milliseconds to build, and each of 2,048 connections can always have a query ready. The node agent and
 //! the controllers run on the same threads.
@@ -29,7 +29,8 @@ impl Turns {
 }
 
 impl Queue {
-    /// Waits for the earlier queries of this client and for one of each other client. Other tasks run after each of them.
+    /// Waits for the earlier queries of this client and for one query of each other client, then yields to other tasks.
+    /// The order comes from tokio's mutexes, which are first in, first out. They protect no data.
     pub(crate) async fn wait_for_turn(&self) {
         let _own = self.own.lock().await;
         let _all = self.all.lock().await;

@@ -14,7 +14,7 @@ const SPECIFICATION_VERSION: &str = "1.1.0";
 const PAIRS_MAX: usize = 4096;
 /// Maximum number of ready endpoints that one query examines.
 const ENDPOINTS_MAX: usize = 16_384;
-/// Maximum number of ports and endpoints, ready or not, in the slices of a Service. Further slices are ignored.
+/// Maximum number of ports and endpoints, ready or not, that one query examines per Service. Further slices are ignored.
 const ENTRIES_MAX: usize = 4 * ENDPOINTS_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,10 +3,10 @@
 use node_sockets::{Quota, Slot};
 use std::net::IpAddr;
 
-/// Memory for which a connection needs one slot. Less than this is not counted, so new connections always work.
+/// Bytes per slot of the quota. The size of each connection is rounded down, so new connections always work.
 const SLOT_BYTES: usize = 128 * 1024;
 
-/// An amount of memory for each IPv4 address or IPv6 /64. Clones share it.
+/// A memory limit for each IPv4 address or IPv6 /64. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Budget(Quota);
 

@@ -165,6 +165,7 @@ async fn serve(
 }
 
 /// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of the input buffers that it keeps.
+/// `shares` are its parts of the client's limits for draining and for closing ([`CLIENT_KEPT_BYTES`]).
 fn limit_buffers(
     unread: Unread,
     mut shares: [Share; 2],

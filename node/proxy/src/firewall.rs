@@ -109,7 +109,8 @@ async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> R
     outcome
 }
 
-/// Waits until the confined form of `policies` differs from `current`. Most new sandboxes need no update of the rules.
+/// Waits until [`Sandboxes::confine`] no longer turns `policies` into `current`, as when another namespace reuses an address.
+/// Most new sandboxes need no update of the rules.
 async fn reassigned(sandboxes: &mut watch::Receiver<Sandboxes>, policies: &[Arc<Policy>], current: &[Arc<Policy>]) {
     while sandboxes.changed().await.is_ok() {
         let confined = sandboxes.borrow_and_update().confine(policies.to_vec());

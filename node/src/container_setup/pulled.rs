@@ -1,7 +1,7 @@
 //! Records which pods may use the images on the node without pulling them (kubelet: `KubeletEnsureSecretPulledImages`).
 //!
-//! An image that was pulled with a Secret is for the pods that have this Secret or the same credentials. One that was pulled with the
-//! token of a service account is for its namespace. Images that were pulled without credentials, or not by the agent, are for all.
+//! An image that was pulled with a Secret is available to pods with this Secret or the same credentials. One that was pulled with a
+//! service account token is available to that namespace. All pods may use images that were pulled anonymously, or not by the agent.
 //!
 //! The runtime has an image before its pull is recorded, and the agent can crash or the pod be deleted in between. Therefore a pull
 //! with credentials first writes its intent. An image whose pull was not recorded is for no namespace, until it is pulled again.

@@ -16,17 +16,18 @@ const DEFAULT_REGISTRY_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.
 
 /// Maximum size of the credentials for one image. Each is tried until one succeeds, so a pod needs only a few short ones.
 const CREDENTIALS_BYTES_MAX: usize = 1 << 20;
-/// Secrets that are parsed at the same time; further ones wait. One can take 100 ms and 100 MB.
+/// Maximum number of Secrets that are parsed at the same time; further ones wait. One can take 100 ms and 100 MB.
 pub(super) const PARSED_SECRETS_MAX: usize = 2;
 
-/// Credentials with their origin.
+/// Registry credentials, and the UID of the Secret that contains them.
 pub struct Login {
     pub credentials: Credentials,
     secret_uid: String,
 }
 
 impl Login {
-    /// The names under which a pull is recorded: one stays the same if the Secret is changed, the other if it is copied.
+    /// The two file names under which `PulledImages` records a pull. The first hashes the Secret's UID, so it still matches after a
+    /// change of the Secret. The second hashes the credentials, so it matches copies of the Secret.
     pub(crate) fn grants(&self, image: &str) -> [String; 2] {
         let Credentials { username, password, identity_token, .. } = &self.credentials;
         let repository = repository(image);

@@ -67,7 +67,7 @@ pub(super) fn selinux(options: SELinuxOptions) -> SeLinux {
 }
 
 /// The AppArmor profile in the deprecated annotation of a static pod. For other pods the API server copies it to the container when
-/// they are created. An annotation that is added later has not passed PodSecurity.
+/// they are created. Their annotation is ignored here, because one that was added later has not passed PodSecurity.
 fn annotated_app_armor(pod: &Pod, container: &Container) -> Option<Profile> {
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
     match annotation(pod, &key).filter(|_| is_static(pod))? {

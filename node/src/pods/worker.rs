@@ -279,7 +279,7 @@ impl Worker {
         if !is_ending && (plan.actions.iter().any(creates) || self.volumes.is_made() || keeps_running) {
             self.ensure_volumes(pod, &observed, &plan, now).await?;
         }
-        // The report above has normally stored the addresses, so this causes no delay.
+        // `report` above has normally stored the addresses already, so this check rarely delays a start.
         let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed);
         for action in &plan.actions {
             if !may_start && matches!(action, Action::Start { .. }) {

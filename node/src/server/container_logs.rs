@@ -59,7 +59,7 @@ async fn open(
         Ok(chosen) => chosen,
         Err(id) => return Ok(Body::from(format!("unable to retrieve container logs for {id}"))),
     };
-    // The search for the tail of a long log can take seconds.
+    // Free the pod first: the search for the tail of a long log can take seconds.
     drop(pod);
     let status = backend.runtime.container_status(&chosen.id).await.map_err(|error| bad(error.to_string()))?;
     let (runtime, id) = (Arc::clone(&backend.runtime), chosen.id.clone());

@@ -14,7 +14,7 @@ use crate::raft::codec;
 use crate::raft::records::{LogIdRecord, decode_stored_membership};
 use crate::raft::types::{LogId, StoredMembership};
 
-/// Threads that read and sort rows. More would gain little, because one thread merges their results.
+/// Maximum number of threads that read and sort rows. More would gain little, because one thread merges their results.
 const THREADS_MAX: usize = 4;
 
 /// The state as the last flush left it.
@@ -76,8 +76,8 @@ impl Generation {
         })
     }
 
-    /// The revisions that divide the rows into up to `ranges` ranges with equally many files. Equally many revisions would not
-    /// divide the work, because compaction leaves few of the old ones.
+    /// The revisions that divide the rows into up to `ranges` ranges with about the same number of SST files. Ranges of equal
+    /// length would be unbalanced, because compaction leaves few rows of old revisions.
     fn range_bounds(&self, ranges: usize) -> io::Result<Vec<Revision>> {
         let keys = self.database()?.first_keys_of_files(Column::Revisions)?;
         let mut starts: Vec<_> = keys.iter().filter_map(|key| Revision::from_key(key)).collect();
@@ -86,7 +86,7 @@ impl Generation {
         Ok((1..ranges).map(|range| starts[range * starts.len() / ranges]).collect())
     }
 
-    /// Reads the rows from `start` on and before `end`.
+    /// Reads the rows from `start` (inclusive) to `end` (exclusive).
     fn read_range(&self, meta: Meta, start: Revision, end: Option<Revision>) -> io::Result<SortedRows> {
         let mut rows = Rows::new(meta);
         self.scan_from(start, |revision, row| {

@@ -16,8 +16,8 @@ use super::{IDENTITY_FILE, sync_directory};
 
 const WORK: &str = ".reset";
 const NEW: &str = "new";
-/// The entries that a reset replaces, in order. Log and identity match again only at the end, so older releases do not start
-/// with a half-replaced directory.
+/// The entries that a reset replaces, in order. `identity.json` is last and has the id of the log, so older releases do not
+/// start with a half-replaced directory.
 const ENTRIES: [&str; 3] = ["wal", "state", IDENTITY_FILE];
 
 /// Replaces the content by the one that `fill` writes to an empty directory. Also returns the directory of the old content.

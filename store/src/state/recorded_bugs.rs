@@ -24,7 +24,7 @@ pub(crate) fn interrupt() {
     }
 }
 
-/// Runs `work` on a new state, and `interruption` between its steps. Returns the position that a crash leaves afterwards.
+/// Runs `work` on a new state, and `interruption` between its steps. Returns the applied index that survives a crash at the end.
 fn interleave(work: fn(&State), interruption: fn(&State, &Path)) -> u64 {
     let folder = tempfile::tempdir().unwrap();
     let state = Arc::new(open(folder.path()));
@@ -97,7 +97,7 @@ fn check(state: &State) {
     assert_eq!(state.revision(), applied + 1);
 }
 
-/// Checks the state that a crash would leave in `root` now, and returns its position.
+/// Checks the state that a crash would leave in `root` now, and returns its applied index.
 fn check_crash(root: &Path) -> u64 {
     let copy = tempfile::tempdir().unwrap();
     crash(root, copy.path());

@@ -332,7 +332,7 @@ async fn bug_18089_compaction_and_restart_keep_the_revision_and_the_tombstone() 
     member.shut_down().await;
 }
 
-/// etcd 18667: members without the client left out the reads of a transaction, so only one member rejected it.
+/// etcd 18667: only the member that served the client ran the reads of a transaction, so the others did not reject it.
 // proves: ST-40
 #[tokio::test]
 async fn bug_18667_all_members_reject_a_transaction_that_reads_a_compacted_revision() {

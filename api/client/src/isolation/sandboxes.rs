@@ -1,4 +1,4 @@
-//! The addresses that the sandboxes of a node have, which its agent passes to its firewall.
+//! The IP addresses of a node's pod sandboxes. The node agent records them, and the firewall reads them.
 //!
 //! Policies take addresses from the status of pods. A status that cannot be written keeps its address after the sandbox has released
 //! it, and a pod of another namespace can then get that address.
@@ -27,7 +27,7 @@ impl Sandboxes {
         self.0.remove(uid).is_some()
     }
 
-    /// Removes the selected addresses that belong only to other namespaces than that of their policy. Unknown addresses stay,
+    /// Removes from each policy the pod addresses that only sandboxes of other namespaces have. Addresses without a known sandbox stay,
     /// because the firewall starts before the agent.
     pub fn confine(&self, mut policies: Vec<Arc<Policy>>) -> Vec<Arc<Policy>> {
         let mut owners: BTreeMap<IpAddr, Vec<&str>> = BTreeMap::new();

@@ -90,8 +90,8 @@ async fn pinned_cas(server: &Uri, token: &Token) -> Result<Result<Vec<Vec<u8>>>>
     }
 }
 
-/// The CAs that a server sends after its own certificate, DER. The TLS handshake proves that they come from a server of a
-/// `trusted` CA.
+/// Returns the CA certificates (DER) that a server sends after its own certificate. Fails unless one of the `trusted` CAs has signed
+/// the server's certificate.
 pub(super) async fn cas_of_server(server: &Uri, trusted: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
     let hashes: Vec<[u8; 32]> = trusted.iter().map(|ca| hash(ca)).collect();
     let addresses = resolve(server).await?;

@@ -27,7 +27,8 @@ pub(super) struct Builder {
     numbers: HashMap<String, usize>,
     /// Cost of the current namespace.
     cost: usize,
-    /// Addresses that policies of several namespaces select. No rule applies to them until the agent has reported their sandbox.
+    /// Addresses that policies of several namespaces select. They stay isolated, without allow rules, until the agent has reported
+    /// their sandbox.
     contested: HashSet<IpAddr>,
 }
 

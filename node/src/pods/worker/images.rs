@@ -22,7 +22,8 @@ const INSPECT_FAILED: &str = "InspectFailed";
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
     failed: HashMap<String, Failed>,
-    /// IDs of the images that the pod has pulled or had a Secret for. Cached so that containers can restart without the API server.
+    /// IDs of the images that the pod has pulled or had a matching Secret for, by image name.
+    /// Cached so that containers can restart without the API server.
     verified: HashMap<String, String>,
 }
 
@@ -135,7 +136,7 @@ impl Worker {
             || self.shared.setup.as_ref().is_none_or(|setup| setup.pulled.may_use(id, namespace))
     }
 
-    /// Returns false if the pod has to pull a present image, so that the registry checks its credentials.
+    /// True if the pod may use an image that is on the node. Otherwise it has to pull it, so that the registry checks its credentials.
     async fn verify_access(&mut self, pod: &Pod, image: &str, id: &str) -> Result<bool, Failure> {
         if self.may_use_image(pod, image, id) {
             return Ok(true);
@@ -152,7 +153,7 @@ impl Worker {
     }
 
     /// Pulls the image with each matching credential of the pod and of the node's providers until one succeeds, or anonymously if
-    /// there is none. On a real node it returns the ID of the image.
+    /// there is none. Returns the ID of the image, or `None` on a simulated node.
     async fn pull(&self, pod: &Pod, image: &str) -> Result<Result<Option<String>, String>, Failure> {
         let (logins, missing) = match &self.shared.setup {
             Some(setup) => setup.credentials(pod, image).await?,

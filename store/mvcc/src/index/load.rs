@@ -25,7 +25,7 @@ pub(crate) struct Loader {
     changes: Vec<Stored>,
 }
 
-/// The histories that the rows of a range of revisions contain, in key order.
+/// The history of each key within one range of revisions, sorted by key.
 #[derive(Debug)]
 pub struct SortedRows(Vec<Entry>);
 
@@ -51,7 +51,7 @@ impl Loader {
         self.changes.push(Stored { part: 0, key: start..self.keys.len(), mark });
     }
 
-    /// The keys are allocated in their order, so that neighbors in the index are neighbors in memory.
+    /// Groups the changes by key. The keys are allocated in their order, so that neighbors in the index are neighbors in memory.
     pub(crate) fn sort(mut self) -> SortedRows {
         sort(&mut self.changes, &self.keys, 0);
         let mut histories: Vec<Entry> = Vec::with_capacity(self.changes.len());

@@ -7,7 +7,7 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 use super::{ANCHORED_BYTES_MAX, NODES_MAX};
 
-/// Approximate memory of a buffered node. Text counts as one more node for each multiple of this length.
+/// Approximate memory of a buffered node. Every `NODE_BYTES` of a node's text count as one more node.
 const NODE_BYTES: usize = 250;
 
 /// A list or map that has not ended yet.
