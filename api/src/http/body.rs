@@ -162,7 +162,10 @@ impl http_body::Body for Body {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
-        this.delivery.iter_mut().for_each(Delivery::proceed);
+        if let Some(delivery) = &mut this.delivery {
+            delivery.proceed();
+            ready!(delivery.poll_ready(cx));
+        }
         if this.permit.as_mut().is_some_and(|permit| permit.is_revoked()) {
             this.kind = Kind::Empty;
         }

@@ -5,11 +5,17 @@
 
 use crate::http::usage::{Running, Usage};
 use bytes::Bytes;
+use futures::task::AtomicWaker;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::task::{Context, Poll};
 
 /// Minimum size of a watch event that is counted until it is written, if several watches share its bytes. This costs one
 /// allocation per event and watch, so smaller ones count only until the connection asks for the next event.
 const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
+/// The body of a long-running response is not polled while this many [`Followed`] frames are unsent. h2 limits only their bytes, but
+/// each frame takes a slot in a queue that never shrinks, and a backend chooses their lengths.
+const UNSENT_FRAMES_MAX: usize = 32;
 
 /// Counts the frames of a response. The body owns it.
 #[derive(Debug)]
@@ -27,6 +33,9 @@ struct Response {
     unread: Option<u64>,
     /// Memory of the body without its frames.
     body_bytes: usize,
+    unsent_frames: AtomicUsize,
+    /// The task that waits in [`Delivery::poll_ready`].
+    waker: AtomicWaker,
 }
 
 impl Delivery {
@@ -34,7 +43,19 @@ impl Delivery {
     pub(crate) fn new(running: Running, is_long_running: bool, body_bytes: usize) -> Self {
         let unread = (!is_long_running).then(|| running.usage().ready());
         running.usage().hold(body_bytes);
-        Self { response: Arc::new(Response { running, unread, body_bytes }), latest_bytes: 0 }
+        let response =
+            Response { running, unread, body_bytes, unsent_frames: AtomicUsize::new(0), waker: AtomicWaker::new() };
+        Self { response: Arc::new(response), latest_bytes: 0 }
+    }
+
+    /// Waits until the connection may get another frame; see [`UNSENT_FRAMES_MAX`].
+    pub(crate) fn poll_ready(&self, cx: &Context<'_>) -> Poll<()> {
+        let is_full = || self.response.unsent_frames.load(SeqCst) >= UNSENT_FRAMES_MAX;
+        if self.response.unread.is_some() || !is_full() {
+            return Poll::Ready(());
+        }
+        self.response.waker.register(cx.waker());
+        if is_full() { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// Called when the connection asks for the next frame, which means that it has sent the latest one or is about to.
@@ -51,13 +72,15 @@ impl Delivery {
     pub(crate) fn count(&mut self, bytes: Bytes) -> Bytes {
         let is_long_running = self.response.unread.is_none();
         self.response.usage().hold(bytes.len());
-        if is_long_running && bytes.len() < FOLLOWED_BYTES_MIN && !bytes.is_unique() {
+        // Empty frames are followed, because flow control does not limit their number.
+        if is_long_running && (1..FOLLOWED_BYTES_MIN).contains(&bytes.len()) && !bytes.is_unique() {
             self.latest_bytes = bytes.len();
             return bytes;
         }
         if !is_long_running {
             self.latest_bytes = bytes.len();
         }
+        self.response.unsent_frames.fetch_add(1, SeqCst);
         Bytes::from_owner(Followed { bytes, response: Arc::clone(&self.response) })
     }
 }
@@ -100,6 +123,9 @@ impl AsRef<[u8]> for Followed {
 impl Drop for Followed {
     fn drop(&mut self) {
         self.response.usage().release(self.bytes.len());
+        if self.response.unsent_frames.fetch_sub(1, SeqCst) == UNSENT_FRAMES_MAX {
+            self.response.waker.wake();
+        }
     }
 }
 

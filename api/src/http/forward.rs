@@ -140,7 +140,8 @@ impl http_body::Body for CountedBody {
             Poll::Pending => {
                 self.closing.as_mut().poll(cx).map(|_| Some(Err("stopped waiting for the backend".into())))
             }
-            ready => ready,
+            // Copied, because even a chunk of one byte keeps a whole input buffer of the backend's connection in memory.
+            ready => ready.map_ok(|frame| frame.map_data(|chunk| Bytes::copy_from_slice(&chunk))),
         }
     }
 }
@@ -148,6 +149,49 @@ impl http_body::Body for CountedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filters::capacity::Slot;
+    use crate::http::usage::Usage;
+    use futures::{FutureExt, StreamExt};
+    use http_body_util::{BodyExt, StreamBody};
+
+    fn backend_response(chunks: Vec<Bytes>) -> Response<Body> {
+        let frames = chunks.into_iter().map(|chunk| Ok::<_, BoxError>(Frame::data(chunk)));
+        Response::new(Body::boxed(StreamBody::new(futures::stream::iter(frames))))
+    }
+
+    fn deliver(response: Response<Body>, usage: &Arc<Usage>) -> Response<Body> {
+        let counted = Forwarded::default().begin(&UserInfo::service_account("a", "first", "")).unwrap();
+        let response = counted.until_end(response, &CancellationToken::new(), None);
+        response.map(|body| body.long_running(Slot::Public).delivered(usage.begin()))
+    }
+
+    #[tokio::test]
+    async fn an_unsent_chunk_is_counted_and_keeps_no_input_buffer() {
+        let (buffer, usage) = (Bytes::from(vec![b'a'; 8192]), Arc::new(Usage::default()));
+        let mut body = deliver(backend_response(vec![buffer.slice(..1)]), &usage).into_body();
+        let unsent = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        drop(body);
+        assert!(buffer.is_unique());
+        assert_eq!((&unsent[..], usage.held_bytes()), (&b"a"[..], 1));
+    }
+
+    #[tokio::test]
+    async fn a_backend_is_not_read_while_many_of_its_chunks_are_unsent() {
+        for chunk in [Bytes::from_static(b"a"), Bytes::new()] {
+            let mut body = deliver(backend_response(vec![chunk; 1000]), &Arc::default()).into_body();
+            let mut unsent = Vec::new();
+            while let Some(Some(frame)) = body.frame().now_or_never() {
+                unsent.push(frame);
+            }
+            assert!(unsent.len() < 100, "{}", unsent.len());
+            // This set polls the body again only after it was woken.
+            let mut waiting = futures::stream::FuturesUnordered::new();
+            waiting.push(body.frame());
+            assert!(waiting.next().now_or_never().is_none());
+            unsent.truncate(unsent.len() - 1);
+            assert!(matches!(waiting.next().now_or_never(), Some(Some(Some(Ok(_))))));
+        }
+    }
 
     #[test]
     fn the_service_accounts_of_a_namespace_share_a_limit() {
