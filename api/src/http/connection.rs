@@ -1,6 +1,7 @@
 //! Serves one connection after its TLS handshake, with HTTP/2 or HTTP/1.1 as negotiated by ALPN. Ends connections that are
 //! idle, or whose client does not read its responses.
 
+use crate::http::delivery::count_headers;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::usage::Usage;
@@ -86,11 +87,13 @@ pub async fn serve<S: Service>(
             let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
             let request = request.map(|body| RequestBody::incoming(body, Arc::clone(&peer.usage)));
+            let usage = Arc::clone(&peer.usage);
             // Boxed, because hyper keeps the memory of this future until the body ends, which for a watch takes an hour.
             let served = Box::pin(service.serve(peer, request));
             async move {
                 let mut response = served.await;
                 drop(headers);
+                count_headers(&usage, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     *upgraded.lock() = Some(Upgraded(std::mem::replace(response.body_mut(), Body::empty())));
                 }

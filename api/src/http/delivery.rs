@@ -3,7 +3,8 @@
 //! The end of the body is too early for that: HTTP/2 buffers the frames for which the client's flow-control window is too
 //! small.
 
-use crate::http::usage::{Running, Usage};
+use crate::http::usage::{HEADER_OVERHEAD_BYTES, HeldBytes, Running, Usage};
+use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
 /// The body of a long-running response is not polled while this many [`Followed`] frames are unsent. h2 limits only their bytes, but
 /// each frame takes a slot in a queue that never shrinks, and a backend chooses their lengths.
 const UNSENT_FRAMES_MAX: usize = 32;
+/// The headers of a response are not counted if they need less memory, which saves an allocation for almost all responses.
+const COUNTED_HEADER_BYTES_MIN: usize = 4 * 1024;
 
 /// Counts the frames of a response. The body owns it.
 #[derive(Debug)]
@@ -129,6 +132,34 @@ impl Drop for Followed {
     }
 }
 
+/// Counts large headers of a response until they are encoded. h2 queues them without flow control, so they can outlive the body.
+pub(crate) fn count_headers(usage: &Arc<Usage>, headers: &mut HeaderMap) {
+    let bytes: usize =
+        headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES).sum();
+    if bytes < COUNTED_HEADER_BYTES_MIN {
+        return;
+    }
+    let Some(first) = headers.values_mut().next() else { return };
+    let owner = CountingValue { value: first.clone(), _held: usage.hold_until_dropped(bytes) };
+    if let Ok(counting) = HeaderValue::from_maybe_shared(Bytes::from_owner(owner)) {
+        *first = counting;
+        // Keeps the value out of the HPACK table, where it would go on counting.
+        first.set_sensitive(true);
+    }
+}
+
+/// The value of one header. All headers of its response count as memory until it is dropped.
+struct CountingValue {
+    value: HeaderValue,
+    _held: HeldBytes,
+}
+
+impl AsRef<[u8]> for CountingValue {
+    fn as_ref(&self) -> &[u8] {
+        self.value.as_bytes()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,5 +197,17 @@ mod tests {
         drop(delivery);
         assert_eq!((usage.held_bytes(), usage.running()), (0, 0));
         drop((shared, latest));
+    }
+
+    #[tokio::test]
+    async fn large_headers_of_a_response_count_until_they_are_dropped() {
+        let (usage, text) = (Arc::new(Usage::default()), "a".repeat(60_000));
+        let mut headers = HeaderMap::new();
+        headers.insert("location", HeaderValue::from_str(&text).unwrap());
+        count_headers(&usage, &mut headers);
+        assert!(usage.held_bytes() > text.len());
+        assert_eq!(headers["location"], text);
+        drop(headers);
+        assert_eq!(usage.held_bytes(), 0);
     }
 }

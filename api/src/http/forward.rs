@@ -104,12 +104,18 @@ impl Counted {
     /// or after `limit`.
     pub(crate) fn until_end(
         self,
-        response: Response<Body>,
+        mut response: Response<Body>,
         closing: &CancellationToken,
         limit: Option<Duration>,
     ) -> Response<Body> {
         if response.body().is_whole() {
             return response;
+        }
+        // The HPACK table of the client's connection keeps values, and would keep their input buffers with them.
+        for value in response.headers_mut().values_mut() {
+            if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
+                *value = copy;
+            }
         }
         let closing = Box::pin(tokio::time::timeout(limit.unwrap_or(Duration::MAX), closing.clone().cancelled_owned()));
         response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(BACKEND_BYTES))
@@ -214,5 +220,15 @@ mod tests {
         assert!(begin(99, "users").is_err() && begin(99, MASTERS).is_ok());
         drop(open);
         assert!(forwarded.0.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_headers_of_a_backend_keep_no_input_buffer() {
+        let buffer = Bytes::from(vec![b'a'; 8192]);
+        let mut response = backend_response(Vec::new());
+        response.headers_mut().insert("x", HeaderValue::from_maybe_shared(buffer.slice(..1)).unwrap());
+        let response = deliver(response, &Arc::default());
+        assert!(buffer.is_unique());
+        assert_eq!(response.headers()["x"], "a");
     }
 }

@@ -27,7 +27,7 @@ const READ_BYTES_PER_SECOND_MIN: usize = 16 * 1024;
 const UNAUTHENTICATED_INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Memory of one header beside its name and value.
-const HEADER_OVERHEAD_BYTES: usize = 128;
+pub(super) const HEADER_OVERHEAD_BYTES: usize = 128;
 
 /// Per this many sent bytes, one received byte is assumed to be an acknowledgement (an HTTP/2 window update), which the
 /// parser does not keep. Go's client sends one per 157 bytes.
