@@ -38,7 +38,8 @@ pub struct Blocked {
 #[derive(Debug)]
 pub(crate) struct Permit {
     blocked: Arc<Blocked>,
-    target: Target,
+    /// One for each user that is not exempt.
+    targets: Box<[Target]>,
     /// The number of changes when the request was last compared with the rules.
     checked: usize,
 }
@@ -58,14 +59,17 @@ impl Blocked {
         Err(Status::forbidden(resource, info.name(), why))
     }
 
-    /// Lets a long-running request end when it is blocked later. `None` for other requests.
-    pub(crate) fn permit(self: &Arc<Self>, info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Option<Permit> {
+    /// Lets a long-running request end when it is blocked later for one of its users. `None` for other requests.
+    pub(crate) fn permit(
+        self: &Arc<Self>,
+        info: &RequestInfo,
+        users: &[&UserInfo],
+        headers: &HeaderMap,
+    ) -> Option<Permit> {
         let checked = self.changes.load(Ordering::Relaxed);
-        (info.is_long_running() && !is_exempt(info, user)).then(|| Permit {
-            blocked: Arc::clone(self),
-            target: target(info, user, headers),
-            checked,
-        })
+        let affected = users.iter().copied().filter(|user| info.is_long_running() && !is_exempt(info, user));
+        let targets: Box<[Target]> = affected.map(|user| target(info, user, headers)).collect();
+        (!targets.is_empty()).then(|| Permit { blocked: Arc::clone(self), targets, checked })
     }
 
     /// The name of the rule that blocks a request.
@@ -145,7 +149,7 @@ impl Permit {
     pub(crate) fn is_revoked(&mut self) -> bool {
         let changes = self.blocked.changes.load(Ordering::Relaxed);
         let has_changed = std::mem::replace(&mut self.checked, changes) != changes;
-        has_changed && self.blocked.find(&self.target).is_some()
+        has_changed && self.targets.iter().any(|target| self.blocked.find(target).is_some())
     }
 }
 
@@ -188,7 +192,7 @@ mod tests {
         let info = |path| RequestInfo::from_parts(&Method::GET, path, "").expect("a good path");
         let (jane, headers) = (UserInfo::new("jane", ["dev"]), HeaderMap::new());
         let (pods, watch) = (info("/api/v1/pods"), info("/api/v1/watch/pods"));
-        let mut running = blocked.permit(&watch, &jane, &headers).expect("it is long-running");
+        let mut running = blocked.permit(&watch, &[&jane], &headers).expect("it is long-running");
         assert!(blocked.check(&pods, &jane, &headers).is_ok() && !running.is_revoked());
         let block = |rule: &str| blocked.set(vec![Block::parse("bot", rule).expect("a valid rule")]);
         block("user=jane,resource=pods");

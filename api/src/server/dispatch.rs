@@ -208,7 +208,7 @@ impl App {
                 if let Caller::Peer(peer) = caller {
                     cx.connection = Some(Arc::clone(&peer.usage));
                 }
-                self.unblocked(Arc::new(cx), started, request).await
+                self.unblocked(Arc::new(cx), &user, started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),
         };
@@ -227,19 +227,22 @@ impl App {
         Ok(compress::apply(gzip, verb, response))
     }
 
-    /// Runs a request, unless an administrator has blocked its client.
+    /// Runs a request, unless an administrator has blocked its `sender` or the user that the sender impersonates.
     async fn unblocked(
         self: &Arc<Self>,
         cx: Arc<RequestContext>,
+        sender: &Arc<UserInfo>,
         started: Instant,
         request: Request<RequestBody>,
     ) -> Response<Body> {
-        let (info, user) = (&cx.info, &*cx.user);
-        if let Err(status) = self.blocked.check(info, user, request.headers()) {
+        let (info, both) = (&cx.info, [&**sender, &*cx.user]);
+        let users = if Arc::ptr_eq(sender, &cx.user) { &both[..1] } else { &both[..] };
+        // Before the check, so that the permit notices a rule that is added in between.
+        let permit = self.blocked.permit(info, users, request.headers());
+        if let Err(status) = users.iter().try_for_each(|user| self.blocked.check(info, user, request.headers())) {
             metrics::request(info, Labels::default(), status.http_code(), started.elapsed());
             return handlers::reject(info.query(), request.headers(), &status);
         }
-        let permit = self.blocked.permit(info, user, request.headers());
         let labels = self.labels(&cx);
         let pending = metrics::Pending::new(info, labels, started);
         let response = self.limited(Arc::clone(&cx), labels, request).await;

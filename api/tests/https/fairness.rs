@@ -290,3 +290,32 @@ async fn an_administrator_can_block_a_user_and_end_the_block() {
     assert_eq!(admin.ask(Method::DELETE, &path_of_blocks, &[], Vec::new()).await.code, 200);
     until(&mut client, &path, |reply| reply.code == 200).await;
 }
+
+#[tokio::test]
+async fn impersonation_does_not_evade_a_block() {
+    let server = server().await;
+    server.grant("jane", &["impersonate"], "users", &[]).await;
+    server.grant("bob", &["list", "watch"], "configmaps", &[]).await;
+    let mut admin = server.admin().await;
+    let jane = server.ca.client("jane", "dev");
+    let mut client = server.dial(Some(&jane)).connect(server.address).await;
+    let mut watching = server.dial(Some(&jane)).connect(server.address).await;
+    let watch = Request::get(format!("{CONFIG_MAPS}?watch=1&resourceVersion=0"))
+        .header("host", "localhost")
+        .header("impersonate-user", "bob")
+        .body(Full::new(Bytes::new()))
+        .expect("a request");
+    let watch = watching.send(watch).await.expect("a response");
+    assert_eq!(watch.status(), 200);
+
+    let block = json!({"metadata": {"name": "blocked-requests"}, "data": {"jane": "user=jane"}});
+    assert_eq!(admin.post("/api/v1/namespaces/kube-system/configmaps", block).await.code, 201);
+    until(&mut client, "/api", |reply| reply.text.contains("has blocked")).await;
+    let (as_bob, as_jane) = ([("impersonate-user", "bob")], [("impersonate-user", "jane")]);
+    assert_eq!(client.ask(Method::GET, CONFIG_MAPS, &as_bob, Vec::new()).await.code, 403);
+    assert_eq!(admin.ask(Method::GET, CONFIG_MAPS, &as_bob, Vec::new()).await.code, 200);
+    assert_eq!(admin.ask(Method::GET, "/api", &as_jane, Vec::new()).await.code, 403);
+    assert_eq!(admin.post(CONFIG_MAPS, config_map("b")).await.code, 201);
+    let events = watch.into_body().collect().await.expect("the watch ends").to_bytes();
+    assert!(!String::from_utf8_lossy(&events).contains("\"name\":\"b\""));
+}
