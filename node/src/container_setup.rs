@@ -111,7 +111,7 @@ impl ContainerSetup {
             options,
             settings,
             measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)),
-            parsing_secrets: Slots::new(registry::PARSED_SECRETS_MAX),
+            parsing_secrets: Slots::new(registry::CONCURRENT_PARSES_MAX),
         }
     }
 

@@ -4,7 +4,7 @@ use crate::KubeletConfig;
 use crate::credential_providers::CredentialProviders;
 use crate::logs::folders::LogFolders;
 use crate::memory::MachineMemory;
-use api_client::isolation::Sandboxes;
+use api_client::isolation::SandboxAddresses;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -107,7 +107,7 @@ pub struct Real {
     /// True while the rules of NetworkPolicies are up to date; `None` if this process does not enforce them.
     pub firewall: Option<watch::Receiver<bool>>,
     /// The workers of pods record their addresses here, for the firewall.
-    pub sandboxes: watch::Sender<Sandboxes>,
+    pub sandboxes: watch::Sender<SandboxAddresses>,
     /// True to keep secrets and tokens in memory file systems. False only if the process is not allowed to mount.
     pub secrets_in_memory: bool,
 }

@@ -4,7 +4,7 @@
 
 mod sandboxes;
 
-pub use sandboxes::Sandboxes;
+pub use sandboxes::SandboxAddresses;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use crate::config::{Component, Config, PodNetwork};
 use anyhow::{Context, Result, ensure};
-use api_client::isolation::Sandboxes;
+use api_client::isolation::SandboxAddresses;
 use api_client::{Informer, InformerFactory, Recorder, isolation};
 use daemon::Supervisor;
 use kube::api::WatchParams;
@@ -25,7 +25,7 @@ pub(crate) struct NodeNetwork {
     pub(crate) cluster_dns: Vec<IpAddr>,
     /// See [`node::Real::firewall`].
     pub(crate) firewall: Option<watch::Receiver<bool>>,
-    pub(crate) sandboxes: watch::Sender<Sandboxes>,
+    pub(crate) sandboxes: watch::Sender<SandboxAddresses>,
 }
 
 /// Starts the services that are not disabled. Errors of the service proxy and DNS are only logged, since many pods work without
@@ -41,7 +41,7 @@ pub(crate) async fn start(
 ) -> Result<NodeNetwork> {
     let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
     let mut firewall = None;
-    let sandboxes = watch::Sender::new(Sandboxes::default());
+    let sandboxes = watch::Sender::new(SandboxAddresses::default());
     let started = match host::lock() {
         Ok(lock) => {
             if has_policies {
@@ -124,7 +124,7 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
 async fn start_firewall(
     client: Client,
     config: &Config,
-    sandboxes: watch::Receiver<Sandboxes>,
+    sandboxes: watch::Receiver<SandboxAddresses>,
     supervisor: &Supervisor,
 ) -> Result<watch::Receiver<bool>> {
     if !has_foreign_cni(config) {

@@ -7,7 +7,7 @@ use crate::command::{Error, run};
 use crate::nftables::{execute, has_chain, removal};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
-use api_client::isolation::{Policy, Sandboxes};
+use api_client::isolation::{Policy, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
@@ -29,7 +29,7 @@ const SLOW_UPDATE_THRESHOLD: Duration = Duration::from_secs(10);
 pub async fn start(
     resolved: &Informer<ConfigMap>,
     node: String,
-    mut sandboxes: watch::Receiver<Sandboxes>,
+    mut sandboxes: watch::Receiver<SandboxAddresses>,
     recorder: Recorder,
     supervisor: &Supervisor,
 ) -> watch::Receiver<bool> {
@@ -39,7 +39,7 @@ pub async fn start(
     node_sockets::spawn(supervisor, "firewall", async move {
         loop {
             let selecting: Vec<_> = policies.borrow_and_update().values().cloned().collect();
-            let current = sandboxes.borrow_and_update().confine(selecting.clone());
+            let current = sandboxes.borrow_and_update().without_foreign_addresses(selecting.clone());
             // Also without policies, to detect a machine that could not enforce later ones.
             match update(&current, &is_current).await {
                 Ok(cut) => cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace)),
@@ -109,11 +109,15 @@ async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> R
     outcome
 }
 
-/// Waits until [`Sandboxes::confine`] no longer turns `policies` into `current`, as when another namespace reuses an address.
+/// Waits until [`SandboxAddresses::without_foreign_addresses`] no longer turns `policies` into `current`, as when another namespace reuses an address.
 /// Most new sandboxes need no update of the rules.
-async fn reassigned(sandboxes: &mut watch::Receiver<Sandboxes>, policies: &[Arc<Policy>], current: &[Arc<Policy>]) {
+async fn reassigned(
+    sandboxes: &mut watch::Receiver<SandboxAddresses>,
+    policies: &[Arc<Policy>],
+    current: &[Arc<Policy>],
+) {
     while sandboxes.changed().await.is_ok() {
-        let confined = sandboxes.borrow_and_update().confine(policies.to_vec());
+        let confined = sandboxes.borrow_and_update().without_foreign_addresses(policies.to_vec());
         if confined != current {
             return;
         }

@@ -32,7 +32,7 @@ const ALL: &str = "*";
 const LATE_MAX: Duration = Duration::from_secs(10);
 /// Time between two searches for the images of abandoned pulls.
 const SETTLE_PERIOD: Duration = Duration::from_secs(2);
-/// Number of grants of an image at which `match_grants` stops adding more. A Secret has two; the kubelet stops at 100 Secrets.
+/// Number of grants of an image at which `match_and_extend_grants` stops adding more. A Secret has two; the kubelet stops at 100 Secrets.
 const GRANTS_MAX: usize = 200;
 
 pub(crate) struct PulledImages {
@@ -89,7 +89,7 @@ impl PulledImages {
 
     /// True if one of these grants is recorded for the image. The others are then added, as by the kubelet, so that the copy of a
     /// Secret still matches after its credentials are rotated.
-    pub(crate) fn match_grants(&self, image_id: &str, grants: &[String]) -> bool {
+    pub(crate) fn match_and_extend_grants(&self, image_id: &str, grants: &[String]) -> bool {
         let folder = self.folder_of(image_id);
         let known = grants.iter().filter(|name| folder.join(name).exists()).count();
         if (1..grants.len()).contains(&known)
@@ -244,7 +244,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let images = PulledImages::new(root.path());
         images.record("id", Some("old")).unwrap();
-        let is_match = |uid: &str, password: &str| images.match_grants("id", &[uid.to_owned(), password.to_owned()]);
+        let is_match =
+            |uid: &str, password: &str| images.match_and_extend_grants("id", &[uid.to_owned(), password.to_owned()]);
         assert!(!is_match("copy", "new"));
         assert!(is_match("copy", "old") && is_match("copy", "new") && is_match("later copy", "new"));
         assert!((0..GRANTS_MAX).all(|password| is_match("copy", &password.to_string())));

@@ -17,7 +17,7 @@ const DEFAULT_REGISTRY_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.
 /// Maximum size of the credentials for one image. Each is tried until one succeeds, so a pod needs only a few short ones.
 const CREDENTIALS_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of Secrets that are parsed at the same time; further ones wait. One can take 100 ms and 100 MB.
-pub(super) const PARSED_SECRETS_MAX: usize = 2;
+pub(super) const CONCURRENT_PARSES_MAX: usize = 2;
 
 /// Registry credentials, and the UID of the Secret that contains them.
 pub struct Login {

@@ -3,7 +3,7 @@
 mod load;
 
 pub(crate) use load::Loader;
-pub use load::SortedRows;
+pub use load::SortedHistories;
 
 use crate::history::{KeyHistory, Mark};
 use crate::revision::Revision;

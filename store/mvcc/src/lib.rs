@@ -33,7 +33,7 @@ pub use alarm::Alarms;
 pub use apply::{Applied, LeaseWrite};
 pub use change::Change;
 pub use error::{Error, Fatal};
-pub use index::SortedRows;
+pub use index::SortedHistories;
 pub use lease::{Deadlines, LeaseRecord};
 pub use mvcc::{Meta, Mvcc};
 pub use range::RangePlan;

@@ -2,7 +2,7 @@
 
 use crate::alarm::Alarms;
 use crate::history::Mark;
-use crate::index::{Index, Loader, SortedRows};
+use crate::index::{Index, Loader, SortedHistories};
 use crate::lease::{LeaseRecord, Leases};
 use crate::mvcc::{Meta, Mvcc, Sweep};
 use crate::record::{DecodeError, Head};
@@ -60,7 +60,7 @@ impl Restore {
     }
 
     /// Returns the state with the rows of `ranges`, oldest first. An interrupted compaction must be continued with [`Mvcc::sweep`].
-    pub fn finish(mut self, ranges: Vec<SortedRows>) -> Mvcc {
+    pub fn finish(mut self, ranges: Vec<SortedHistories>) -> Mvcc {
         let index = Index::load(ranges);
         for (key, mark) in index.live(&KeyRange::From(bytes::Bytes::new()), self.meta.revision) {
             if mark.lease != 0 {
@@ -100,7 +100,7 @@ impl Rows {
         Ok(())
     }
 
-    pub fn sort(self) -> SortedRows {
+    pub fn sort(self) -> SortedHistories {
         self.index.sort()
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use std::{io, thread};
-use store_mvcc::{Alarms, LeaseRecord, Meta, Mvcc, Restore, Revision, Rows, SortedRows};
+use store_mvcc::{Alarms, LeaseRecord, Meta, Mvcc, Restore, Revision, Rows, SortedHistories};
 
 use store_types::etcdserverpb::AlarmMember;
 use store_types::version;
@@ -59,7 +59,7 @@ impl Generation {
     }
 
     /// Reads all rows in up to `threads` ranges of revisions, oldest first. The calling thread reads the first range.
-    fn read_ranges(&self, meta: Meta, threads: usize) -> io::Result<Vec<SortedRows>> {
+    fn read_ranges(&self, meta: Meta, threads: usize) -> io::Result<Vec<SortedHistories>> {
         let bounds = self.range_bounds(threads)?;
         thread::scope(|scope| {
             let mut others = Vec::new();
@@ -87,7 +87,7 @@ impl Generation {
     }
 
     /// Reads the rows from `start` (inclusive) to `end` (exclusive).
-    fn read_range(&self, meta: Meta, start: Revision, end: Option<Revision>) -> io::Result<SortedRows> {
+    fn read_range(&self, meta: Meta, start: Revision, end: Option<Revision>) -> io::Result<SortedHistories> {
         let mut rows = Rows::new(meta);
         self.scan_from(start, |revision, row| {
             if end.is_some_and(|end| revision >= end) {

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 /// Namespace and addresses, by the UID of the pod.
 #[derive(Debug, Default)]
-pub struct Sandboxes(BTreeMap<String, (String, Vec<IpAddr>)>);
+pub struct SandboxAddresses(BTreeMap<String, (String, Vec<IpAddr>)>);
 
-impl Sandboxes {
+impl SandboxAddresses {
     /// Replaces the addresses of a pod. Returns true if they have changed.
     pub fn set(&mut self, uid: &str, namespace: &str, addresses: Vec<IpAddr>) -> bool {
         if addresses.is_empty() {
@@ -29,7 +29,7 @@ impl Sandboxes {
 
     /// Removes from each policy the pod addresses that only sandboxes of other namespaces have. Addresses without a known sandbox stay,
     /// because the firewall starts before the agent.
-    pub fn confine(&self, mut policies: Vec<Arc<Policy>>) -> Vec<Arc<Policy>> {
+    pub fn without_foreign_addresses(&self, mut policies: Vec<Arc<Policy>>) -> Vec<Arc<Policy>> {
         let mut owners: BTreeMap<IpAddr, Vec<&str>> = BTreeMap::new();
         for (namespace, addresses) in self.0.values() {
             for address in addresses {

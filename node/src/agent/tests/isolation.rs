@@ -58,7 +58,7 @@ async fn only_policies_of_its_namespace_select_the_address_of_a_sandbox() {
     let selects = |namespace: &str| {
         let policy = json!({"namespace": namespace, "pods": {"node": sandbox.ips}});
         let policy: Policy = serde_json::from_value(policy).unwrap();
-        let confined = sandboxes.borrow().confine(vec![Arc::new(policy)]);
+        let confined = sandboxes.borrow().without_foreign_addresses(vec![Arc::new(policy)]);
         !confined[0].pods["node"].is_empty()
     };
     assert!(selects(&sandbox.namespace));

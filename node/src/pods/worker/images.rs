@@ -145,7 +145,7 @@ impl Worker {
         let fetching = Box::pin(tokio::time::timeout(API_MAX, setup.credentials(pod, image)));
         let fetched = self.unless_ending(fetching).await?;
         let (logins, _missing) = fetched??;
-        let is_granted = logins.iter().any(|login| setup.pulled.match_grants(id, &login.grants(image)));
+        let is_granted = logins.iter().any(|login| setup.pulled.match_and_extend_grants(id, &login.grants(image)));
         if is_granted {
             self.pulls.verified.insert(image.to_owned(), id.to_owned());
         }

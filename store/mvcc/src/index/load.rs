@@ -27,7 +27,7 @@ pub(crate) struct Loader {
 
 /// The history of each key within one range of revisions, sorted by key.
 #[derive(Debug)]
-pub struct SortedRows(Vec<Entry>);
+pub struct SortedHistories(Vec<Entry>);
 
 #[derive(Debug)]
 struct Stored {
@@ -52,7 +52,7 @@ impl Loader {
     }
 
     /// Groups the changes by key. The keys are allocated in their order, so that neighbors in the index are neighbors in memory.
-    pub(crate) fn sort(mut self) -> SortedRows {
+    pub(crate) fn sort(mut self) -> SortedHistories {
         sort(&mut self.changes, &self.keys, 0);
         let mut histories: Vec<Entry> = Vec::with_capacity(self.changes.len());
         for change in &self.changes {
@@ -62,13 +62,13 @@ impl Loader {
                 _ => histories.push((key.into(), KeyHistory::new(change.mark))),
             }
         }
-        SortedRows(histories)
+        SortedHistories(histories)
     }
 }
 
 impl Index {
     /// Builds the index from ranges of revisions, oldest first.
-    pub(crate) fn load(ranges: Vec<SortedRows>) -> Self {
+    pub(crate) fn load(ranges: Vec<SortedHistories>) -> Self {
         let mut merged: Vec<Entry> = Vec::with_capacity(ranges.iter().map(|rows| rows.0.len()).sum());
         let mut ranges: Vec<_> = ranges.into_iter().map(|rows| rows.0.into_iter()).collect();
         while let Some((key, history)) = take_first(&mut ranges) {
