@@ -109,7 +109,8 @@ async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> R
     outcome
 }
 
-/// Waits until [`SandboxAddresses::without_foreign_addresses`] no longer turns `policies` into `current`, as when another namespace reuses an address.
+/// Waits until [`SandboxAddresses::without_foreign_addresses`] no longer turns `policies` into `current`, as when
+/// another namespace reuses an address.
 /// Most new sandboxes need no update of the rules.
 async fn reassigned(
     sandboxes: &mut watch::Receiver<SandboxAddresses>,
