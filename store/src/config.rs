@@ -108,7 +108,7 @@ pub struct ConnectionLimits {
     pub streams_max: u32,
     /// A connection is checked by a ping at this interval; zero for never.
     pub keepalive_interval: Duration,
-    /// A connection ends if a ping has no response after this time.
+    /// A connection ends if a ping has no response after this time; zero turns pings off.
     pub keepalive_timeout: Duration,
 }
 
@@ -283,6 +283,9 @@ impl Config {
         }
         if self.connections.streams_max == 0 {
             return Err("--max-concurrent-streams must be above 0".into());
+        }
+        if self.heartbeat_interval.is_zero() {
+            return Err("--heartbeat-interval must be above 0".into());
         }
         if self.election_timeout < self.heartbeat_interval * 5 {
             return Err("--election-timeout must be at least five times --heartbeat-interval".into());

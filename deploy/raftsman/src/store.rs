@@ -19,6 +19,12 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 /// etcd's default quota.
 const QUOTA_BYTES: u64 = 2 << 30;
 
+/// etcd's shortest interval of progress notifications. Shorter ones are raised to it.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// etcd's default of `--initial-cluster`. It means this member alone, whatever its name.
+const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
+
 /// etcd's flags that replace `--initial-cluster`. They matter only at the first start of a member.
 const DISCOVERY: [&str; 4] = ["discovery", "discovery-endpoints", "discovery-srv", "discovery-token"];
 
@@ -82,9 +88,9 @@ pub(crate) struct Arguments {
     /// Time without a heartbeat after which a new leader is elected, milliseconds
     #[arg(long, default_value_t = 1000)]
     election_timeout: u64,
-    /// History to keep: a time such as 5m or 1h, or a number of revisions; 0 turns compaction off
-    #[arg(long, default_value = "5m")]
-    auto_compaction_retention: String,
+    /// History to keep: a time such as 5m or 1h, or a number of revisions; 0 turns compaction off [default: 5m if periodic]
+    #[arg(long)]
+    auto_compaction_retention: Option<String>,
     /// Unit of the retention: a time (periodic) or a number of revisions (revision)
     #[arg(long, default_value = "periodic")]
     auto_compaction_mode: String,
@@ -211,7 +217,12 @@ impl Arguments {
             "existing" => true,
             other => bail!("--initial-cluster-state: {other:?} is neither new nor existing"),
         };
-        let (retention, revisions) = retention(&self.auto_compaction_mode, &self.auto_compaction_retention)?;
+        let history = match self.auto_compaction_retention.as_deref() {
+            None if self.auto_compaction_mode == "periodic" => "5m",
+            None | Some("") => "0",
+            Some(text) => text,
+        };
+        let (retention, revisions) = retention(&self.auto_compaction_mode, history)?;
         let data_dir = self.data_dir.unwrap_or_else(|| format!("{}.etcd", self.name).into());
         let list = |text: Option<String>| text.as_deref().map(config::list).unwrap_or_default();
         let mut listen_metrics_urls = list(self.listen_metrics_urls);
@@ -228,6 +239,8 @@ impl Arguments {
             duration("--compact-hash-check-time", &self.compact_hash_check_time)?,
             duration("--corrupt-check-time", &self.corrupt_check_time)?,
         ];
+        let progress_interval = duration("--watch-progress-notify-interval", &self.watch_progress_notify_interval)?;
+        let defaults = store::Config::single(data_dir);
         Ok(store::Config {
             name: self.name,
             listen_client_urls: config::list(&self.listen_client_urls),
@@ -239,6 +252,7 @@ impl Arguments {
             initial_cluster: self
                 .initial_cluster
                 .as_deref()
+                .filter(|members| *members != DEFAULT_CLUSTER)
                 .map(config::parse_cluster)
                 .transpose()?
                 .unwrap_or_default(),
@@ -263,18 +277,24 @@ impl Arguments {
             request_bytes_max: self.max_request_bytes,
             txn_operations_max: self.max_txn_ops,
             connections: store::ConnectionLimits {
-                streams_max: self.max_concurrent_streams,
+                streams_max: match self.max_concurrent_streams {
+                    0 => defaults.connections.streams_max,
+                    limit => limit,
+                },
                 keepalive_interval: duration("--grpc-keepalive-interval", &self.grpc_keepalive_interval)?,
                 keepalive_timeout: duration("--grpc-keepalive-timeout", &self.grpc_keepalive_timeout)?,
             },
-            watch_progress_notify_interval: duration(
-                "--watch-progress-notify-interval",
-                &self.watch_progress_notify_interval,
-            )?,
+            watch_progress_notify_interval: match progress_interval.is_zero() {
+                true => defaults.watch_progress_notify_interval,
+                false => progress_interval.max(PROGRESS_INTERVAL_MIN),
+            },
             member_rules: store::MemberRules { learners_max: self.max_learners, is_strict: self.strict_reconfig_check },
-            catch_up_entries: self.snapshot_catchup_entries,
+            catch_up_entries: match self.snapshot_catchup_entries {
+                0 => defaults.catch_up_entries,
+                entries => entries,
+            },
             supported_version: config::cluster_version(self.max_cluster_version)?,
-            ..store::Config::single(data_dir)
+            ..defaults
         })
     }
 }
@@ -329,6 +349,12 @@ mod tests {
         }
     }
 
+    fn parse_file(text: &str) -> Arguments {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        parse(&format!("--config-file={}", file.path().display()))
+    }
+
     #[test]
     fn a_retention_is_a_time_or_a_number_of_revisions() {
         assert_eq!(retention("periodic", "1h").unwrap(), (Duration::from_secs(3600), 0));
@@ -376,5 +402,31 @@ mod tests {
             rules("--strict-reconfig-check --max-learners 3"),
             store::MemberRules { learners_max: 3, is_strict: true }
         );
+    }
+
+    #[test]
+    fn zero_and_default_values_mean_the_same_as_in_etcd() {
+        let config = |flags: &str| parse(flags).resolve().unwrap();
+        for (value, milliseconds) in [("0", 600_000), ("0s", 600_000), ("1ms", 100), ("5s", 5000)] {
+            let config = config(&format!("--watch-progress-notify-interval={value}"));
+            assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(milliseconds));
+        }
+        assert_eq!(config("--max-concurrent-streams=0").connections.streams_max, u32::MAX);
+        assert_eq!(config("--snapshot-catchup-entries=0").catch_up_entries, 5000);
+        assert!(config("--heartbeat-interval=0").validate().is_err());
+        assert_eq!(config("--name=a --initial-cluster=default=http://localhost:2380").validate(), Ok(()));
+    }
+
+    #[test]
+    fn an_empty_retention_turns_compaction_off() {
+        for arguments in [
+            parse("--auto-compaction-mode=revision"),
+            parse("--auto-compaction-mode=revision --auto-compaction-retention="),
+            parse("--auto-compaction-retention="),
+            parse_file("auto-compaction-retention: ''"),
+        ] {
+            let config = arguments.resolve().unwrap();
+            assert_eq!((config.auto_compaction_retention, config.auto_compaction_revisions), (Duration::ZERO, 0));
+        }
     }
 }

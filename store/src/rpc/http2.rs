@@ -99,9 +99,9 @@ fn poll_socket(
     Poll::Ready(Ok(()))
 }
 
-/// Sends pings, and returns when one has no response within `limit`. With an interval of zero it sends none.
+/// Sends pings, and returns when one has no response within `limit`. With an interval or limit of zero it sends none.
 pub(super) async fn until_unresponsive(pings: Option<PingPong>, interval: Duration, limit: Duration) {
-    let Some(mut pings) = pings.filter(|_| !interval.is_zero()) else { return pending().await };
+    let Some(mut pings) = pings.filter(|_| !interval.is_zero() && !limit.is_zero()) else { return pending().await };
     loop {
         sleep(interval).await;
         if !matches!(timeout(limit, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {

@@ -51,10 +51,10 @@ fn parse(text: &str) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Adds a setting, unless it is empty.
+/// Adds a setting, unless it is empty. An empty retention is kept, because it turns compaction off.
 fn add(settings: &mut Settings, name: String, value: &Value) -> Result<()> {
     let text = match value {
-        Value::Null => return Ok(()),
+        Value::Null => String::new(),
         Value::String(text) => text.clone(),
         Value::Bool(switch) => switch.to_string(),
         Value::Number(number) if DURATIONS.contains(&name.as_str()) => format!("{number}ns"),
@@ -66,7 +66,7 @@ fn add(settings: &mut Settings, name: String, value: &Value) -> Result<()> {
         }
         Value::Object(_) => bail!("{name} is not a single value"),
     };
-    if !text.is_empty() {
+    if !text.is_empty() || name == "auto-compaction-retention" {
         settings.insert(name, text);
     }
     Ok(())

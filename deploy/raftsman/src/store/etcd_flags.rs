@@ -17,6 +17,9 @@ const IGNORED: &str = "ignored-setting";
 const CONFIG_FILE: &str = "config-file";
 /// The only switch that is on by default. clap needs a value for it.
 const STRICT_RECONFIG_CHECK: &str = "strict-reconfig-check";
+/// Flags for which an empty value does not select the default.
+const KEPT_IF_EMPTY: [&str; 4] =
+    ["auto-compaction-retention", "initial-cluster-state", "initial-cluster-token", "name"];
 const PREFIX: &str = "ETCD_";
 const EXPERIMENTAL: &str = "experimental-";
 
@@ -149,7 +152,7 @@ pub(crate) fn expand(
     let known = known();
     let mut settings = parse(&given, &known)?;
     let mut ignored = Vec::new();
-    match settings.get(CONFIG_FILE).or(variables.get(&variable(CONFIG_FILE))) {
+    match settings.get(CONFIG_FILE).filter(|path| !path.is_empty()).or(variables.get(&variable(CONFIG_FILE))) {
         // As in etcd, everything else is ignored then.
         Some(path) => settings = config_file::read(path.as_ref())?,
         None => add_variables(&mut settings, variables, &known, &mut ignored)?,
@@ -165,6 +168,7 @@ pub(crate) fn expand(
             false => parse_bool(&value) == parse_bool(described),
         };
         match flag.effect {
+            Effect::Used if flag.has_value && value.is_empty() && !KEPT_IF_EMPTY.contains(&name) => {}
             Effect::Used if flag.has_value => expanded.push(format!("--{name}={value}").into()),
             Effect::Used => match parse_bool(&value) {
                 Some(on) if name == STRICT_RECONFIG_CHECK => expanded.push(format!("--{name}={on}").into()),
@@ -371,5 +375,13 @@ mod tests {
         let command = Arguments::augment_args(Command::new("store"));
         let used = command.get_arguments().filter_map(clap::Arg::get_long).count();
         assert_eq!(known().len(), used + SWITCHES.len() + VALUES.len());
+    }
+
+    #[test]
+    fn an_empty_value_selects_the_default() {
+        for name in ["cert-file", "config-file", "data-dir", "listen-client-urls", "log-format", "log-level"] {
+            assert_eq!(expanded(&format!("--{name}="), &[]).unwrap(), [""; 0]);
+        }
+        assert_eq!(expanded("--initial-cluster-token=", &[]).unwrap(), ["--initial-cluster-token="]);
     }
 }

@@ -171,3 +171,11 @@ async fn only_a_client_that_does_not_respond_to_pings_loses_its_connection() {
     timeout(limit, connected.server.end()).await.unwrap_err();
     assert_eq!(connected.exchange(b"still".into()).await, b"still");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_keepalive_timeout_of_zero_turns_pings_off() {
+    let (io, _silent) = tokio::io::duplex(1024);
+    let (_requests, mut connection) = h2::client::handshake(io).await.unwrap();
+    let interval = ConnectionLimits::default().keepalive_interval;
+    timeout(3 * interval, until_unresponsive(connection.ping_pong(), interval, Duration::ZERO)).await.unwrap_err();
+}
