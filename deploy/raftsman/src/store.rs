@@ -429,4 +429,18 @@ mod tests {
             assert_eq!((config.auto_compaction_retention, config.auto_compaction_revisions), (Duration::ZERO, 0));
         }
     }
+
+    #[test]
+    fn a_configuration_file_may_have_former_names_and_sections() {
+        let config = parse_file("experimental-watch-progress-notify-interval: 5000000000").resolve().unwrap();
+        assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
+        assert_eq!(parse_file("experimental-snapshot-catch-up-entries: 7").snapshot_catchup_entries, 7);
+        let ignored = |text: &str| parse_file(text).ignored_setting;
+        assert_eq!(ignored("socket-options: {reuse-port: true, reuse-address: true}"), ["socket-reuse-port"]);
+        assert_eq!(ignored("discovery-config: {token: '', client: {endpoints: []}}"), ["discovery-config"]);
+        assert_eq!(
+            ignored("discovery-config: {token: a, client: {endpoints: [b]}}"),
+            ["discovery-config", "discovery-endpoints", "discovery-token"]
+        );
+    }
 }

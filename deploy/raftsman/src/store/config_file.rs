@@ -4,11 +4,14 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value};
 use std::path::Path;
 
-use super::etcd_flags::Settings;
+use super::etcd_flags::{Settings, current_name};
 
-/// Sections for the flags about TLS: name, prefix of the flags, and prefix of those that do not name the side in etcd's file.
-const TLS_SECTIONS: [(&str, &str, &str); 2] =
-    [("client-transport-security", "", "client-cert-"), ("peer-transport-security", "peer-", "peer-cert-")];
+/// Sections of flags: name, prefix of the flags, and prefix of those that do not name the side in etcd's file.
+const SECTIONS: [(&str, &str, &str); 3] = [
+    ("client-transport-security", "", "client-cert-"),
+    ("peer-transport-security", "peer-", "peer-cert-"),
+    ("socket-options", "socket-", "socket-"),
+];
 /// Keys of these sections whose flags have the longer prefix.
 const NAMES_IN_CERTIFICATES: [&str; 2] = ["allowed-cn", "allowed-hostname"];
 /// Durations of the file are numbers of nanoseconds.
@@ -32,7 +35,7 @@ pub(super) fn read(path: &Path) -> Result<Settings> {
 fn parse(text: &str) -> Result<Settings> {
     let mut top: Map<String, Value> = serde_saphyr::from_str(text)?;
     let mut settings = Settings::new();
-    for (section, prefix, certificate_prefix) in TLS_SECTIONS {
+    for (section, prefix, certificate_prefix) in SECTIONS {
         match top.remove(section) {
             None | Some(Value::Null) => {}
             Some(Value::Object(keys)) => {
@@ -44,6 +47,12 @@ fn parse(text: &str) -> Result<Settings> {
             }
             Some(_) => bail!("{section} is not a mapping"),
         }
+    }
+    if let Some(discovery) = top.remove("discovery-config").filter(|section| !section.is_null()) {
+        // These two turn discovery on. The rest is reported under the name of the section.
+        add(&mut settings, "discovery-token".into(), &discovery["token"])?;
+        add(&mut settings, "discovery-endpoints".into(), &discovery["client"]["endpoints"])?;
+        settings.insert("discovery-config".into(), String::new());
     }
     for (key, value) in top {
         add(&mut settings, key, &value)?;
@@ -57,7 +66,7 @@ fn add(settings: &mut Settings, name: String, value: &Value) -> Result<()> {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         Value::Bool(switch) => switch.to_string(),
-        Value::Number(number) if DURATIONS.contains(&name.as_str()) => format!("{number}ns"),
+        Value::Number(number) if DURATIONS.contains(&current_name(&name)) => format!("{number}ns"),
         Value::Number(number) => number.to_string(),
         Value::Array(values) => {
             let texts = values.iter().map(|value| value.as_str().map(str::to_owned));

@@ -26,7 +26,11 @@ const EXPERIMENTAL: &str = "experimental-";
 /// etcd's flags without a value that have no effect here, each with the value that describes this store.
 const SWITCHES: &[(&str, &str)] = &[
     ("auto-tls", "false"),
+    ("cluster-active-size", "false"),
+    ("cluster-remove-delay", "false"),
+    ("cluster-sync-interval", "false"),
     ("compact-hash-check-enabled", "true"),
+    ("config", "false"),
     ("debug", "false"),
     ("discovery-insecure-skip-tls-verify", "false"),
     ("discovery-insecure-transport", "true"),
@@ -37,17 +41,29 @@ const SWITCHES: &[(&str, &str)] = &[
     ("enable-log-rotation", "false"),
     ("enable-pprof", "false"),
     ("enable-v2", "false"),
+    ("force", "false"),
     ("initial-corrupt-check", "true"),
     ("initial-election-tick-advance", "true"),
+    ("max-result-buffer", "false"),
+    ("max-retry-attempts", "false"),
     ("memory-mlock", "false"),
     ("peer-auto-tls", "false"),
+    ("peer-election-timeout", "false"),
+    ("peer-heartbeat-interval", "false"),
     ("peer-skip-client-san-verification", "false"),
     ("pre-vote", "true"),
+    ("retry-interval", "false"),
+    ("snapshot", "false"),
     ("socket-reuse-address", "true"),
     ("socket-reuse-port", "false"),
     ("stop-grpc-service-on-defrag", "false"),
+    ("test.coverprofile", "false"),
+    ("test.outputdir", "false"),
     ("txn-mode-write-with-shared-buffer", "true"),
     ("unsafe-no-fsync", "false"),
+    ("v", "false"),
+    ("version", "false"),
+    ("vv", "false"),
 ];
 
 /// etcd's flags with a value that have no effect here, each with the value that describes this store; empty if there is none.
@@ -104,7 +120,6 @@ const VALUES: &[(&str, &str)] = &[
     ("raft-read-timeout", ""),
     ("raft-write-timeout", ""),
     ("self-signed-cert-validity", ""),
-    ("snapshot-catch-up-entries", ""),
     ("snapshot-count", ""),
     ("v2-deprecation", ""),
     ("warning-apply-duration", ""),
@@ -151,6 +166,10 @@ pub(crate) fn expand(
         .collect();
     let known = known();
     let mut settings = parse(&given, &known)?;
+    // Only the flag counts: images often set `ETCD_VERSION`.
+    if settings.get("version").is_some_and(|value| parse_bool(value) == Some(true)) {
+        return Ok(vec![arguments[0].clone(), "--version".into()]);
+    }
     let mut ignored = Vec::new();
     match settings.get(CONFIG_FILE).filter(|path| !path.is_empty()).or(variables.get(&variable(CONFIG_FILE))) {
         // As in etcd, everything else is ignored then.
@@ -198,9 +217,17 @@ fn known() -> BTreeMap<String, Flag> {
     used.chain(switches).chain(values).collect()
 }
 
+/// The name that a setting has in etcd 3.7.
+pub(super) fn current_name(name: &str) -> &str {
+    match name.strip_prefix(EXPERIMENTAL).unwrap_or(name) {
+        "snapshot-catch-up-entries" => "snapshot-catchup-entries",
+        name => name,
+    }
+}
+
 /// Finds a flag under its current name or its former one, and returns the current one.
 fn lookup<'a>(known: &'a BTreeMap<String, Flag>, name: &'a str) -> Option<(&'a str, Flag)> {
-    let current = name.strip_prefix(EXPERIMENTAL).unwrap_or(name);
+    let current = current_name(name);
     known.get(current).map(|flag| (current, *flag))
 }
 
@@ -383,5 +410,18 @@ mod tests {
             assert_eq!(expanded(&format!("--{name}="), &[]).unwrap(), [""; 0]);
         }
         assert_eq!(expanded("--initial-cluster-token=", &[]).unwrap(), ["--initial-cluster-token="]);
+    }
+
+    #[test]
+    fn legacy_flags_are_accepted() {
+        let expected = ["--snapshot-catchup-entries=7", "--ignored-setting=retry-interval", "--ignored-setting=v"];
+        assert_eq!(expanded("-v --retry-interval=5 --snapshot-catch-up-entries 7", &[]).unwrap(), expected);
+    }
+
+    #[test]
+    fn the_version_is_requested_by_the_flag_and_not_by_the_variable() {
+        let arguments = ["raftsman", "store", "-version"].map(OsString::from).to_vec();
+        assert_eq!(expand(arguments, std::iter::empty()).unwrap(), ["raftsman", "--version"].map(OsString::from));
+        assert_eq!(expanded("", &[("ETCD_VERSION", "3.7.1")]).unwrap(), ["--ignored-setting=version"]);
     }
 }
