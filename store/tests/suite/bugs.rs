@@ -10,6 +10,7 @@ use store::peer::Method;
 use store::start;
 use store_client::{Error, WatchEvent};
 use store_types::etcdserverpb as pb;
+use store_types::etcdserverpb::watch_request::RequestUnion;
 use store_wal::disk::{Disk, File, RealDisk};
 use tokio::sync::watch;
 
@@ -218,6 +219,51 @@ async fn bug_15220_no_event_follows_a_progress_notification_that_covers_it() {
     member.shut_down().await;
 }
 
+/// Checks that events follow the revision `seen` without a gap, or that a progress notification is for it. Returns the new `seen`.
+fn check_order(response: &pb::WatchResponse, mut seen: i64) -> i64 {
+    assert!(!response.canceled, "{response:?}");
+    if response.events.is_empty() {
+        assert_eq!(response.header.as_ref().unwrap().revision, seen, "a notification for another revision");
+    }
+    for event in &response.events {
+        seen += 1;
+        assert_eq!(event.kv.as_ref().unwrap().mod_revision, seen);
+    }
+    seen
+}
+
+/// etcd 15220 on a gRPC stream, where one notification covers all watches.
+// proves: ST-40
+// proves: ST-18
+#[tokio::test]
+async fn bug_15220_a_progress_notification_waits_for_all_watches_of_a_grpc_stream() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = single(directory.path());
+    config.listen_client_urls = vec!["http://127.0.0.1:0".into()];
+    let member = start(config, &daemon::Supervisor::new()).await.unwrap();
+    let store = member.client();
+    for _ in 0..10 {
+        put_at(&store, "k", "x").await;
+    }
+    let mut stream = Watches::open(&connect(&member).await, &[]).await.unwrap();
+    // With one thread the requests arrive together, so the last watch is still behind when progress is requested.
+    let mut seen = [1_i64; 4];
+    for _ in seen {
+        stream.send(RequestUnion::CreateRequest(watch_all(2))).await;
+    }
+    stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    let notification = loop {
+        let response = stream.next().await;
+        let Ok(id) = usize::try_from(response.watch_id) else { break response };
+        if !response.created {
+            seen[id] = check_order(&response, seen[id]);
+        }
+    };
+    assert_eq!(seen, [notification.header.unwrap().revision; 4]);
+    drop(stream);
+    member.shut_down().await;
+}
+
 /// Purges the logs of the others until the leader tries to send a snapshot to a member that is cut off. Returns an open gate that
 /// counts the member's responses: one to the announcement of a snapshot, and one to each piece.
 async fn force_snapshot(cluster: &Cluster, behind: usize) -> Arc<Gate> {
@@ -355,7 +401,11 @@ async fn bug_18667_all_members_reject_a_transaction_that_reads_a_compacted_revis
 // proves: ST-40
 #[tokio::test]
 async fn bug_20221_a_watch_in_the_future_is_silent_until_its_start() {
-    let cluster = Cluster::start(|config| config.catch_up_entries = 5).await;
+    let cluster = Cluster::start(|config| {
+        config.catch_up_entries = 5;
+        config.listen_client_urls = vec!["http://127.0.0.1:0".into()];
+    })
+    .await;
     let behind = cluster.follower().await;
     let leader = cluster.client(cluster.leader().await);
     let now = put_at(&leader, "k", "0").await;
@@ -364,6 +414,11 @@ async fn bug_20221_a_watch_in_the_future_is_silent_until_its_start() {
         .await;
     cluster.net.cut(cluster.member(behind).status().identity.member_id);
     let start = now + 50;
+    let mut stream = Watches::open(&connect(cluster.member(behind)).await, &[]).await.unwrap();
+    assert!(stream.create(watch_all(start)).await.created);
+    stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    // The rejection of an invalid watch shows that the request before it was handled.
+    assert!(stream.create(watch_all(-1)).await.canceled, "the gRPC stream is not silent");
     let mut watch = lagging.watch(watch_all(start)).await.unwrap();
     assert!(matches!(next(&mut watch).await, Some(WatchEvent::Created { .. })));
     watch.request_progress();
@@ -381,6 +436,10 @@ async fn bug_20221_a_watch_in_the_future_is_silent_until_its_start() {
     }
     cluster.net.heal();
     assert_eq!(revisions_until(&mut watch, last).await, (start..=last).collect::<Vec<_>>());
+    let mut seen = start - 1;
+    while seen < last {
+        seen = check_order(&stream.next().await, seen);
+    }
     assert!(responses.reached.load(Ordering::SeqCst) > 1, "the member received no piece of a snapshot");
 }
 
