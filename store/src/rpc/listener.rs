@@ -224,8 +224,9 @@ fn spawn_connection(owner: &Supervisor, served: impl Future<Output = Result<(), 
 /// Serves a connection until it ends or loses its slot.
 async fn serve_in_slot(slot: Slot, served: impl Future<Output = Result<(), BoxError>>) -> Result<(), BoxError> {
     tokio::select! {
-        outcome = served => outcome,
+        biased;
         _ = slot => Err("closed the oldest connection because there are too many".into()),
+        outcome = served => outcome,
     }
 }
 
@@ -244,9 +245,10 @@ async fn begin(
         return connection::serve(AuthorityShim::new(stream), protocols, limits, service, stop).await;
     };
     let mut stream = tokio::select! {
-        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, Arc::clone(&tls).accept(stream)) => shaken??,
-        _ = &mut handshake => return Err("ended the oldest handshake because there are too many".into()),
+        biased;
         () = stop.cancelled() => return Ok(()),
+        _ = &mut handshake => return Err("ended the oldest handshake because there are too many".into()),
+        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, Arc::clone(&tls).accept(stream)) => shaken??,
     };
     drop(handshake);
     let Some(destination) = destination else {
