@@ -6,16 +6,14 @@
 use crate::http::usage::{HEADER_OVERHEAD_BYTES, HeldBytes, Running, Usage};
 use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
-use futures::task::AtomicWaker;
+use daemon::unsent::FrameLimit;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Poll};
 
 /// Minimum size of a watch event that is counted until it is written, if several watches share its bytes. This costs one
 /// allocation per event and watch, so smaller ones count only until the connection asks for the next event.
 const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
-/// The body of a long-running response is not polled while this many [`Followed`] frames are unsent. h2 limits only their bytes, but
-/// each frame takes a slot in a queue that never shrinks, and a backend chooses their lengths.
+/// The body of a long-running response is not polled while this many [`Followed`] frames are unsent.
 const UNSENT_FRAMES_MAX: usize = 32;
 /// The headers of a response are not counted if they need less memory, which saves an allocation for almost all responses.
 const COUNTED_HEADER_BYTES_MIN: usize = 4 * 1024;
@@ -36,9 +34,7 @@ struct Response {
     unread: Option<u64>,
     /// Memory of the body without its frames.
     body_bytes: usize,
-    unsent_frames: AtomicUsize,
-    /// The task that waits in [`Delivery::poll_ready`].
-    waker: AtomicWaker,
+    unsent_frames: FrameLimit<UNSENT_FRAMES_MAX>,
 }
 
 impl Delivery {
@@ -46,19 +42,13 @@ impl Delivery {
     pub(crate) fn new(running: Running, is_long_running: bool, body_bytes: usize) -> Self {
         let unread = (!is_long_running).then(|| running.usage().ready());
         running.usage().hold(body_bytes);
-        let response =
-            Response { running, unread, body_bytes, unsent_frames: AtomicUsize::new(0), waker: AtomicWaker::new() };
+        let response = Response { running, unread, body_bytes, unsent_frames: FrameLimit::default() };
         Self { response: Arc::new(response), latest_bytes: 0 }
     }
 
     /// Waits until the connection may get another frame; see [`UNSENT_FRAMES_MAX`].
     pub(crate) fn poll_ready(&self, cx: &Context<'_>) -> Poll<()> {
-        let is_full = || self.response.unsent_frames.load(SeqCst) >= UNSENT_FRAMES_MAX;
-        if self.response.unread.is_some() || !is_full() {
-            return Poll::Ready(());
-        }
-        self.response.waker.register(cx.waker());
-        if is_full() { Poll::Pending } else { Poll::Ready(()) }
+        if self.response.unread.is_some() { Poll::Ready(()) } else { self.response.unsent_frames.poll_ready(cx) }
     }
 
     /// Called when the connection asks for the next frame, which means that it has sent the latest one or is about to.
@@ -83,7 +73,7 @@ impl Delivery {
         if !is_long_running {
             self.latest_bytes = bytes.len();
         }
-        self.response.unsent_frames.fetch_add(1, SeqCst);
+        self.response.unsent_frames.hold();
         Bytes::from_owner(Followed { bytes, response: Arc::clone(&self.response) })
     }
 }
@@ -126,9 +116,7 @@ impl AsRef<[u8]> for Followed {
 impl Drop for Followed {
     fn drop(&mut self) {
         self.response.usage().release(self.bytes.len());
-        if self.response.unsent_frames.fetch_sub(1, SeqCst) == UNSENT_FRAMES_MAX {
-            self.response.waker.wake();
-        }
+        self.response.unsent_frames.release();
     }
 }
 

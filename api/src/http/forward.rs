@@ -111,12 +111,7 @@ impl Counted {
         if response.body().is_whole() {
             return response;
         }
-        // The HPACK table of the client's connection keeps values, and would keep their input buffers with them.
-        for value in response.headers_mut().values_mut() {
-            if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
-                *value = copy;
-            }
-        }
+        daemon::unsent::copy_headers(response.headers_mut());
         let closing = Box::pin(tokio::time::timeout(limit.unwrap_or(Duration::MAX), closing.clone().cancelled_owned()));
         response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(BACKEND_BYTES))
     }

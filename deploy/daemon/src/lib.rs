@@ -12,6 +12,7 @@ pub mod metrics;
 pub mod resolver;
 pub mod signals;
 pub mod supervisor;
+pub mod unsent;
 
 pub use resolver::Resolver;
 pub use supervisor::{OnError, Spawner, Supervisor, TaskKind};

@@ -5,6 +5,7 @@ use crate::body::SharedBody;
 use crate::connection::{self, Claim, Connector, claiming};
 use crate::endpoints::Endpoints;
 use crate::headers::{self, Peer};
+use crate::response::deliver;
 use crate::routes::{Routes, Target};
 use api_client::Key;
 use bytes::Bytes;
@@ -41,7 +42,7 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 type Reply = Response<BoxBody<Bytes, hyper::Error>>;
 /// The slots that a request holds until its end.
-type Slots = (Slot, Slot<Key>);
+pub(crate) type Slots = (Slot, Slot<Key>);
 
 pub(crate) struct Forwarder {
     pub(crate) routes: RwLock<Routes>,
@@ -101,13 +102,7 @@ impl Forwarder {
             return Ok(response.map(BodyExt::boxed));
         }
         headers::remove_hop_by_hop(response.headers_mut());
-        let holding_slots = move |error| {
-            // The closure would otherwise own only the slot that it uses.
-            let (slots, _release, _claim) = (&slots, &release, &claim);
-            tracing::debug!(client = %slots.0.client(), %error, "the response of an endpoint is incomplete");
-            error
-        };
-        Ok(response.map(|body| body.map_err(holding_slots).boxed()))
+        Ok(deliver(response, slots, release, claim).map(BodyExt::boxed))
     }
 
     /// Tries the next endpoint if the request was not sent, or if it is harmless to repeat.

@@ -10,6 +10,7 @@ mod connection;
 mod endpoints;
 mod forward;
 mod headers;
+mod response;
 mod routes;
 mod server;
 #[cfg(test)]

@@ -1,20 +1,27 @@
+use crate::body::SharedBody;
 use crate::forward::Forwarder;
+use crate::headers::Peer;
 use crate::routes::Routes;
 use crate::{Informers, Options, is_served, start};
 use api_client::{Informer, Key};
+use bytes::Bytes;
 use daemon::Supervisor;
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::ByteString;
 use node_sockets::spawn;
 use serde_json::{Value, from_value, json};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+
+const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 fn rule(host: &str, kind: &str, path: &str, service: &str) -> Value {
     let backend = json!({"service": {"name": service, "port": {"number": 80}}});
@@ -175,12 +182,7 @@ async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
 #[tokio::test]
 async fn the_connection_to_an_endpoint_that_does_not_read_ends_after_its_request() {
     let (informers, Options { http, .. }, supervisor) = proxy(18120).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let metadata = json!({"namespace": "n", "name": "gone", "labels": {"kubernetes.io/service-name": "gone"}});
-    informers.services.apply(from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap());
-    let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": listener.local_addr().unwrap().port()}],
-        "endpoints": [{"addresses": ["127.0.0.1"]}]});
-    informers.slices.apply(from_value(slice).unwrap());
+    let listener = listen_as_endpoint(&informers).await;
 
     let mut client = TcpStream::connect(http).await.unwrap();
     client.write_all(b"PUT /gone HTTP/1.1\r\nHost: shop.test\r\nContent-Length: 1000000000000\r\n\r\n").await.unwrap();
@@ -217,6 +219,39 @@ async fn neither_a_service_nor_an_ipv6_network_takes_all_slots() {
     assert!(admit(0, 1, "web").is_some());
 }
 
+#[tokio::test]
+async fn an_endpoint_is_not_read_while_many_of_its_chunks_are_unsent() {
+    let chunks = "1\r\na\r\n".repeat(100);
+    let (_forwarder, response) = forwarded(&format!("Transfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n")).await;
+    let (mut body, mut unsent) = (response.into_body(), Vec::new());
+    for _ in 0..1000 {
+        tokio::select! {
+            biased;
+            Some(frame) = body.frame() => unsent.push(frame.unwrap()),
+            () = tokio::task::yield_now() => {}
+        }
+    }
+    let mut count = unsent.len();
+    assert!(count < 50, "{count}");
+    drop(unsent);
+    while let Some(Ok(_)) = body.frame().await {
+        count += 1;
+    }
+    assert_eq!(count, 100);
+}
+
+#[tokio::test]
+async fn the_headers_and_chunks_of_an_endpoint_keep_no_input_buffer() {
+    // The two values are 6 bytes apart in the input, and so are the two chunks.
+    let (_forwarder, mut response) =
+        forwarded("A: 1\r\nB: 2\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n1\r\nb\r\n0\r\n\r\n").await;
+    let first = response.body_mut().frame().await.unwrap().unwrap().into_data().unwrap();
+    let second = response.body_mut().frame().await.unwrap().unwrap().into_data().unwrap();
+    assert_ne!(first.as_ptr().wrapping_add(6), second.as_ptr());
+    let [first, second] = ["a", "b"].map(|name| response.headers()[name].as_bytes().as_ptr());
+    assert_ne!(first.wrapping_add(6), second);
+}
+
 pub(crate) fn informers() -> Informers {
     Informers {
         ingresses: Informer::detached(),
@@ -225,6 +260,44 @@ pub(crate) fn informers() -> Informers {
         slices: Informer::detached(),
         secrets: Informer::detached(),
     }
+}
+
+/// Creates the Service `gone`, and returns its only endpoint.
+async fn listen_as_endpoint(informers: &Informers) -> TcpListener {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let metadata = json!({"namespace": "n", "name": "gone", "labels": {"kubernetes.io/service-name": "gone"}});
+    informers.services.apply(from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap());
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": listener.local_addr().unwrap().port()}],
+        "endpoints": [{"addresses": ["127.0.0.1"]}]});
+    informers.slices.apply(from_value(slice).unwrap());
+    listener
+}
+
+/// Forwards a request of [`CLIENT`] to an endpoint that sends `rest` after its status line.
+async fn forwarded(rest: &str) -> (Forwarder, Response<BoxBody<Bytes, hyper::Error>>) {
+    let informers = informers();
+    let listener = listen_as_endpoint(&informers).await;
+    let respond = async |rest: &str| {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut request = Vec::<u8>::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.unwrap());
+        }
+        stream.write_all(format!("HTTP/1.1 200 OK\r\n{rest}").as_bytes()).await.unwrap();
+    };
+    // Only hyper can create an `Incoming`, so the request gets the body of an empty response.
+    let client = Client::builder(TokioExecutor::new()).build_http::<String>();
+    let uri: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
+    let (empty, ()) = tokio::join!(client.get(uri), respond("Content-Length: 0\r\n\r\n"));
+    let request = Request::get("http://shop.test/").body(SharedBody::new(empty.unwrap().into_body(), None)).unwrap();
+
+    let forwarder = Forwarder::new(informers, &Supervisor::new());
+    let ingress =
+        json!({"metadata": {"namespace": "n"}, "spec": {"rules": [rule("shop.test", "Prefix", "/", "gone")]}});
+    *forwarder.routes.write() = Routes::new(vec![from_value(ingress).unwrap()]);
+    let peer = Peer { address: CLIENT, is_tls: false, port: 80 };
+    let (response, ()) = tokio::join!(forwarder.respond(request, peer), respond(rest));
+    (forwarder, response)
 }
 
 /// Sets a new certificate in the Secret. Returns an HTTP/2 client that trusts only this one.
