@@ -3,10 +3,10 @@
 //! The end of the body is too early for that: HTTP/2 buffers the frames for which the client's flow-control window is too
 //! small.
 
-use crate::http::usage::{HEADER_OVERHEAD_BYTES, HeldBytes, Running, Usage};
-use ::http::{HeaderMap, HeaderValue};
+use crate::http::usage::{Running, Usage};
+use ::http::HeaderMap;
 use bytes::Bytes;
-use daemon::unsent::FrameLimit;
+use daemon::unsent::{FrameLimit, guard_headers};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -15,8 +15,6 @@ use std::task::{Context, Poll};
 const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
 /// The body of a long-running response is not polled while this many [`Followed`] frames are unsent.
 const UNSENT_FRAMES_MAX: usize = 32;
-/// The headers of a response are not counted if they need less memory, which saves an allocation for almost all responses.
-const COUNTED_HEADER_BYTES_MIN: usize = 4 * 1024;
 
 /// Counts the frames of a response. The body owns it.
 #[derive(Debug)]
@@ -120,37 +118,15 @@ impl Drop for Followed {
     }
 }
 
-/// Counts large headers of a response until they are encoded. h2 queues them without flow control, so they can outlive the body.
+/// Counts large headers of a response until they are encoded.
 pub(crate) fn count_headers(usage: &Arc<Usage>, headers: &mut HeaderMap) {
-    let bytes: usize =
-        headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES).sum();
-    if bytes < COUNTED_HEADER_BYTES_MIN {
-        return;
-    }
-    let Some(first) = headers.values_mut().next() else { return };
-    let owner = CountingValue { value: first.clone(), _held: usage.hold_until_dropped(bytes) };
-    if let Ok(counting) = HeaderValue::from_maybe_shared(Bytes::from_owner(owner)) {
-        *first = counting;
-        // Keeps the value out of the HPACK table, where it would go on counting.
-        first.set_sensitive(true);
-    }
-}
-
-/// The value of one header. All headers of its response count as memory until it is dropped.
-struct CountingValue {
-    value: HeaderValue,
-    _held: HeldBytes,
-}
-
-impl AsRef<[u8]> for CountingValue {
-    fn as_ref(&self) -> &[u8] {
-        self.value.as_bytes()
-    }
+    guard_headers(headers, |bytes| usage.hold_until_dropped(bytes));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ::http::HeaderValue;
 
     #[tokio::test]
     async fn a_response_counts_until_its_last_bytes_are_dropped() {

@@ -5,6 +5,7 @@
 use crate::auth::UserInfo;
 use crate::http::body::Kept;
 use ::http::HeaderMap;
+use daemon::unsent::HEADER_OVERHEAD_BYTES;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -25,9 +26,6 @@ const READ_BYTES_PER_SECOND_MIN: usize = 16 * 1024;
 /// Input of a connection before its first authenticated request; more ends the connection. HTTP/2 can keep all of it in
 /// memory: its header compression refers to earlier input.
 const UNAUTHENTICATED_INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// Memory of one header beside its name and value.
-pub(super) const HEADER_OVERHEAD_BYTES: usize = 128;
 
 /// Per this many sent bytes, one received byte is assumed to be an acknowledgement (an HTTP/2 window update), which the
 /// parser does not keep. Go's client sends one per 157 bytes.

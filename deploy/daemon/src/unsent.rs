@@ -1,9 +1,15 @@
 //! Limits the memory that h2 keeps for a response until its client reads it.
 
+use bytes::Bytes;
 use futures::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Poll};
+
+/// Memory of one header beside its name and value.
+pub const HEADER_OVERHEAD_BYTES: usize = 128;
+/// Headers that need less memory get no guard, which saves an allocation for almost all responses.
+const GUARDED_HEADER_BYTES_MIN: usize = 4 * 1024;
 
 /// Counts the unsent frames of one response. h2 limits only their bytes, but each frame takes a slot in a queue that never shrinks,
 /// and a backend chooses their lengths.
@@ -41,5 +47,33 @@ pub fn copy_headers(headers: &mut HeaderMap) {
         if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
             *value = copy;
         }
+    }
+}
+
+/// Makes large headers own a guard until they are encoded. h2 queues them without flow control, so they can outlive the body.
+/// `guard` gets their memory in bytes.
+pub fn guard_headers<G: Send + 'static>(headers: &mut HeaderMap, guard: impl FnOnce(usize) -> G) {
+    let bytes: usize =
+        headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES).sum();
+    if bytes < GUARDED_HEADER_BYTES_MIN {
+        return;
+    }
+    let Some(first) = headers.values_mut().next() else { return };
+    let owner = GuardedValue { value: first.clone(), _guard: guard(bytes) };
+    if let Ok(guarded) = HeaderValue::from_maybe_shared(Bytes::from_owner(owner)) {
+        *first = guarded;
+        // Keeps the value out of the HPACK table, which would keep the guard.
+        first.set_sensitive(true);
+    }
+}
+
+struct GuardedValue<G> {
+    value: HeaderValue,
+    _guard: G,
+}
+
+impl<G> AsRef<[u8]> for GuardedValue<G> {
+    fn as_ref(&self) -> &[u8] {
+        self.value.as_bytes()
     }
 }

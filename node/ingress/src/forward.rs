@@ -41,7 +41,7 @@ const IDLE_PER_ENDPOINT_MAX: usize = 64;
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 type Reply = Response<BoxBody<Bytes, hyper::Error>>;
-/// The slots that a request holds until its end.
+/// The slots that a request holds until its response is sent.
 pub(crate) type Slots = (Slot, Slot<Key>);
 
 pub(crate) struct Forwarder {

@@ -4,7 +4,7 @@ use crate::body::Release;
 use crate::connection::Claim;
 use crate::forward::Slots;
 use bytes::Bytes;
-use daemon::unsent::{FrameLimit, copy_headers};
+use daemon::unsent::{FrameLimit, copy_headers, guard_headers};
 use http::Response;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use std::pin::Pin;
@@ -17,7 +17,6 @@ const UNSENT_CHUNKS_MAX: usize = 8;
 pub(crate) struct ResponseBody {
     body: Incoming,
     shared: Arc<Shared>,
-    slots: Slots,
     _release: Release,
     _claim: Claim,
 }
@@ -25,6 +24,7 @@ pub(crate) struct ResponseBody {
 /// Shared by the body and the unsent parts of the response. h2 drops these while it holds its lock, so a [`Release`] here would deadlock.
 struct Shared {
     unsent: FrameLimit<UNSENT_CHUNKS_MAX>,
+    slots: Slots,
 }
 
 pub(crate) fn deliver(
@@ -33,9 +33,10 @@ pub(crate) fn deliver(
     release: Release,
     claim: Claim,
 ) -> Response<ResponseBody> {
-    let shared = Arc::new(Shared { unsent: FrameLimit::default() });
+    let shared = Arc::new(Shared { unsent: FrameLimit::default(), slots });
     copy_headers(response.headers_mut());
-    response.map(|body| ResponseBody { body, shared, slots, _release: release, _claim: claim })
+    guard_headers(response.headers_mut(), |_| Arc::clone(&shared));
+    response.map(|body| ResponseBody { body, shared, _release: release, _claim: claim })
 }
 
 impl Body for ResponseBody {
@@ -43,13 +44,18 @@ impl Body for ResponseBody {
     type Error = hyper::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let Self { body, shared, slots, .. } = self.get_mut();
+        let Self { body, shared, .. } = self.get_mut();
         ready!(shared.unsent.poll_ready(context));
         let polled = Pin::new(body).poll_frame(context);
         if let Poll::Ready(Some(Err(error))) = &polled {
-            tracing::debug!(client = %slots.0.client(), %error, "the response of an endpoint is incomplete");
+            tracing::debug!(client = %shared.slots.0.client(), %error, "the response of an endpoint is incomplete");
         }
-        polled.map_ok(|frame| frame.map_data(|bytes| Bytes::from_owner(Chunk::new(&bytes, shared))))
+        polled.map_ok(|mut frame| {
+            if let Some(trailers) = frame.trailers_mut() {
+                guard_headers(trailers, |_| Arc::clone(shared));
+            }
+            frame.map_data(|bytes| Bytes::from_owner(Chunk::new(&bytes, shared)))
+        })
     }
 
     fn is_end_stream(&self) -> bool {

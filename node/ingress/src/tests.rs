@@ -252,6 +252,25 @@ async fn the_headers_and_chunks_of_an_endpoint_keep_no_input_buffer() {
     assert_ne!(first.wrapping_add(6), second);
 }
 
+#[tokio::test]
+async fn a_request_keeps_its_slots_until_its_response_is_sent() {
+    let (large, service) = ("a".repeat(8000), Key::new("n", "gone"));
+    for rest in [
+        "Content-Length: 1\r\n\r\na".to_owned(),
+        format!("Large: {large}\r\nContent-Length: 0\r\n\r\n"),
+        format!("Transfer-Encoding: chunked\r\n\r\n0\r\nLarge: {large}\r\n\r\n"),
+    ] {
+        let (forwarder, response) = forwarded(&rest).await;
+        let _others: Vec<_> = std::iter::from_fn(|| forwarder.admit(CLIENT, &service)).collect();
+        let (head, mut body) = response.into_parts();
+        let unsent = (head, body.frame().await);
+        drop(body);
+        assert!(forwarder.admit(CLIENT, &service).is_none(), "{rest:.20}");
+        drop(unsent);
+        assert!(forwarder.admit(CLIENT, &service).is_some(), "{rest:.20}");
+    }
+}
+
 pub(crate) fn informers() -> Informers {
     Informers {
         ingresses: Informer::detached(),
