@@ -1,5 +1,6 @@
-//! A kubelet may request certificates only for its own pods, with their own service accounts. Signers trust these fields.
+//! A kubelet may request certificates only for its own pods, with their own service accounts and signers. Signers trust these fields.
 
+use crate::auth::authz::Attributes;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
@@ -7,6 +8,9 @@ use api_machinery::value;
 use api_storage::{ReadRevision, Stored};
 use serde_json::Value;
 use std::sync::Arc;
+
+/// Allows a signer that the pod does not use. The resource is the signer with `:` for `/`, and the name is the service account.
+const SIGNER_VERB: &str = "request-serviceaccounts-podcertificate-signer";
 
 pub(super) async fn check(
     registry: &Registry,
@@ -16,8 +20,8 @@ pub(super) async fn check(
     request: &Value,
 ) -> Result<(), Status> {
     let forbid = |reason: String| Err(Status::forbidden(kind.resource(), super::super::name_of(request), reason));
-    let [named_node, pod_name, account] =
-        ["nodeName", "podName", "serviceAccountName"].map(|key| value::str_or_empty(request, &["spec", key]));
+    let [named_node, pod_name, account, signer] = ["nodeName", "podName", "serviceAccountName", "signerName"]
+        .map(|key| value::str_or_empty(request, &["spec", key]));
     if named_node != node {
         let (named, own) = (quote(named_node), quote(node));
         return forbid(format!("PodCertificateRequest.Spec.NodeName={named}, which is not the requesting node {own}"));
@@ -39,7 +43,25 @@ pub(super) async fn check(
             quote(own_account)
         ));
     }
-    named(registry, cx, "serviceaccounts", "serviceAccount", request).await.map(drop)
+    named(registry, cx, "serviceaccounts", "serviceAccount", request).await?;
+    let is_used = registry.decode_in_turn(cx.user, &pod).await.map(|pod| uses_signer(&pod, signer));
+    if is_used.map_err(|error| kind.status(&error, pod_name))? {
+        return Ok(());
+    }
+    let resource = signer.replace('/', ":");
+    let permission = Attributes::on_object(cx.user, SIGNER_VERB, super::POD_CERTIFICATES.group, &resource, account);
+    if registry.authorizer().permits(&permission.in_namespace(cx.namespace)).await {
+        return Ok(());
+    }
+    forbid(format!("pod {} has no podCertificate volume source with the signer {}", quote(&place), quote(signer)))
+}
+
+/// True if a volume of the pod projects a certificate of the signer.
+fn uses_signer(pod: &Value, signer: &str) -> bool {
+    value::items_at(pod, &["spec", "volumes"])
+        .iter()
+        .flat_map(|volume| value::items_at(volume, &["projected", "sources"]))
+        .any(|source| source["podCertificate"]["signerName"] == signer)
 }
 
 /// The object that the fields `PREFIXName` and `PREFIXUID` of the request name.

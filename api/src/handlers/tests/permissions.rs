@@ -6,30 +6,36 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, KeyPair};
 use std::sync::Arc;
 
+const POD_CERTIFICATES: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
+
 /// Sends the following requests as a user who has only this rule.
 fn act_with(server: &mut Server, rule: Value) {
+    grant(server, "jane", rule);
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+}
+
+/// Gives a rule to a user, instead of the previous one.
+fn grant(server: &Server, user: &str, rule: Value) {
     let role = json!({"rules": [rule]});
     let binding =
-        json!({"roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": "jane"}]});
+        json!({"roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "User", "name": user}]});
     server.handlers.registry().authorizer().update(|policy| {
         policy.set_role("", "r", serde_json::from_value(role).unwrap());
         policy.set_binding("", "r", serde_json::from_value(binding).unwrap());
     });
-    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
 }
 
 // proves: AG-15
 #[tokio::test]
 async fn only_its_signer_decides_a_pod_certificate_request() {
     let mut server = Server::start().await;
-    let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
     let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
     let request = json!({"metadata": {"name": "a"}, "spec": {
         "signerName": "x.io/own", "podName": "p", "podUID": "1", "serviceAccountName": "s", "serviceAccountUID": "2",
         "nodeName": "n", "nodeUID": "3", "stubPKCS10Request": STANDARD.encode(stub.der())}});
-    server.post(requests, &request).await.expect(201);
+    server.post(POD_CERTIFICATES, &request).await.expect(201);
     let signer = |name: &str| json!({"verbs": ["sign"], "apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": [name]});
-    let status = format!("{requests}/a/status");
+    let status = format!("{POD_CERTIFICATES}/a/status");
     let denial = json!({"status": {"conditions": [
         {"type": "Denied", "status": "True", "reason": "Because", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
 
@@ -125,23 +131,26 @@ async fn a_node_creates_and_deletes_only_its_own_slices_and_no_claims() {
     server.delete(&format!("{claims}/old")).await.expect(403);
 }
 
+/// Creates a node and a pod with this name. Returns the spec of a request for the certificate that the pod mounts.
+async fn pod_with_certificate(server: &Server, name: &str) -> Value {
+    let uid = |object: Value| object["metadata"]["uid"].clone();
+    let account = uid(server.get("/api/v1/namespaces/default/serviceaccounts/default").await.expect(200));
+    let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+    let node = uid(server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201));
+    let source = json!({"signerName": "x.io/s", "keyType": "ECDSAP256", "credentialBundlePath": "c"});
+    let mut bound = pod(name);
+    bound["spec"]["nodeName"] = json!(name);
+    bound["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [{"podCertificate": source}]}}]);
+    let bound = uid(server.post("/api/v1/namespaces/default/pods", &bound).await.expect(201));
+    json!({"signerName": "x.io/s", "podName": name, "podUID": bound, "nodeName": name, "nodeUID": node,
+        "serviceAccountName": "default", "serviceAccountUID": account, "stubPKCS10Request": STANDARD.encode(stub.der())})
+}
+
 // proves: EX-24
 #[tokio::test]
 async fn a_node_requests_certificates_only_for_its_own_pods() {
     let mut server = Server::start().await;
-    let uid = |object: Value| object["metadata"]["uid"].clone();
-    let account = uid(server.get("/api/v1/namespaces/default/serviceaccounts/default").await.expect(200));
-    let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
-    let mut specs = Vec::new();
-    for name in ["a", "b"] {
-        let node = uid(server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201));
-        let mut bound = pod(name);
-        bound["spec"]["nodeName"] = json!(name);
-        let bound = uid(server.post("/api/v1/namespaces/default/pods", &bound).await.expect(201));
-        specs.push(json!({"signerName": "x.io/s", "podName": name, "podUID": bound, "nodeName": name, "nodeUID": node,
-            "serviceAccountName": "default", "serviceAccountUID": account, "stubPKCS10Request": STANDARD.encode(stub.der())}));
-    }
-    let (own, other) = (&specs[0], &specs[1]);
+    let (own, other) = (pod_with_certificate(&server, "a").await, pod_with_certificate(&server, "b").await);
 
     act_as_node(&mut server);
     for (changes, code) in [
@@ -155,8 +164,26 @@ async fn a_node_requests_certificates_only_for_its_own_pods() {
     ] {
         let mut spec = own.as_object().unwrap().clone();
         spec.extend(changes.as_object().unwrap().clone());
-        let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
-        server.post(requests, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(code);
+        server.post(POD_CERTIFICATES, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(code);
+    }
+}
+
+// proves: EX-24
+#[tokio::test]
+async fn a_node_needs_a_permission_for_a_signer_that_its_pod_does_not_use() {
+    let mut server = Server::start().await;
+    let mut spec = pod_with_certificate(&server, "a").await;
+    spec["signerName"] = json!("x.io/other");
+    let request = json!({"metadata": {"name": "r"}, "spec": spec});
+
+    act_as_node(&mut server);
+    for (signer, account, code) in
+        [("x.io:s", "default", 403), ("x.io:other", "admin", 403), ("x.io:other", "default", 201)]
+    {
+        let rule = json!({"verbs": ["request-serviceaccounts-podcertificate-signer"], "apiGroups": ["certificates.k8s.io"],
+            "resources": [signer], "resourceNames": [account]});
+        grant(&server, "system:node:a", rule);
+        server.post(POD_CERTIFICATES, &request).await.expect(code);
     }
 }
 
