@@ -81,6 +81,8 @@ pub(super) fn touch(kind: &Kind, cx: &Cx<'_>, operation: Operation, object: &Val
         LEASES => check_lease(node, cx.namespace, name),
         NODES if name != node => Err(foreign_node(node, name)),
         CSI_NODES if name != node => Err(FOREIGN_CSI_NODE.to_owned()),
+        POD_CERTIFICATES if operation == Operation::Delete => Err("unexpected operation DELETE".to_owned()),
+        POD_CERTIFICATES => Err("unexpected operation UPDATE".to_owned()),
         SLICES if operation == Operation::Delete => check_slice(node, "delete", object),
         CLAIMS if operation == Operation::Delete => Err(ONLY_CLAIM_STATUS.to_owned()),
         _ => Ok(()),

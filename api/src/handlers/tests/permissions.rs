@@ -187,6 +187,20 @@ async fn a_node_needs_a_permission_for_a_signer_that_its_pod_does_not_use() {
     }
 }
 
+// proves: EX-24
+#[tokio::test]
+async fn a_node_cannot_change_or_delete_requests_for_pod_certificates() {
+    let mut server = Server::start().await;
+    let spec = pod_with_certificate(&server, "b").await;
+    server.post(POD_CERTIFICATES, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(201);
+    let (path, labels) = (format!("{POD_CERTIFICATES}/r"), json!({"metadata": {"labels": {"a": "b"}}}));
+
+    act_as_node(&mut server);
+    server.patch(&path, "merge-patch", &labels).await.expect(403);
+    server.patch(&format!("{path}/status"), "merge-patch", &labels).await.expect(403);
+    server.delete(&path).await.expect(403);
+}
+
 #[tokio::test]
 async fn a_terminating_namespace_allows_no_tokens_bindings_or_evictions() {
     let (server, namespace) = (Server::start().await, "/api/v1/namespaces/old");
