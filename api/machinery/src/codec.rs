@@ -95,7 +95,7 @@ pub struct Decoded {
     /// One error for each duplicate field, in document order and at most [`PROBLEMS_MAX`], with the message of
     /// kube-apiserver's strict decoder.
     pub duplicates: Vec<String>,
-    /// Approximate memory that the value uses.
+    /// Approximate memory that the value and the errors use.
     pub memory_bytes: usize,
 }
 

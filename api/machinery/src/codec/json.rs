@@ -21,8 +21,10 @@ fn decode_text(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
     match value {
         Ok(value) => {
             let duplicates = findings.into_duplicates();
-            let duplicates = duplicates.into_iter().map(|path| format!("duplicate field \"{path}\"")).collect();
-            Ok(Decoded { value, duplicates, memory_bytes: budget.used() })
+            let duplicates: Vec<String> = duplicates.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
+            // Each message repeats the path of its field, so together they can be a hundred times as long as the body.
+            let memory_bytes = budget.used() + duplicates.iter().map(String::capacity).sum::<usize>();
+            Ok(Decoded { value, duplicates, memory_bytes })
         }
         Err(error) => Err(match findings.stopped() {
             Some(Stop::Depth) => DecodeError::UnsupportedJson("exceeded max depth".into()),

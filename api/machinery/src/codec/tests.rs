@@ -262,3 +262,13 @@ fn a_value_is_measured_as_by_its_decoder() {
     let value = json!({"wide": wide, "deep": {"": {"": [1, true]}}, "f:leaf": {}});
     assert_eq!(memory_bytes(&value), decode_stored(&encode(&value)).unwrap().memory_bytes);
 }
+
+#[test]
+fn messages_about_duplicates_count_toward_the_memory_of_a_body() {
+    let pairs: String = (0..PROBLEMS_MAX).map(|number| format!(r#""{number}":0,"{number}":0,"#)).collect();
+    let parent = format!(r#"{{"{}":"#, "x".repeat(300));
+    let body = format!(r#"{}{{{pairs}"a":0}}{}"#, parent.repeat(50), "}".repeat(50));
+    let decoded = decode(Format::Json, body.as_bytes()).unwrap();
+    let message_bytes: usize = decoded.duplicates.iter().map(String::len).sum();
+    assert!(decoded.memory_bytes > message_bytes, "{} bytes counted, {message_bytes} kept", decoded.memory_bytes);
+}
