@@ -173,7 +173,7 @@ mod tests {
         let unsent = body.frame().await.unwrap().unwrap().into_data().unwrap();
         drop(body);
         assert!(buffer.is_unique());
-        assert_eq!((&unsent[..], usage.held_bytes()), (&b"a"[..], 1));
+        assert_eq!((&unsent[..], usage.held_bytes()), (&b"a"[..], BACKEND_BYTES + 1));
     }
 
     #[tokio::test]
