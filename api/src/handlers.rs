@@ -12,6 +12,7 @@ mod delete;
 mod deletecollection;
 mod evict;
 mod extension;
+mod frame_size;
 mod get;
 pub(crate) mod kubelets;
 mod list;

@@ -16,6 +16,7 @@ mod frame_counters;
 mod metered;
 pub mod peer;
 pub mod query;
+mod records;
 pub mod request_body;
 pub mod respond;
 pub mod tls;

@@ -1,5 +1,6 @@
 //! The body of a list, encoded while it is sent, so that a large list is never in memory twice.
 
+use super::frame_size::{FRAME_BYTES, FrameSize};
 use super::pace::Pace;
 use crate::http::body::Kept;
 use crate::http::{Body, BoxError};
@@ -14,11 +15,6 @@ use rand::Rng;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-
-/// Size of a frame. A smaller list is sent as a whole with its length.
-pub(super) const FRAME_BYTES: usize = 64 * 1024;
-/// Capacity of the buffer for a frame. It grows, and is copied, only if its last item is larger than the excess.
-pub(super) const FRAME_CAPACITY_BYTES: usize = FRAME_BYTES + 16 * 1024;
 
 /// Bytes by which an item can be shorter than its `json_bytes_max`: kind and apiVersion are omitted.
 const ITEM_DIFFERENCE_BYTES_MAX: usize = 256;
@@ -36,15 +32,16 @@ pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
         out.put_u8(b'\n');
         return Body::full(out.freeze());
     }
-    let mut out = BytesMut::with_capacity(FRAME_CAPACITY_BYTES);
+    let size = FrameSize::for_list(bytes);
+    let mut out = BytesMut::with_capacity(size.capacity_bytes());
     head(kind, &page, &mut out);
     let form = kind.strategy.form();
     let spliced = page.items.len() * ITEM_DIFFERENCE_BYTES_MAX;
     let bytes_min = if form.is_some() { bytes / 2 } else { bytes.saturating_sub(spliced) };
-    let occupied_bytes = FRAME_BYTES + page.items.capacity() * size_of::<Arc<Stored>>();
+    let occupied_bytes = size.bytes() + page.items.capacity() * size_of::<Arc<Stored>>();
     let items = Arc::new(Items(Mutex::new(page.items.into_iter())));
     let kept: Weak<dyn Kept> = Arc::<Items>::downgrade(&items);
-    let frames = Frames { out, form: ItemForm::of(kind), items, bytes_min, first: true, done: false };
+    let frames = Frames { out, size, form: ItemForm::of(kind), items, bytes_min, first: true, done: false };
     Body::boxed(frames).occupying(occupied_bytes).keeping(Some(kept))
 }
 
@@ -133,6 +130,7 @@ pub(super) fn kept_bytes(items: &[Arc<Stored>]) -> usize {
 
 struct Frames {
     out: BytesMut,
+    size: FrameSize,
     form: ItemForm,
     items: Arc<Items>,
     /// Minimum length of the body before its first frame is sent. The decision to compress depends on it.
@@ -151,8 +149,8 @@ impl http_body::Body for Frames {
         }
         let this = &mut *self;
         let mut items = this.items.0.lock();
-        this.out.reserve(FRAME_CAPACITY_BYTES.saturating_sub(this.out.len()));
-        while this.out.len() < FRAME_BYTES {
+        this.out.reserve(this.size.capacity_bytes().saturating_sub(this.out.len()));
+        while this.out.len() < this.size.bytes() {
             let Some(item) = items.next() else {
                 list::write_tail(&mut this.out);
                 this.out.put_u8(b'\n');

@@ -17,7 +17,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use super::list_body::{FRAME_BYTES, FRAME_CAPACITY_BYTES, kept_bytes};
+use super::frame_size::{FRAME_BYTES, FrameSize};
+use super::list_body::kept_bytes;
 use super::negotiate::Encoding;
 use super::pace::Pace;
 
@@ -101,10 +102,11 @@ pub(super) async fn list(
     }
     let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &meta, &items);
     let bytes = head.len() + items.iter().map(|item| protobuf::item_bytes(item)).sum::<usize>();
-    let occupied_bytes = FRAME_BYTES + items.capacity() * (size_of::<Bytes>() + size_of::<Arc<Stored>>());
+    let size = FrameSize::for_list(bytes);
+    let occupied_bytes = size.bytes() + items.capacity() * (size_of::<Bytes>() + size_of::<Arc<Stored>>());
     let items = Arc::new(Items(Mutex::new((items.into_iter(), page.items.clone().into_iter()))));
     let kept: Weak<dyn Kept> = Arc::<Items>::downgrade(&items);
-    let mut frames = Frames { out: head, items, bytes };
+    let mut frames = Frames { out: head, size, items, bytes };
     let body = if bytes <= FRAME_BYTES {
         Body::full(frames.next_frame())
     } else {
@@ -128,6 +130,7 @@ impl Kept for Items {
 struct Frames {
     /// Bytes for the next frame.
     out: Vec<u8>,
+    size: FrameSize,
     items: Arc<Items>,
     /// Number of bytes that have not been sent.
     bytes: usize,
@@ -136,8 +139,8 @@ struct Frames {
 impl Frames {
     fn next_frame(&mut self) -> Bytes {
         let mut items = self.items.0.lock();
-        self.out.reserve(self.bytes.min(FRAME_CAPACITY_BYTES));
-        while self.out.len() < FRAME_BYTES {
+        self.out.reserve(self.bytes.min(self.size.capacity_bytes()));
+        while self.out.len() < self.size.bytes() {
             let (Some(item), _) = (items.0.next(), items.1.next()) else { break };
             protobuf::write_item(&item, &mut self.out);
         }

@@ -4,6 +4,7 @@
 use crate::http::delivery::count_headers;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
+use crate::http::records::Records;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
@@ -78,6 +79,7 @@ pub async fn serve<S: Service>(
     stop: CancellationToken,
 ) {
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let stream = Records::new(stream, is_http2);
     let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), is_http2);
     let io = TokioIo::new(output.clone());
     let upgraded = Arc::new(Mutex::new(None));
@@ -190,7 +192,7 @@ where
 /// Runs the connection and checks its limits every [`CHECK_SECONDS`].
 async fn drive(
     connection: impl Drive,
-    output: &Gathered<Metered<TlsStream<TcpStream>>>,
+    output: &Gathered<Metered<Records<TcpStream>>>,
     peer: &Peer,
     stop: &CancellationToken,
 ) -> Result<(), BoxError> {
@@ -260,7 +262,7 @@ fn verdict(usage: &Usage) -> Verdict {
 fn poll_turn(
     cx: &mut Context<'_>,
     connection: Pin<&mut impl Drive>,
-    output: &Gathered<Metered<TlsStream<TcpStream>>>,
+    output: &Gathered<Metered<Records<TcpStream>>>,
     usage: &Usage,
     has_yielded: &mut bool,
 ) -> Poll<Result<(), BoxError>> {

@@ -1,0 +1,154 @@
+//! Sends many TLS records with one system call. The kernel's work per call and per packet is a large part of the cost of a list.
+//!
+//! tokio-rustls sends the records of each write at once. Here they stay in the buffer of rustls until it is full or flushed.
+
+use std::io::{self, IoSlice, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_rustls::server::TlsStream;
+
+/// Size of the buffer; the default of rustls.
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Size of a large buffer. It holds one large frame of a list.
+const LARGE_BUFFER_BYTES: usize = 288 * 1024;
+/// Connections that have a large buffer at the same time; others send in smaller steps. The limit is needed because only
+/// [`BUFFER_BYTES`] count as memory of a connection.
+const LARGE_BUFFERS_MAX: usize = 32;
+
+static LARGE_BUFFERS: Semaphore = Semaphore::const_new(LARGE_BUFFERS_MAX);
+
+pub(super) struct Records<I> {
+    tls: TlsStream<I>,
+    /// False if each write is sent at once.
+    waits_for_flush: bool,
+    large_buffers: &'static Semaphore,
+    /// Held from when the small buffer is full until all records are sent.
+    large_buffer: Option<SemaphorePermit<'static>>,
+}
+
+impl<I> Records<I> {
+    pub(super) fn new(tls: TlsStream<I>, waits_for_flush: bool) -> Self {
+        Self { tls, waits_for_flush, large_buffers: &LARGE_BUFFERS, large_buffer: None }
+    }
+
+    /// Encrypts as many bytes as fit into the buffer, and returns their number.
+    fn buffer(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        let (_, session) = self.tls.get_mut();
+        session.set_buffer_limit(Some(if self.large_buffer.is_some() { LARGE_BUFFER_BYTES } else { BUFFER_BYTES }));
+        session.writer().write_vectored(pieces)
+    }
+}
+
+impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for Records<I> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_read(cx, buf)
+    }
+}
+
+impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Records<I> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if !self.waits_for_flush {
+            return Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
+        }
+        let mut bytes = self.buffer(bufs)?;
+        if bytes == 0 && self.large_buffer.is_none() {
+            self.large_buffer = self.large_buffers.try_acquire().ok();
+            bytes = self.buffer(bufs)?;
+        }
+        match bytes {
+            // The buffer is full. This sends its records, or waits for the client.
+            0 => Pin::new(&mut self.tls).poll_write_vectored(cx, bufs),
+            _ => Poll::Ready(Ok(bytes)),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
+        self.large_buffer = None;
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tls).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::tls::{TlsMaterial, server_config};
+    use futures::FutureExt;
+    use std::sync::Arc;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    const SOCKET_BYTES: usize = 4096;
+
+    async fn connect(large_buffers: &'static Semaphore) -> (Records<DuplexStream>, impl AsyncRead + Unpin) {
+        let pair = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
+        let material =
+            TlsMaterial { cert_chain_pem: pair.cert.pem().into(), key_pem: pair.signing_key.serialize_pem().into() };
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(pair.cert.der().clone()).unwrap();
+        let client = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let (near, far) = tokio::io::duplex(SOCKET_BYTES);
+        let (server, client) = tokio::join!(
+            TlsAcceptor::from(server_config(&material, &[]).unwrap()).accept(near),
+            TlsConnector::from(Arc::new(client)).connect("server".try_into().unwrap(), far),
+        );
+        (Records { large_buffers, ..Records::new(server.unwrap(), true) }, client.unwrap())
+    }
+
+    /// Writes until the stream waits for its client, and returns the number of bytes.
+    fn fill(server: &mut Records<DuplexStream>, content: &[u8]) -> usize {
+        let mut written = 0;
+        while let Some(bytes) = server.write(&content[written..][..1000]).now_or_never() {
+            written += bytes.unwrap();
+        }
+        written
+    }
+
+    #[tokio::test]
+    async fn records_are_sent_by_the_flush() {
+        let (mut server, mut client) = connect(&LARGE_BUFFERS).await;
+        server.write_u8(7).await.unwrap();
+        assert!(client.read_u8().now_or_never().is_none());
+        server.flush().await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn large_buffers_are_limited_and_released_when_their_client_has_read_them() {
+        static ONE: Semaphore = Semaphore::const_new(1);
+        let content: Vec<u8> = (0..3 * LARGE_BUFFER_BYTES).map(|at| (at % 251) as u8).collect();
+        let (mut first, mut second) = (connect(&ONE).await, connect(&ONE).await);
+        let (large, small) = (fill(&mut first.0, &content), fill(&mut second.0, &content));
+        assert!((2 * BUFFER_BYTES..=LARGE_BUFFER_BYTES + SOCKET_BYTES).contains(&large), "{large}");
+        assert!(small <= BUFFER_BYTES + SOCKET_BYTES, "{small}");
+
+        for ((server, client), written) in [(&mut second, small), (&mut first, large)] {
+            let mut received = vec![0; content.len()];
+            let send = async {
+                server.write_all(&content[written..]).await?;
+                server.flush().await
+            };
+            tokio::try_join!(send, client.read_exact(&mut received)).unwrap();
+            assert!(received == content);
+        }
+        assert_eq!(ONE.available_permits(), 1);
+    }
+}
