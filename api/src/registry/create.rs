@@ -1,6 +1,7 @@
 //! Step 4 of the path of a write: applies defaults, admission and validation to a new object, then stores it (step 5).
 
 use super::kind::Kind;
+use super::lane::BRIEF_OBJECT_BYTES_MAX;
 use super::memory::Reserved;
 use super::metadata::{self, GENERATED_NAME_ATTEMPTS_MAX};
 use super::ownership::validate_metadata;
@@ -157,23 +158,44 @@ impl Registry {
     }
 
     /// Charges the object to the quotas of its namespace, and stores it.
-    async fn store_new(&self, kind: &Kind, cx: &Cx<'_>, object: &Value) -> Result<Written, Failure> {
+    ///
+    /// A small object is freed before the wait for the disk, so that the next request reuses its memory while that is in the CPU's
+    /// cache. `object` is then null, except after errors that can lead to another attempt.
+    async fn store_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Written, Failure> {
         let store = kind.store()?;
-        let (scope, name) = (kind.scope(cx.namespace), meta::name(object));
+        let (scope, name) = (kind.scope(cx.namespace), &meta::name(object).to_owned());
         let storable = self.storable(kind, Cow::Borrowed(object)).await?;
+        if cx.dry_run {
+            admission::charge(self, kind, cx, object, None).await?;
+            return match store.get(scope, name, ReadRevision::Consistent).await {
+                Err(StorageError::NotFound { .. }) => Ok(Written { created: true, ..Written::unstored(object.take()) }),
+                Err(error) => Err(kind.status(&error, name).into()),
+                Ok(_) => Err(exists(kind, object).into()),
+            };
+        }
+        let failure = |error: StorageError| Failure {
+            status: kind.status(&error, name),
+            outcome: WriteOutcome::of(&error),
+            is_too_large: error.is_too_large(),
+        };
+        let new = NewObject { value: &storable, fields: kind.strategy.fields(&storable) };
+        let encoded = store.encode(scope, name, new).map_err(failure)?;
+        let is_easy_to_restore = matches!(storable, Cow::Borrowed(_)) && encoded.bytes() <= BRIEF_OBJECT_BYTES_MAX;
+        drop(storable);
         for _ in 0..CHARGES_MAX {
             let mut charges = admission::charge(self, kind, cx, object, None).await?;
-            if cx.dry_run {
-                return match store.get(scope, name, ReadRevision::Consistent).await {
-                    Err(StorageError::NotFound { .. }) => {
-                        Ok(Written { created: true, ..Written::unstored(object.clone()) })
-                    }
-                    Err(error) => Err(kind.status(&error, name).into()),
-                    Ok(_) => Err(exists(kind, object).into()),
-                };
+            if is_easy_to_restore {
+                *object = Value::Null;
             }
-            let new = NewObject { value: &storable, fields: kind.strategy.fields(&storable) };
-            match store.create_with(scope, name, new, kind.ttl(), charges.companions()).await {
+            let created = store.create_with(&encoded, kind.ttl(), charges.companions()).await;
+            let is_needed = match &created {
+                Ok(stored) => stored.is_none(),
+                Err(error) => matches!(error, StorageError::AlreadyExists { .. }) || error.is_too_large(),
+            };
+            if is_easy_to_restore && is_needed {
+                *object = encoded.decode().map_err(failure)?;
+            }
+            match created {
                 Ok(Some(stored)) => return Ok(Written::stored(stored, true)),
                 // Another server has changed a quota.
                 Ok(None) => {}
@@ -185,13 +207,7 @@ impl Registry {
                     }
                     return Err(status.into());
                 }
-                Err(error) => {
-                    return Err(Failure {
-                        status: kind.status(&error, name),
-                        outcome: WriteOutcome::of(&error),
-                        is_too_large: error.is_too_large(),
-                    });
-                }
+                Err(error) => return Err(failure(error)),
             }
         }
         Err(Status::conflict_modified(QUOTAS, "").into())

@@ -45,7 +45,7 @@ pub use options::{
 };
 pub use predicate::Predicate;
 pub use resource::Resource;
-pub use resource_store::{Companion, Edit, Members, Reencrypted, ResourceStore};
+pub use resource_store::{Companion, Edit, Encoded, Members, Reencrypted, ResourceStore};
 pub use storage::Storage;
 pub use store_client::Store;
 pub use stored::{EncodingKey, Stored};

@@ -23,6 +23,7 @@ pub use companion::Companion;
 pub use edit::Edit;
 pub use members::Members;
 pub use reencrypt::Reencrypted;
+pub use write::Encoded;
 
 /// Storage of one resource. Cheap to clone.
 #[derive(Clone)]

@@ -8,12 +8,29 @@ use crate::error::{StorageError, UpdateError};
 use crate::options::{Change, NewObject, Preconditions, Updated};
 use crate::store_ops::{Conditional, put_if};
 use crate::stored::Stored;
+use api_machinery::meta;
 use bytes::Bytes;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use store_types::KeyValue;
 use tracing::Instrument;
+
+/// A new object that is not written yet.
+pub struct Encoded(Arc<Stored>);
+
+impl Encoded {
+    pub fn bytes(&self) -> usize {
+        self.0.envelope().len()
+    }
+
+    /// The object that was encoded, without a resourceVersion.
+    pub fn decode(&self) -> Result<Value, StorageError> {
+        let mut object = self.0.decode()?;
+        meta::set_resource_version(&mut object, "");
+        Ok(object)
+    }
+}
 
 impl ResourceStore {
     /// Creates an object. With a TTL it is deleted after that time, up to a minute late.
@@ -25,27 +42,31 @@ impl ResourceStore {
         ttl: Option<Duration>,
     ) -> Result<Arc<Stored>, StorageError> {
         let exists = || StorageError::AlreadyExists { key: self.resource.display_key(namespace, name) };
-        self.create_with(namespace, name, object, ttl, &mut []).await?.ok_or_else(exists)
+        self.create_with(&self.encode(namespace, name, object)?, ttl, &mut []).await?.ok_or_else(exists)
+    }
+
+    /// Encodes a new object for [`Self::create_with`].
+    pub fn encode(&self, namespace: Option<&str>, name: &str, object: NewObject<'_>) -> Result<Encoded, StorageError> {
+        let key = self.resource.key(namespace, name)?;
+        let envelope = envelope::encode(object.value, &object.fields, self.hub.store.cluster_version())?;
+        Ok(Encoded(self.stored(key, (envelope, KeyId::NONE), 0)?))
     }
 
     /// Creates an object and changes others in the same transaction. Returns `None` if one of these has changed: nothing was
     /// written, and the caller must start again with their newer state.
     pub async fn create_with(
         &self,
-        namespace: Option<&str>,
-        name: &str,
-        object: NewObject<'_>,
+        Encoded(new): &Encoded,
         ttl: Option<Duration>,
         companions: &mut [Companion],
     ) -> Result<Option<Arc<Stored>>, StorageError> {
-        let key = self.resource.key(namespace, name)?;
-        let envelope = envelope::encode(object.value, &object.fields, self.hub.store.cluster_version())?;
+        let (key, envelope) = (new.key().clone(), new.envelope().clone());
         let (value, encrypted_with) = self.hub.encryption.of(&self.resource).seal(&key, &envelope);
         let put = self.put(&key, 0, value, ttl, companions).instrument(tracing::debug_span!("storage"));
         match put.await? {
             Conditional::Done(revision) => self.stored(key, (envelope, encrypted_with), revision).map(Some),
             Conditional::Lost(Some(_)) => {
-                Err(StorageError::AlreadyExists { key: self.resource.display_key(namespace, name) })
+                Err(StorageError::AlreadyExists { key: self.resource.display_key(new.namespace(), new.name()) })
             }
             Conditional::Lost(None) => Ok(None),
         }

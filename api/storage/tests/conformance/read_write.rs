@@ -304,7 +304,10 @@ async fn a_companion_changes_together_with_an_object_or_not_at_all() {
         let create = async |name: &str, companion: &mut api_storage::Companion| {
             let value = pod(NAMESPACE, name, "", json!({}));
             let new = NewObject { value: &value, fields: fields(&value) };
-            fixture.pods.create_with(Some(NAMESPACE), name, new, None, std::slice::from_mut(companion)).await
+            fixture
+                .pods
+                .create_with(&fixture.pods.encode(Some(NAMESPACE), name, new)?, None, std::slice::from_mut(companion))
+                .await
         };
         let mut first = companion(&old, "n1");
         let created = create("b", &mut first).await.unwrap().expect("the companion was current");
