@@ -1,6 +1,6 @@
 //! Server-side apply of a configuration.
 
-use super::compare::Old;
+use super::compare::{Difference, Old};
 use super::conflict::Conflicts;
 use super::fields::FieldSet;
 use super::managers::{Manager, Managers, Operation};
@@ -70,7 +70,9 @@ pub fn apply(
         kind.prune(&mut object, last.fields(kind), owned);
     }
 
-    let difference = kind.compare(if is_new { Old::Empty } else { Old::Value(live) }, &object);
+    // Only other managers can have conflicts or lose fields. A new object has none.
+    let difference =
+        if managers.0.is_empty() { Difference::default() } else { kind.compare(Old::Value(live), &object) };
     if !force {
         let mut conflicts = Conflicts::default();
         managers.0.iter_mut().for_each(|manager| conflicts.add(kind, manager, &difference.changed));
