@@ -153,7 +153,13 @@ impl FromStr for Quantity {
             return Err(ParseError::Format);
         }
         let (format, multiplier) = multiplier(suffix)?;
-        let nanos = scale(whole, fraction, multiplier).min(UNITS_MAX * NANO);
+        let nanos = match (whole.parse::<u32>().map(i128::from), fraction, multiplier) {
+            // Almost all amounts are such integers. They need no rounding, and the product cannot overflow.
+            (Ok(number), "", Multiplier::Binary(bits)) => (number * NANO) << bits,
+            (Ok(number), "", Multiplier::Decimal(power @ -9..=18)) => number * 10_i128.pow((power + 9).unsigned_abs()),
+            (_, _, multiplier) => scale(whole, fraction, multiplier),
+        };
+        let nanos = nanos.min(UNITS_MAX * NANO);
         Ok(Quantity { nanos: if negative { -nanos } else { nanos }, format })
     }
 }
@@ -193,7 +199,7 @@ enum Multiplier {
 }
 
 fn is_suffix(suffix: &str) -> bool {
-    let rest = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
+    let rest = suffix.trim_start_matches(['e', 'E', 'i', 'n', 'u', 'm', 'k', 'K', 'M', 'G', 'T', 'P']);
     let rest = rest.strip_prefix(['-', '+']).unwrap_or(rest);
     rest.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -5,6 +5,9 @@
 
 use serde_json::{Map, Value};
 
+/// Larger maps are searched by their tree instead of a scan.
+const SCANNED_FIELDS_MAX: usize = 24;
+
 /// The name of a value's type in the messages of Go's JSON decoder.
 pub fn type_of(value: &Value) -> &'static str {
     match value {
@@ -17,11 +20,25 @@ pub fn type_of(value: &Value) -> &'static str {
     }
 }
 
+/// As [`Map::get`], but faster for small maps. The search of the tree compares the bytes of many names; a scan only those of names
+/// with the same length. Most lookups of defaulting and validation are for absent fields.
+pub fn find<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+    if fields.len() > SCANNED_FIELDS_MAX {
+        return fields.get(name);
+    }
+    fields.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
+}
+
+/// As `object[name]`, with the speed of [`find`].
+pub fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+    object.as_object().and_then(|fields| find(fields, name)).unwrap_or(&Value::Null)
+}
+
 /// The value at a path of field names; `None` if absent or null.
 pub fn get<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Value> {
     let mut at = object;
     for name in path {
-        at = at.get(*name)?;
+        at = find(at.as_object()?, name)?;
     }
     if at.is_null() { None } else { Some(at) }
 }
@@ -56,7 +73,7 @@ pub fn map_at<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Map<String, Va
 pub fn map_mut<'a>(object: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value> {
     let mut at = as_map(object);
     for name in path {
-        if !at.get(*name).is_some_and(Value::is_object) {
+        if !find(at, name).is_some_and(Value::is_object) {
             at.insert((*name).to_string(), Value::Object(Map::new()));
         }
         at = at.get_mut(*name).and_then(Value::as_object_mut).expect("a map was put there above");

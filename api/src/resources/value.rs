@@ -3,41 +3,42 @@
 //! rejected them with the schema.
 
 use api_machinery::quantity::Quantity;
+use api_machinery::value::{field, find};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
 /// The string at `key`; empty if absent.
 pub(crate) fn text<'a>(object: &'a Value, key: &str) -> &'a str {
-    object[key].as_str().unwrap_or("")
+    field(object, key).as_str().unwrap_or("")
 }
 
 /// The list at `key`; empty if absent.
 pub(crate) fn list<'a>(object: &'a Value, key: &str) -> &'a [Value] {
-    object[key].as_array().map_or(&[], Vec::as_slice)
+    field(object, key).as_array().map_or(&[], Vec::as_slice)
 }
 
 pub(crate) fn int(object: &Value, key: &str) -> Option<i64> {
-    object[key].as_i64()
+    field(object, key).as_i64()
 }
 
 /// The boolean at `key`; false if absent.
 pub(crate) fn flag(object: &Value, key: &str) -> bool {
-    object[key].as_bool().unwrap_or(false)
+    field(object, key).as_bool().unwrap_or(false)
 }
 
 /// True if `key` is present and not null.
 pub(crate) fn has(object: &Value, key: &str) -> bool {
-    !object[key].is_null()
+    !field(object, key).is_null()
 }
 
 /// The entries of the map at `key`, in key order.
 pub(crate) fn pairs<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = (&'a str, &'a Value)> {
-    object[key].as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
+    field(object, key).as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))
 }
 
 /// Number of entries of the map at `key`.
 pub(crate) fn size(object: &Value, key: &str) -> usize {
-    object[key].as_object().map_or(0, Map::len)
+    field(object, key).as_object().map_or(0, Map::len)
 }
 
 /// The strings of the list at `key`.
@@ -149,13 +150,10 @@ pub(crate) fn same(a: &Value, b: &Value) -> bool {
 pub(crate) fn canonical_quantities(object: &mut Value, key: &str) {
     if let Some(Value::Object(map)) = object.get_mut(key) {
         for value in map.values_mut() {
-            if let Some(amount) = quantity(value).filter(|amount| !amount.is_whole()) {
-                let rounded = Quantity::from_millis(amount.milli_value());
-                let amount = if rounded == amount { amount } else { rounded };
-                *value = Value::String(amount.to_string());
-            } else {
-                canonical_quantity(value);
-            }
+            let Some(amount) = quantity(value) else { continue };
+            let rounded = Quantity::from_millis(amount.milli_value());
+            let amount = if amount.is_whole() || rounded == amount { amount } else { rounded };
+            *value = Value::String(amount.to_string());
         }
     }
 }
@@ -186,7 +184,7 @@ pub(crate) fn base64_len(value: &Value) -> usize {
 pub(crate) fn drop_zero(object: &mut Value, keys: &[&str]) {
     let Some(map) = object.as_object_mut() else { return };
     for key in keys {
-        let zero = match map.get(*key) {
+        let zero = match find(map, key) {
             Some(Value::Bool(set)) => !set,
             Some(Value::String(text)) => text.is_empty(),
             Some(Value::Number(number)) => number.as_i64() == Some(0),

@@ -9,6 +9,7 @@ use serde_json::{Map, Number, Value};
 
 use super::budget::{Budget, Exceeded};
 use super::{NESTING_DEPTH_MAX, PROBLEMS_MAX};
+use crate::value;
 
 /// Longest field name that the path in an error message shows, in bytes; longer ones are truncated. The longest valid name,
 /// the key of an annotation, has 317 bytes.
@@ -199,7 +200,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let mut out = Map::new();
         while let Some(name) = fields.next_key_seed(Key)? {
             let place = Place { parent: self.at, step: Step::Field(&name) };
-            if out.contains_key(&name) {
+            if value::find(&out, &name).is_some() {
                 self.findings.duplicate(&place);
             }
             let value = fields.next_value_seed(self.below(&place)?)?;

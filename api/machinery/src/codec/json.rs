@@ -8,15 +8,15 @@ use super::{DecodeError, Decoded, NESTING_DEPTH_MAX};
 
 pub(crate) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
     match std::str::from_utf8(body) {
-        Ok(_) => decode_text(body, budget),
+        Ok(text) => decode_text(text, budget),
         // Go replaces every invalid UTF-8 byte with U+FFFD.
-        Err(_) => decode_text(String::from_utf8_lossy(body).as_bytes(), budget),
+        Err(_) => decode_text(&String::from_utf8_lossy(body), budget),
     }
 }
 
-fn decode_text(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
+fn decode_text(text: &str, budget: &Budget) -> Result<Decoded, DecodeError> {
     let findings = Findings::new(budget);
-    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let mut deserializer = serde_json::Deserializer::from_str(text);
     let value = findings.seed().deserialize(&mut deserializer).and_then(|value| deserializer.end().map(|()| value));
     match value {
         Ok(value) => {
@@ -30,7 +30,7 @@ fn decode_text(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
             Some(Stop::Depth) => DecodeError::UnsupportedJson("exceeded max depth".into()),
             Some(Stop::Memory) => DecodeError::TooLarge,
             None => {
-                let problem = Scanner { body, at: 0, depth: 0 }.problem();
+                let problem = Scanner { body: text.as_bytes(), at: 0, depth: 0 }.problem();
                 // Go accepts numbers of any size and lone surrogates; both are rejected here.
                 problem.unwrap_or_else(|| DecodeError::UnsupportedJson(error.to_string()))
             }

@@ -9,7 +9,7 @@ use crate::value;
 type Fields = Map<String, Value>;
 
 pub fn metadata(object: &Value) -> Option<&Fields> {
-    object.get("metadata")?.as_object()
+    value::map_at(object, &["metadata"])
 }
 
 /// The `metadata` map for writing; created if absent.
@@ -18,7 +18,7 @@ pub fn metadata_mut(object: &mut Value) -> &mut Fields {
 }
 
 fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    metadata(object).and_then(|fields| fields.get(field)).and_then(Value::as_str).unwrap_or_default()
+    value::str_or_empty(object, &["metadata", field])
 }
 
 fn set_text(object: &mut Value, field: &str, text: &str) {
@@ -39,8 +39,11 @@ pub fn kind(object: &Value) -> &str {
 }
 
 pub fn set_gvk(object: &mut Value, api_version: &str, kind: &str) {
-    value::set(object, &["apiVersion"], api_version);
-    value::set(object, &["kind"], kind);
+    for (name, text) in [("apiVersion", api_version), ("kind", kind)] {
+        if value::field(object, name) != text {
+            value::set(object, &[name], text);
+        }
+    }
 }
 
 pub fn name(object: &Value) -> &str {

@@ -87,7 +87,7 @@ fn validate_seccomp(profile: &str, path: &Path, errors: &mut ErrorList) {
 
 /// Copies the AppArmor profiles in the annotations of a new pod to its containers, unless their field is set.
 pub(crate) fn apply_app_armor(pod: &mut Value) {
-    if text(&pod["spec"]["os"], "name") == "windows" {
+    if !has_profiles(pod) || text(&pod["spec"]["os"], "name") == "windows" {
         return;
     }
     let Value::Object(mut annotations) = pod["metadata"]["annotations"].clone() else { return };
@@ -111,6 +111,12 @@ pub(crate) fn apply_app_armor(pod: &mut Value) {
     }
 }
 
+/// True if a pod or template has annotations for seccomp or AppArmor. Few have, and it saves a lookup for each container.
+pub(crate) fn has_profiles(pod: &Value) -> bool {
+    let is_profile = |name: &str| name == SECCOMP || name.starts_with(SECCOMP_CONTAINER) || name.starts_with(APP_ARMOR);
+    pairs(&pod["metadata"], "annotations").any(|(name, _)| is_profile(name))
+}
+
 fn app_armor_profile(annotation: &str) -> Option<Value> {
     match (annotation, annotation.strip_prefix(LOCAL)) {
         ("runtime/default", _) => Some(json!({"type": "RuntimeDefault"})),
@@ -126,7 +132,7 @@ fn app_armor_profile(annotation: &str) -> Option<Value> {
 /// of the spec.
 pub(crate) fn validate_profiles(pod: &Value, path: &Path, errors: &mut ErrorList) {
     let (annotations, spec) = (&pod["metadata"]["annotations"], &pod["spec"]);
-    if annotations.is_null() {
+    if !has_profiles(pod) {
         return;
     }
     let field = |owner: &Path, name: &'static str| owner.child("securityContext").child(name);

@@ -66,14 +66,16 @@ pub(super) fn validate_named(
     let (limits, requests) = (path.child("limits"), path.child("requests"));
     let (mut basic, mut huge) = (false, false);
     for (name, amount) in pairs(requirements, "limits") {
-        check_name(name, &limits.key(name), errors);
-        validate_amount(name, amount, &limits.key(name), errors);
+        let path = limits.key(name);
+        check_name(name, &path, errors);
+        validate_amount(name, amount, &path, errors);
         basic |= matches!(name, "cpu" | "memory");
         huge |= is_huge_pages(name);
     }
     for (name, amount) in pairs(requirements, "requests") {
-        check_name(name, &requests.key(name), errors);
-        validate_amount(name, amount, &requests.key(name), errors);
+        let path = requests.key(name);
+        check_name(name, &path, errors);
+        validate_amount(name, amount, &path, errors);
         basic |= matches!(name, "cpu" | "memory");
         huge |= is_huge_pages(name);
         let request = quantity(amount);
@@ -133,8 +135,8 @@ fn validate_claims(requirements: &Value, known: &BTreeSet<&str>, path: &Path, er
 
 fn validate_amount(name: &str, amount: &Value, path: &Path, errors: &mut ErrorList) {
     validate_value(name, amount, path, errors);
-    if let Some(amount) = quantity(amount)
-        && let Some(page) = name.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok())
+    if let Some(page) = name.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok())
+        && let Some(amount) = quantity(amount)
         && (page.value() <= 0 || amount.value() % page.value() != 0)
     {
         let text = format!("{amount} is not positive integer multiple of {name}");

@@ -3,7 +3,7 @@
 use crate::resources::value::{has, int, list, quantity, text};
 use api_machinery::field::Path;
 use serde_json::Value;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 /// Maximum number of earlier ports with the same number and protocol that a port is compared with.
 const SAME_PORTS_MAX: usize = 100;
@@ -30,12 +30,13 @@ pub(super) fn of_all(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
         containers.extend(list(spec, key).iter().enumerate().map(|(index, one)| (one, path.child(key).index(index))));
     }
     for resource in IN_BYTES {
-        fractional_bytes(&spec["overhead"], resource, &path.child("overhead"), warnings);
+        fractional_bytes(&spec["overhead"], resource, || path.child("overhead"), warnings);
     }
     for (container, path) in &containers {
+        let resources = &container["resources"];
         for resource in IN_BYTES {
             for key in ["limits", "requests"] {
-                fractional_bytes(&container["resources"][key], resource, &path.child("resources").child(key), warnings);
+                fractional_bytes(&resources[key], resource, || path.child("resources").child(key), warnings);
             }
         }
         shadowed_variables(container, &path.child("env"), warnings);
@@ -94,21 +95,24 @@ impl<'a> Port<'a> {
     }
 }
 
-fn fractional_bytes(amounts: &Value, resource: &str, path: &Path, warnings: &mut Vec<String>) {
+fn fractional_bytes(amounts: &Value, resource: &str, path: impl Fn() -> Path, warnings: &mut Vec<String>) {
     // Computed from thousandths as in kube-apiserver, where amounts that overflow also count as fractional.
     if quantity(&amounts[resource]).is_some_and(|amount| amount.milli_value() % 1000 != 0) {
-        let (path, amount) = (path.key(resource), text(amounts, resource));
+        let (path, amount) = (path().key(resource), text(amounts, resource));
         warnings.push(format!("{path}: fractional byte value \"{amount}\" is invalid, must be an integer"));
     }
 }
 
 fn shadowed_variables(container: &Value, path: &Path, warnings: &mut Vec<String>) {
-    let mut seen = HashSet::new();
+    let mut seen = BTreeSet::new();
     for (index, variable) in list(container, "env").iter().enumerate() {
         let name = text(variable, "name");
+        if seen.insert(name) {
+            continue;
+        }
         let (value, reference) = (text(variable, "value"), format!("$({name})"));
         let builds_on_it = value.contains(&reference) && value != reference && !has(variable, "valueFrom");
-        if !seen.insert(name) && !builds_on_it {
+        if !builds_on_it {
             warnings.push(format!(
                 "{}: hides previous definition of \"{name}\", which may be dropped when using apply",
                 path.index(index)

@@ -1,7 +1,7 @@
 //! Warnings about labels, annotations and volumes that are deprecated or no longer supported.
 
 use crate::resources::core::persistent_volume_claim::claim_warnings;
-use crate::resources::pod_spec::annotations::{APP_ARMOR, SECCOMP, SECCOMP_CONTAINER};
+use crate::resources::pod_spec::annotations::{APP_ARMOR, SECCOMP, SECCOMP_CONTAINER, has_profiles};
 use crate::resources::value::{has, list, pairs, text};
 use api_machinery::field::Path;
 use serde_json::Value;
@@ -100,6 +100,9 @@ pub(super) fn annotations(pod: &Value, is_template: bool, path: &Path, warnings:
     };
     for (name, message) in ANNOTATIONS {
         warn(name, message);
+    }
+    if !has_profiles(pod) {
+        return;
     }
     let sets = |owner: &Value, profile: &str| has(&owner["securityContext"], profile);
     if !sets(spec, "seccompProfile") {

@@ -3,6 +3,7 @@
 use crate::filters::warnings::TOTAL_CHARS_MAX;
 use crate::resources::value::{has, list, text};
 use api_machinery::gotext::quote;
+use api_machinery::value;
 use serde_json::{Map, Value};
 use std::ops::ControlFlow;
 
@@ -58,8 +59,9 @@ fn of_volume(volume: &Value, warn: &mut impl FnMut(String) -> ControlFlow<()>) -
 fn files(source: &Value) -> Vec<File<'_>> {
     let mut files = Vec::new();
     for (key, kind) in [("configMap", "ConfigMap"), ("secret", "Secret"), ("downwardAPI", "DownwardAPI")] {
-        let name = source[key]["name"].as_str().or(source[key]["secretName"].as_str());
-        files.extend(list(&source[key], "items").iter().map(|item| File::new(text(item, "path"), kind, name)));
+        let Some(source) = value::get(source, &[key]) else { continue };
+        let name = source["name"].as_str().or(source["secretName"].as_str());
+        files.extend(list(source, "items").iter().map(|item| File::new(text(item, "path"), kind, name)));
     }
     for (key, field, kind) in [
         ("serviceAccountToken", "path", "ServiceAccountToken"),
@@ -68,8 +70,9 @@ fn files(source: &Value) -> Vec<File<'_>> {
         ("podCertificate", "keyPath", "PodCertificate key"),
         ("podCertificate", "credentialBundlePath", "PodCertificate credential bundle"),
     ] {
-        let name = source[key]["name"].as_str().or(source[key]["signerName"].as_str());
-        files.push(File::new(text(&source[key], field), kind, name.filter(|_| key == "clusterTrustBundle")));
+        let Some(source) = value::get(source, &[key]) else { continue };
+        let name = source["name"].as_str().or(source["signerName"].as_str());
+        files.push(File::new(text(source, field), kind, name.filter(|_| key == "clusterTrustBundle")));
     }
     files.retain(|file| !file.path.is_empty());
     files
