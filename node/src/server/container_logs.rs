@@ -250,14 +250,7 @@ mod tests {
     #[tokio::test]
     async fn a_name_in_the_path_cannot_change_the_request_to_the_api_server() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [], "nodeName": "node"}});
-        let backend = Backend {
-            client: crate::testing::api::FakeApi::new([("pods", pod)]).client(),
-            runtime: Arc::new(node_cri::fake::FakeRuntime::new(Default::default())),
-            runtime_name: String::new(),
-            samples: Default::default(),
-            node_name: "node".to_owned(),
-            logs: Default::default(),
-        };
+        let backend = backend_with(pod);
         for (namespace, name, is_found) in [("n", "p", true), ("n/pods/p?", "x", false), ("n", "x/pods/p", false)] {
             let found = pod_on_node(&backend, namespace, name).await.unwrap();
             assert_eq!(found.is_some(), is_found, "{namespace} {name}");
@@ -268,15 +261,19 @@ mod tests {
     async fn a_request_does_not_keep_the_spec_of_its_pod() {
         let spec = json!({"containers": [{"name": "c", "args": ["LARGE"]}], "volumes": [{"name": "LARGE"}], "nodeName": "node"});
         let pod = json!({"metadata": {"name": "p", "labels": {"LARGE": ""}}, "spec": spec});
-        let backend = Backend {
+        let backend = backend_with(pod);
+        let found = pod_on_node(&backend, "n", "p").await.unwrap().unwrap();
+        assert!(!format!("{found:?}").contains("LARGE"));
+    }
+
+    fn backend_with(pod: Value) -> Backend {
+        Backend {
             client: crate::testing::api::FakeApi::new([("pods", pod)]).client(),
             runtime: Arc::new(node_cri::fake::FakeRuntime::new(Default::default())),
             runtime_name: String::new(),
             samples: Default::default(),
             node_name: "node".to_owned(),
             logs: Default::default(),
-        };
-        let found = pod_on_node(&backend, "n", "p").await.unwrap().unwrap();
-        assert!(!format!("{found:?}").contains("LARGE"));
+        }
     }
 }
