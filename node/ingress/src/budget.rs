@@ -5,10 +5,27 @@ use std::net::IpAddr;
 
 /// Bytes per slot of the quota. The size of each connection is rounded down, so new connections always work.
 const SLOT_BYTES: usize = 128 * 1024;
+/// A connection whose buffers grow takes no new requests if its client keeps more than this.
+const CLIENT_DRAIN_BYTES: usize = 128 * 1024 * 1024;
+/// A connection whose buffers grow is closed if its client keeps more than this.
+const CLIENT_CLOSE_BYTES: usize = 384 * 1024 * 1024;
+
+/// The budgets of one port. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Budgets {
+    drain: Budget,
+    close: Budget,
+}
+
+/// The parts of the [`Budgets`] that one connection holds.
+pub(crate) struct Shares {
+    pub(crate) drain: Share,
+    pub(crate) close: Share,
+}
 
 /// A memory limit for each IPv4 address or IPv6 /64. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Budget(Quota);
+struct Budget(Quota);
 
 /// The part of a budget that one connection holds until it is dropped.
 pub(crate) struct Share {
@@ -17,13 +34,23 @@ pub(crate) struct Share {
     slots: Vec<Slot>,
 }
 
+impl Budgets {
+    pub(crate) fn new() -> Self {
+        Self { drain: Budget::new(CLIENT_DRAIN_BYTES), close: Budget::new(CLIENT_CLOSE_BYTES) }
+    }
+
+    pub(crate) fn shares(&self, client: IpAddr) -> Shares {
+        Shares { drain: self.drain.share(client), close: self.close.share(client) }
+    }
+}
+
 impl Budget {
-    pub(crate) fn new(per_client_bytes: usize) -> Self {
+    fn new(per_client_bytes: usize) -> Self {
         // No total limit: a few clients could use it up, and the connections of all others would be closed.
         Self(Quota::per_network(usize::MAX, per_client_bytes / SLOT_BYTES))
     }
 
-    pub(crate) fn share(&self, client: IpAddr) -> Share {
+    fn share(&self, client: IpAddr) -> Share {
         Share { quota: self.0.clone(), client, slots: Vec::new() }
     }
 }

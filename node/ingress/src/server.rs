@@ -1,7 +1,7 @@
 //! Keeps the routes current, and serves the connections of clients.
 
 use crate::body::SharedBody;
-use crate::budget::{Budget, Share};
+use crate::budget::{Budgets, Shares};
 use crate::certificates::{Certificates, HTTP2};
 use crate::forward::{BUFFER_BYTES_MAX, Forwarder};
 use crate::headers::Peer;
@@ -48,8 +48,6 @@ const DRAIN_MAX: Duration = Duration::from_secs(3600);
 /// headers each.
 const KEPT_DRAIN_BYTES: usize = 1024 * 1024;
 const KEPT_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Limits for all connections of a client together. A connection whose buffers grow is drained above the first, and closed above the second.
-const CLIENT_KEPT_BYTES: [usize; 2] = [128 * 1024 * 1024, 384 * 1024 * 1024];
 /// Shortest time between two updates of the routes.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -71,7 +69,7 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
         let ports = supervisor.child();
         for (address, tls) in [(options.http, None), (options.https, Some(Arc::clone(&certificates).acceptor()))] {
             let quota = Quota::per_network(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
-            let budgets = CLIENT_KEPT_BYTES.map(Budget::new);
+            let budgets = Budgets::new();
             for ip in [address.ip()].into_iter().chain(options.virtual_address) {
                 let address = SocketAddr::new(ip, address.port());
                 let port =
@@ -98,7 +96,7 @@ async fn listen(
     address: SocketAddr,
     tls: Option<TlsAcceptor>,
     quota: Quota,
-    budgets: [Budget; 2],
+    budgets: Budgets,
     forwarder: Arc<Forwarder>,
     supervisor: Supervisor,
 ) {
@@ -106,7 +104,7 @@ async fn listen(
     loop {
         let (stream, slot) = accept(&listener, &quota).await;
         let peer = Peer { address: slot.client(), is_tls: tls.is_some(), port: address.port() };
-        let shares = budgets.each_ref().map(|budget| budget.share(peer.address));
+        let shares = budgets.shares(peer.address);
         let connection = serve(stream, tls.clone(), peer, shares, Arc::clone(&forwarder));
         let work = async move {
             if let Err(error) = connection.await {
@@ -121,7 +119,7 @@ async fn serve(
     stream: TcpStream,
     tls: Option<TlsAcceptor>,
     peer: Peer,
-    shares: [Share; 2],
+    shares: Shares,
     forwarder: Arc<Forwarder>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node_sockets::limit_stalls(&stream, STALL_MAX)?;
@@ -165,10 +163,9 @@ async fn serve(
 }
 
 /// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of the input buffers that it keeps.
-/// `shares` are its parts of the client's limits for draining and for closing ([`CLIENT_KEPT_BYTES`]).
 fn limit_buffers(
     unread: Unread,
-    mut shares: [Share; 2],
+    mut shares: Shares,
     drain: CancellationToken,
     close: CancellationToken,
 ) -> impl FnMut(&[u8]) {
@@ -178,7 +175,8 @@ fn limit_buffers(
             unread.count(head);
         }
         let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes());
-        let [below_drain, below_close] = shares.each_mut().map(|share| share.resize(table_bytes + body_bytes));
+        let below_drain = shares.drain.resize(table_bytes + body_bytes);
+        let below_close = shares.close.resize(table_bytes + body_bytes);
         let kept_bytes = table_bytes.max(body_bytes);
         if !below_close || kept_bytes > KEPT_BYTES_MAX {
             close.cancel();
@@ -196,13 +194,13 @@ mod tests {
 
     #[test]
     fn the_connections_of_a_client_share_a_limit_for_their_buffers() {
-        let budgets = CLIENT_KEPT_BYTES.map(Budget::new);
+        let budgets = Budgets::new();
         // Headers of 8 KiB, which count twice.
         let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
         // Returns a connection that keeps 512 KiB, and the states of its two tokens.
         let connect = |client: u8| {
             let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-            let shares = budgets.each_ref().map(|budget| budget.share([192, 0, 2, client].into()));
+            let shares = budgets.shares([192, 0, 2, client].into());
             let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
             read(&[0; PREFACE_BYTES]);
             for _ in 0..32 {
@@ -221,7 +219,7 @@ mod tests {
     #[test]
     fn requests_with_large_cookies_that_are_on_their_way_do_not_close_the_connection() {
         let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-        let shares = CLIENT_KEPT_BYTES.map(|bytes| Budget::new(bytes).share([192, 0, 2, 1].into()));
+        let shares = Budgets::new().shares([192, 0, 2, 1].into());
         let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
         read(&[0; PREFACE_BYTES]);
         // Headers of 8 KiB.
