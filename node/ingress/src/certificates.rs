@@ -43,7 +43,8 @@ impl Certificates {
             by_host.insert(host.clone(), loaded.clone());
             by_version.insert(version, loaded.clone());
         }
-        *self.by_host.write() = by_host;
+        // Freed after the lock is released, because handshakes wait for it.
+        let _old = std::mem::replace(&mut *self.by_host.write(), by_host);
     }
 
     pub(crate) fn acceptor(self: Arc<Self>) -> TlsAcceptor {

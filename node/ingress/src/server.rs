@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
@@ -81,15 +82,26 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
     };
     let mut ports = None;
     loop {
-        let mut served = ingresses.index().list();
-        served.retain(|ingress| is_served(ingress, classes.index()));
-        let (is_needed, routes) = (!served.is_empty(), Routes::new(served));
-        certificates.update(&routes.secrets, secrets.index());
-        *forwarder.routes.write() = routes;
-        ports = is_needed.then(|| ports.unwrap_or_else(open_ports));
+        let (informers, certificates, forwarder) =
+            (informers.clone(), Arc::clone(&certificates), Arc::clone(&forwarder));
+        match spawn_blocking(move || update_routes(&informers, &certificates, &forwarder)).await {
+            Ok(is_needed) => ports = is_needed.then(|| ports.unwrap_or_else(open_ports)),
+            Err(error) => tracing::error!(%error, "failed to update the routes of Ingresses; keeping the old ones"),
+        }
         sleep(UPDATE_PAUSE).await;
         changed.notified().await;
     }
+}
+
+/// Rebuilds all routes and loads new keys, which can take long. Returns true if there is an Ingress to serve.
+fn update_routes(informers: &Informers, certificates: &Certificates, forwarder: &Forwarder) -> bool {
+    let mut served = informers.ingresses.index().list();
+    served.retain(|ingress| is_served(ingress, informers.classes.index()));
+    let (is_needed, routes) = (!served.is_empty(), Routes::new(served));
+    certificates.update(&routes.secrets, informers.secrets.index());
+    // Freed after the lock is released, because requests wait for it.
+    let _old = std::mem::replace(&mut *forwarder.routes.write(), routes);
+    is_needed
 }
 
 async fn listen(

@@ -271,6 +271,17 @@ async fn a_request_keeps_its_slots_until_its_response_is_sent() {
     }
 }
 
+#[test]
+fn routes_are_built_on_a_thread_for_blocking_work() {
+    let (started, has_started) = tokio::sync::watch::channel(false);
+    // This runtime starts threads only for blocking work.
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().on_thread_start(move || started.send_modify(|value| *value = true));
+    let runtime = builder.build().unwrap();
+    runtime.block_on(async { drop(proxy(18130).await) });
+    assert!(*has_started.borrow());
+}
+
 pub(crate) fn informers() -> Informers {
     Informers {
         ingresses: Informer::detached(),
