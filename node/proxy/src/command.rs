@@ -22,6 +22,8 @@ pub enum Error {
     Exit { command: String, message: String },
     #[error("failed to write {path}: {error}")]
     Write { path: String, error: io::Error },
+    #[error("failed to compute the rules: {0}")]
+    Compute(#[from] tokio::task::JoinError),
 }
 
 /// Runs a command, whose words are separated by spaces, without a shell. Returns its output.

@@ -2,6 +2,7 @@
 
 mod allowing;
 mod rules;
+mod selection;
 
 use crate::command::{Error, run};
 use crate::nftables::{execute, has_chain, removal};
@@ -11,11 +12,13 @@ use api_client::isolation::{Policy, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use selection::Selection;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 const TABLE: &str = "inet raftsman-policy";
@@ -39,17 +42,20 @@ pub async fn start(
     node_sockets::spawn(supervisor, "firewall", async move {
         loop {
             let selecting: Vec<_> = policies.borrow_and_update().values().cloned().collect();
-            let current = sandboxes.borrow_and_update().without_foreign_addresses(selecting.clone());
+            let is_unused = selecting.is_empty();
+            // A copy, because the workers of pods wait for the lock of the channel.
+            let addresses = sandboxes.borrow_and_update().clone();
             // Also without policies, to detect a machine that could not enforce later ones.
-            match update(&current, &is_current).await {
-                Ok(cut) => cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace)),
+            let (selection, cut) = match track(update(selecting, addresses), &is_current).await {
+                Ok(updated) => updated,
                 Err(error) => {
                     tracing::error!(%error, "failed to enforce NetworkPolicies: new pods wait; retrying");
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
-            }
-            if current.is_empty() {
+            };
+            cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace));
+            if is_unused {
                 remove().await;
             }
             sleep(PAUSE).await;
@@ -57,10 +63,10 @@ pub async fn start(
             loop {
                 tokio::select! {
                     _ = policies.changed() => break,
-                    () = reassigned(&mut sandboxes, &selecting, &current) => break,
+                    () = reassigned(&mut sandboxes, &selection) => break,
                     () = sleep(CHECK_INTERVAL) => {}
                 }
-                if has_chain(&format!("{TABLE} forward")).await == current.is_empty() {
+                if has_chain(&format!("{TABLE} forward")).await == is_unused {
                     break;
                 }
             }
@@ -89,14 +95,31 @@ pub async fn remove() {
 
 /// Replaces all rules in one transaction. Returns the namespaces that exceed their limit.
 pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Vec<String>, Error> {
-    let (table, cut) = rules::table(policies);
-    execute(&(removal(TABLE) + &table)).await?;
-    Ok(cut.into_iter().map(str::to_owned).collect())
+    let policies = policies.to_vec();
+    let translate = move || {
+        let (table, cut) = rules::table(&policies);
+        let cut: Vec<String> = cut.into_iter().map(str::to_owned).collect();
+        (removal(TABLE) + &table, cut)
+    };
+    let (script, cut) = spawn_blocking(translate).await?;
+    execute(&script).await?;
+    Ok(cut)
 }
 
-/// As [`apply`], and sets `is_current`.
-async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> Result<Vec<String>, Error> {
-    let mut applying = pin!(apply(policies));
+/// As [`apply`], but no policy applies to the sandbox of another namespace.
+async fn update(policies: Vec<Arc<Policy>>, sandboxes: SandboxAddresses) -> Result<(Selection, Vec<String>), Error> {
+    let confine = move || (Selection::new(&policies, &sandboxes), sandboxes.without_foreign_addresses(policies));
+    let (selection, confined) = spawn_blocking(confine).await?;
+    let cut = apply(&confined).await?;
+    Ok((selection, cut))
+}
+
+/// Waits for an update, and sets `is_current`.
+async fn track<T>(
+    applying: impl Future<Output = Result<T, Error>>,
+    is_current: &watch::Sender<bool>,
+) -> Result<T, Error> {
+    let mut applying = pin!(applying);
     let outcome = match timeout(SLOW_UPDATE_THRESHOLD, &mut applying).await {
         Ok(outcome) => outcome,
         Err(_) => {
@@ -109,17 +132,10 @@ async fn update(policies: &[Arc<Policy>], is_current: &watch::Sender<bool>) -> R
     outcome
 }
 
-/// Waits until [`SandboxAddresses::without_foreign_addresses`] no longer turns `policies` into `current`, as when
-/// another namespace reuses an address.
-/// Most new sandboxes need no update of the rules.
-async fn reassigned(
-    sandboxes: &mut watch::Receiver<SandboxAddresses>,
-    policies: &[Arc<Policy>],
-    current: &[Arc<Policy>],
-) {
+/// Waits until the selection is outdated. Most new sandboxes need no update of the rules.
+async fn reassigned(sandboxes: &mut watch::Receiver<SandboxAddresses>, selection: &Selection) {
     while sandboxes.changed().await.is_ok() {
-        let confined = sandboxes.borrow_and_update().without_foreign_addresses(policies.to_vec());
-        if confined != current {
+        if selection.is_outdated(&sandboxes.borrow_and_update()) {
             return;
         }
     }

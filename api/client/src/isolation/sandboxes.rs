@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Namespace and addresses, by the UID of the pod.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SandboxAddresses(BTreeMap<String, (String, Vec<IpAddr>)>);
 
 impl SandboxAddresses {

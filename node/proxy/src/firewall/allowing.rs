@@ -62,10 +62,13 @@ impl Builder {
     /// `pod` and `peer` are the fields of a packet that have the addresses of the selected pod and of the other side.
     fn rules(&mut self, policy: &Policy, rules: &[Rule], pod: &str, peer: &str) -> String {
         let mut text = String::new();
+        if rules.is_empty() || self.cost > COST_MAX {
+            return text;
+        }
         let own: Vec<IpAddr> =
             policy.pods.values().flatten().copied().filter(|one| !self.contested.contains(one)).collect();
         for ip in Family::ALL {
-            if rules.is_empty() || self.cost > COST_MAX {
+            if self.cost > COST_MAX {
                 break;
             }
             let Some(pods) = self.addresses(ip, own.iter().map(|&one| (one, one))) else {
