@@ -346,13 +346,19 @@ impl StatusBuilder<'_> {
             return self.context.host_ips.clone();
         }
         if let Some(sandbox) = self.observed.sandbox().filter(|sandbox| !sandbox.ips.is_empty()) {
-            return sandbox.ips.clone();
+            return first_of_each_family(&sandbox.ips);
         }
         if !self.context.ips.is_empty() {
-            return self.context.ips.clone();
+            return first_of_each_family(&self.context.ips);
         }
         old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect()
     }
+}
+
+/// The addresses of a sandbox that the status shows, as with the kubelet. The API server accepts only one per IP family.
+pub(super) fn first_of_each_family(ips: &[String]) -> Vec<String> {
+    let mut families = BTreeSet::new();
+    ips.iter().filter(|ip| families.insert(ip.contains(':'))).cloned().collect()
 }
 
 /// The status of a volume mount. `recursiveReadOnly` is set for read-only mounts only.

@@ -262,6 +262,7 @@ impl Worker {
             return Ok(Outcome::Again);
         }
         let mut acted = false;
+        let mut report_error = None;
         let creates = |action: &Action| matches!(action, Action::CreateSandbox(_) | Action::Start { .. });
         if plan.actions.iter().any(creates) && self.shared.setup.is_some() {
             // A start can take long, since images are pulled and volumes created: report the status before it. Simulated
@@ -269,6 +270,7 @@ impl Worker {
             // containers are also restarted without the API server.
             if let Err(error) = self.report(pod, &observed, &plan, now).await {
                 tracing::debug!(pod = pod.metadata.name, %error, "failed to report the pod's status before a start");
+                report_error = Some(error.message());
             }
         }
         // A pod that an earlier run of the agent has started needs new tokens and ConfigMaps, too.
@@ -280,7 +282,7 @@ impl Worker {
             self.ensure_volumes(pod, &observed, &plan, now).await?;
         }
         // `report` above has normally stored the addresses already, so this check rarely delays a start.
-        let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed);
+        let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed, report_error.as_deref());
         for action in &plan.actions {
             if !may_start && matches!(action, Action::Start { .. }) {
                 continue;
@@ -417,7 +419,7 @@ impl Worker {
 
     /// Returns false and posts an event if NetworkPolicies cannot apply to the pod, because its stored status lacks an address of its
     /// sandbox. The owner of a pod can make every write of the status fail, for example with a pod near the size limit.
-    fn check_stored_addresses(&mut self, pod: &Arc<Pod>, observed: &Observed) -> bool {
+    fn check_stored_addresses(&mut self, pod: &Arc<Pod>, observed: &Observed, report_error: Option<&str>) -> bool {
         let has_firewall = self.shared.options.real.as_ref().is_some_and(|real| real.firewall.is_some());
         let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
         if !has_firewall || on_host || is_static(pod) {
@@ -426,12 +428,18 @@ impl Worker {
         let newest = self.written.apply(Arc::clone(pod));
         let stored = newest.status.as_ref().and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
         let is_stored = |ip: &String| stored.iter().any(|one| one.ip == *ip);
-        let are_stored = observed.sandbox().is_none_or(|sandbox| sandbox.ips.iter().all(is_stored));
-        if !are_stored {
-            let message = "network is not ready: failed to write the pod's address to its status".to_owned();
-            self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message);
-        }
-        are_stored
+        let Some(sandbox) = observed.sandbox().filter(|sandbox| !sandbox.ips.iter().all(is_stored)) else {
+            return true;
+        };
+        let reported = status::first_of_each_family(&sandbox.ips);
+        let cause = if let Some(extra) = sandbox.ips.iter().find(|&ip| !reported.contains(ip)) {
+            format!("NetworkPolicies protect one address per IP family, but the CNI plugin has also assigned {extra}")
+        } else {
+            let error = report_error.unwrap_or("a concurrent write or an admission webhook has changed the pod");
+            format!("failed to write the pod's address to its status: {error}")
+        };
+        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", format!("network is not ready: {cause}"));
+        false
     }
 
     async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {
@@ -551,6 +559,7 @@ impl Failure {
     fn message(&self) -> String {
         match self {
             Self::Runtime(error) => error.to_string(),
+            Self::Api(kube::Error::Api(status)) => format!("API server: {}", status.message),
             other => other.to_string(),
         }
     }

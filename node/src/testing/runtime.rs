@@ -32,6 +32,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) version: Option<Version>,
     pub(crate) handlers: Arc<Mutex<Vec<Handler>>>,
     pub(crate) has_strict_groups: Option<bool>,
+    /// A further address of each sandbox.
+    pub(crate) extra_ip: Option<String>,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
     /// The user name of each pull with credentials.
@@ -49,6 +51,7 @@ impl FaultyRuntime {
             version: None,
             handlers: Arc::default(),
             has_strict_groups: None,
+            extra_ip: None,
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
             created: Arc::default(),
@@ -73,6 +76,11 @@ impl FaultyRuntime {
     /// The last update of a container's resources.
     pub(crate) fn updated(&self, id: &str) -> Option<Resources> {
         self.updated.lock().get(id).cloned()
+    }
+
+    fn with_extra_ip(&self, mut sandbox: SandboxStatus) -> SandboxStatus {
+        sandbox.ips.extend(self.extra_ip.clone());
+        sandbox
     }
 
     async fn before(&self, call: &'static str) -> Result<()> {
@@ -131,12 +139,13 @@ impl Runtime for FaultyRuntime {
 
     async fn pod_sandbox_status(&self, id: &str) -> Result<SandboxStatus> {
         self.before("pod_sandbox_status").await?;
-        self.inner.pod_sandbox_status(id).await
+        self.inner.pod_sandbox_status(id).await.map(|sandbox| self.with_extra_ip(sandbox))
     }
 
     async fn list_pod_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<SandboxStatus>> {
         self.before("list_pod_sandboxes").await?;
-        self.inner.list_pod_sandboxes(pod_uid).await
+        let sandboxes = self.inner.list_pod_sandboxes(pod_uid).await?;
+        Ok(sandboxes.into_iter().map(|sandbox| self.with_extra_ip(sandbox)).collect())
     }
 
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {

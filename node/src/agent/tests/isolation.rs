@@ -66,3 +66,36 @@ async fn only_policies_of_its_namespace_select_the_address_of_a_sandbox() {
     api.remove("pods", pod);
     until(|| selects("other")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_address_of_one_family_is_reported_in_an_event_instead_of_the_status() {
+    let (api, mut runtime) =
+        (FakeApi::new([("nodes", node()), ("pods", pod_without_service_links())]), FaultyRuntime::new());
+    runtime.extra_ip = Some("192.0.2.9".to_owned());
+    let message = reason_for_waiting(&api, &runtime).await;
+    assert!(message.contains("192.0.2.9"), "{message}");
+    let writes = api.writes();
+    assert!(writes.iter().any(|write| write.body["status"]["podIP"].is_string()));
+    assert!(!writes.iter().any(|write| write.body["status"]["podIPs"].to_string().contains("192.0.2.9")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_event_of_a_waiting_pod_has_the_error_of_its_status() {
+    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_service_links())]);
+    api.hang_at("/pods/p/status");
+    let message = reason_for_waiting(&api, &FaultyRuntime::new()).await;
+    assert!(message.ends_with("the API server does not respond"), "{message}");
+}
+
+/// Starts an agent with a firewall. Returns the message of its first event `NetworkNotReady`.
+async fn reason_for_waiting(api: &FakeApi, runtime: &FaultyRuntime) -> String {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let (_is_current, firewall) = tokio::sync::watch::channel(true);
+    let mut options = options(folder.path()).0;
+    options.real.as_mut().unwrap().firewall = Some(firewall);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    let event = || api.writes().into_iter().find(|write| write.body["reason"] == "NetworkNotReady");
+    until(|| event().is_some()).await;
+    assert!(!runtime.was_called("create_container"));
+    event().unwrap().body["message"].as_str().unwrap().to_owned()
+}
