@@ -4,7 +4,7 @@ mod balancer;
 mod tcp;
 mod udp;
 
-use crate::route::{Frontend, Protocol};
+use crate::route::{Frontend, Protocol, Route};
 use crate::table::RouteChange;
 use crate::{Options, host};
 use balancer::Balancer;
@@ -12,7 +12,7 @@ use daemon::Supervisor;
 use ipnet::IpNet;
 use node_sockets::{Quota, spawn};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio_util::sync::DropGuard;
@@ -22,9 +22,13 @@ const FLOWS_MAX: usize = 16_384;
 const FLOWS_PER_CLIENT_MAX: usize = 2048;
 /// Maximum number of frontends with a socket, so that open files are left for the store.
 const LISTENERS_MAX: usize = 16_384;
+/// Limit in the mode `userspace`, where one small Service could otherwise take all sockets.
+pub(crate) const LISTENERS_PER_NAMESPACE_MAX: usize = 8000;
 
 pub(crate) struct Sockets {
     listeners: HashMap<Frontend, (Arc<Listener>, DropGuard)>,
+    /// The frontends beyond [`LISTENERS_MAX`].
+    waiting: BTreeMap<Frontend, Arc<Route>>,
     /// The networks of clients inside the cluster.
     internal: Arc<[IpNet]>,
     tcp_quota: Quota,
@@ -47,6 +51,7 @@ impl Sockets {
         let own = options.node_addresses.iter().copied().chain(local).map(IpNet::from);
         Self {
             listeners: HashMap::new(),
+            waiting: BTreeMap::new(),
             internal: own.chain(options.pod_cidrs.iter().copied()).collect(),
             tcp_quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
             udp_quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
@@ -62,10 +67,17 @@ impl Sockets {
     pub(crate) fn apply(&mut self, RouteChange { frontend, new, .. }: RouteChange) {
         let address = frontend.address;
         match (new, self.listeners.get(&frontend)) {
-            (None, _) => drop(self.listeners.remove(&frontend)),
+            (None, None) => drop(self.waiting.remove(&frontend)),
+            (None, Some(_)) => {
+                self.listeners.remove(&frontend);
+                if let Some((frontend, route)) = self.waiting.pop_first() {
+                    self.apply(RouteChange { frontend, old: None, new: Some(route) });
+                }
+            }
             (Some(route), Some((listener, _))) => listener.balancer.lock().route = route,
-            (Some(_), None) if self.listeners.len() >= LISTENERS_MAX => {
+            (Some(route), None) if self.listeners.len() >= LISTENERS_MAX => {
                 tracing::warn!(%address, "failed to serve a port of a Service: too many sockets");
+                self.waiting.insert(frontend, route);
             }
             (Some(route), None) => {
                 let balancer = Mutex::new(Balancer::new(route, Arc::clone(&self.internal)));
@@ -100,5 +112,21 @@ mod tests {
         let forged = (0..).map(|number: u32| IpAddr::from(number.to_be_bytes()));
         let _flows: Vec<_> = forged.map_while(|client| udp.take(client)).collect();
         assert!(tcp.take(IpAddr::from([192, 0, 2, 1])).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_frontend_beyond_the_limit_gets_the_next_free_socket() {
+        let mut sockets = Sockets::new(&Options::default(), &Supervisor::new());
+        // SCTP counts, but opens no socket.
+        let frontend = |port: u16| Frontend { address: ([127, 0, 0, 1], port).into(), protocol: Protocol::Sctp };
+        let limit = u16::try_from(LISTENERS_MAX).unwrap();
+        for port in 1..=limit + 2 {
+            sockets.apply(RouteChange { frontend: frontend(port), old: None, new: Some(Arc::default()) });
+        }
+        for port in [limit + 1, 1] {
+            sockets.apply(RouteChange { frontend: frontend(port), old: None, new: None });
+        }
+        assert!(sockets.listeners.contains_key(&frontend(limit + 2)));
+        assert_eq!(sockets.listeners.len(), LISTENERS_MAX);
     }
 }

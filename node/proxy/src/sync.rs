@@ -1,9 +1,10 @@
 //! The loop of the proxy: collects changed Services and applies their routes. Changes that arrive meanwhile form the next batch.
 
+use crate::budget::Budget;
 use crate::command::Error;
 use crate::kernel::Kernel;
-use crate::plan::plan;
-use crate::sockets::Sockets;
+use crate::plan::{Plan, plan};
+use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
 use crate::{Mode, Options, affinity, metrics};
 use api_client::{Informer, Key, slices};
@@ -53,7 +54,8 @@ pub(crate) struct Proxy {
     zone: Option<String>,
     pending: Arc<Pending>,
     pub(crate) table: Table,
-    affinity: affinity::Budget,
+    affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
+    listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
     pub(crate) kernel: Kernel,
 }
@@ -81,8 +83,8 @@ impl Proxy {
         informers.nodes.on_change(move |_| for_node.add([]));
         let (sockets, kernel) = (Sockets::new(&options, supervisor), Kernel::open(&options).await);
         tracing::info!(mode = ?kernel.mode, "the service proxy has started");
-        let (table, affinity) = (Table::default(), affinity::Budget::default());
-        Self { informers, options, zone: None, pending, table, affinity, sockets, kernel }
+        let (table, affinity, listeners) = (Table::default(), Budget::default(), Budget::default());
+        Self { informers, options, zone: None, pending, table, affinity, listeners, sockets, kernel }
     }
 
     async fn run(mut self) {
@@ -165,7 +167,21 @@ impl Proxy {
         if !admitted.is_empty() {
             self.pending.add(admitted);
         }
+        if self.kernel.mode == Mode::Userspace {
+            self.limit_listeners(key, &mut plan);
+        }
         self.table.set(key, plan.routes);
+    }
+
+    fn limit_listeners(&mut self, key: &Key, plan: &mut Plan) {
+        let (is_granted, admitted) = self.listeners.request(key, plan.routes.len());
+        if !is_granted {
+            tracing::warn!(service = %key, "too many addresses and ports in the namespace: this Service is not served");
+            plan.routes.clear();
+        }
+        if !admitted.is_empty() {
+            self.pending.add(admitted);
+        }
     }
 
     fn service_networks(&self) -> BTreeSet<IpNet> {

@@ -32,6 +32,21 @@ fn services_beyond_the_sets_of_their_namespace_are_served_without_affinity() {
     }
 }
 
+#[test]
+fn one_namespace_cannot_take_all_sockets() {
+    let Some(lab) = Lab::new("listeners") else { return };
+    let mut node = Node::new(&lab, Mode::Userspace);
+    let ports: Vec<_> = (1..=5000).map(|port| json!({"port": port})).collect();
+    for (number, namespace, served) in [(1, "a", 5000), (2, "a", 0), (3, "b", 5000)] {
+        let name = format!("web-{number}");
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
+        let service = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
+        node.informers.services.apply(from_value(service).unwrap());
+        node.proxy.replan(&Key::new(namespace, &name));
+        assert_eq!(node.proxy.table.take_changes().len(), served, "{name}");
+    }
+}
+
 // proves: NW-02, NW-04, NW-05, NW-06, NW-08, NW-09
 #[test]
 fn nftables_forwards_packets() {
