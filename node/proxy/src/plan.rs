@@ -39,6 +39,14 @@ impl Plan {
         self.cost > COST_MAX
     }
 
+    pub(crate) fn remove_backends_in(&mut self, networks: &BTreeSet<IpNet>) {
+        for route in self.routes.values_mut() {
+            for backends in std::iter::once(&mut route.backends).chain(route.external.as_mut()) {
+                backends.retain(|backend| !networks.iter().any(|network| network.contains(&backend.address.ip())));
+            }
+        }
+    }
+
     /// Returns `None` if the plan is full.
     fn add(&mut self, ip: IpAddr, port: u16, protocol: Protocol, route: Route) -> Option<()> {
         let per_backend = if route.affinity_seconds.is_some() { SET_COST } else { 1 };

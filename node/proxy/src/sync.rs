@@ -52,6 +52,8 @@ pub(crate) struct Proxy {
     informers: Informers,
     options: Options,
     zone: Option<String>,
+    /// The networks of Services.
+    networks: BTreeSet<IpNet>,
     pending: Arc<Pending>,
     pub(crate) table: Table,
     affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
@@ -84,7 +86,18 @@ impl Proxy {
         let (sockets, kernel) = (Sockets::new(&options, supervisor), Kernel::open(&options).await);
         tracing::info!(mode = ?kernel.mode, "the service proxy has started");
         let (table, affinity, listeners) = (Table::default(), Budget::default(), Budget::default());
-        Self { informers, options, zone: None, pending, table, affinity, listeners, sockets, kernel }
+        Self {
+            informers,
+            options,
+            zone: None,
+            networks: BTreeSet::new(),
+            pending,
+            table,
+            affinity,
+            listeners,
+            sockets,
+            kernel,
+        }
     }
 
     async fn run(mut self) {
@@ -112,6 +125,7 @@ impl Proxy {
 
     pub(crate) async fn sync(&mut self) -> Result<(), Error> {
         self.follow_node();
+        self.follow_networks();
         let services = std::mem::take(&mut *self.pending.services.lock());
         let _timer = (!services.is_empty()).then(|| metrics::SYNC_SECONDS.start_timer());
         for key in services {
@@ -126,8 +140,7 @@ impl Proxy {
             }
         }
         self.kernel.apply(changes, &self.table).await?;
-        let networks = self.service_networks();
-        self.kernel.route(networks).await
+        self.kernel.route(self.networks.clone()).await
     }
 
     /// Takes over the zone and the pod ranges of the Node object.
@@ -146,8 +159,20 @@ impl Proxy {
         }
         if has_new_ranges || zone != self.zone {
             self.zone = zone;
-            self.pending.add(self.informers.services.index().list().iter().map(|service| Key::of(&**service)));
+            self.queue_all();
         }
+    }
+
+    fn follow_networks(&mut self) {
+        let networks = self.service_networks();
+        if networks != self.networks {
+            self.networks = networks;
+            self.queue_all();
+        }
+    }
+
+    fn queue_all(&self) {
+        self.pending.add(self.informers.services.index().list().iter().map(|service| Key::of(&**service)));
     }
 
     pub(crate) fn replan(&mut self, key: &Key) {
@@ -169,6 +194,8 @@ impl Proxy {
         }
         if self.kernel.mode == Mode::Userspace {
             self.limit_listeners(key, &mut plan);
+            // The proxy would connect to itself again and again, until this machine has no slots left as a client.
+            plan.remove_backends_in(&self.networks);
         }
         self.table.set(key, plan.routes);
     }

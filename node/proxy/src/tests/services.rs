@@ -47,6 +47,22 @@ fn one_namespace_cannot_take_all_sockets() {
     }
 }
 
+#[test]
+fn sockets_do_not_relay_to_the_address_of_a_service() {
+    let Some(lab) = Lab::new("relay-loop") else { return };
+    let mut node = Node::new(&lab, Mode::Userspace);
+    let metadata = json!({"namespace": "a", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
+    let service = json!({"metadata": metadata, "spec": {"clusterIPs": ["10.96.0.5"], "ports": [{"port": 80}]}});
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 80}],
+        "endpoints": [{"addresses": ["10.96.0.5"]}, {"addresses": ["10.42.0.2"]}]});
+    node.informers.services.apply(from_value(service).unwrap());
+    node.informers.slices.apply(from_value(slice).unwrap());
+    node.proxy.replan(&Key::new("a", "web"));
+    let route = node.proxy.table.take_changes().remove(0).new.unwrap();
+    let backends: Vec<_> = route.all_backends().map(|backend| backend.address.to_string()).collect();
+    assert_eq!(backends, ["10.42.0.2:80"]);
+}
+
 // proves: NW-02, NW-04, NW-05, NW-06, NW-08, NW-09
 #[test]
 fn nftables_forwards_packets() {
