@@ -13,8 +13,6 @@ use api_machinery::machines;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use daemon::Supervisor;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use kube::config::AuthInfo;
 use rcgen::{KeyPair, PublicKeyData};
 use std::path::PathBuf;
@@ -118,17 +116,15 @@ impl Certificates {
         }
     }
 
+    /// Takes the CAs from a TLS handshake. A trusted CA can issue admin certificates for this node, so no object of the API may
+    /// add or keep one.
     async fn follow_ca(&self) -> Result<()> {
-        let maps: Api<ConfigMap> = Api::namespaced(self.link.client(Identity::Machine), "kube-system");
-        let published = maps.get("kube-root-ca.crt").await?.data.and_then(|mut data| data.remove("ca.crt"));
-        let (mut new, old) = (authorities(&published.unwrap_or_default()), self.link.authorities());
-        // A trusted CA can issue admin certificates for this node, so write access to a ConfigMap must not be enough to add one.
-        if new.iter().any(|ca| !old.contains(ca)) {
-            let confirmed = join::cas_of_server(&self.link.server(), &old).await?;
-            new.retain(|ca| old.contains(ca) || confirmed.contains(ca));
-        }
-        // A new CA is first published together with the old one. Anything else would cut the agent off for good.
-        ensure!(new.iter().any(|ca| old.contains(ca)), "kube-root-ca.crt has no CA that this agent trusts");
+        let old = self.link.authorities();
+        let mut new = join::cas_of_server(&self.link.server(), &old).await?;
+        // The chain ends with the newest CA. Other unknown certificates can be intermediates of the server's certificate.
+        let newest = new.pop();
+        new.retain(|ca| old.contains(ca));
+        new.extend(newest);
         let (text, file) = (new.iter().map(|der| to_pem(der)).collect::<String>(), self.folder.join(CA_FILE));
         if files::read(&file).is_ok_and(|saved| saved == text) {
             return Ok(());
@@ -216,6 +212,7 @@ pub(super) fn authorities(text: &str) -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pki::exchange::Phase;
     use crate::pki::{AUTHORITY_LIFETIME, Pki};
     use hyper::server::conn::http1;
     use hyper_util::rt::TokioIo;
@@ -246,13 +243,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_trusts_a_published_ca_only_if_its_server_has_it() {
+    async fn an_agent_follows_the_cas_of_its_server_regardless_of_the_config_map() {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let folder = tempfile::tempdir().unwrap();
         let [pki, attacker] = ["own", "attacker"].map(|name| Pki::create(&folder.path().join(name)).unwrap());
         pki.ensure_server("a", &[]).unwrap();
         let old = pki.ca_certificate().unwrap();
-        pki.apply(&pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap()).unwrap();
+        let mut exchange = pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap();
+        pki.apply(&exchange).unwrap();
         let both = pki.ca_certificate().unwrap();
         let new = to_pem(&authorities(&both)[1]);
         let (forged, leaf) = (attacker.ca_certificate().unwrap(), pki.pair("a.apiserver").unwrap().certificate);
@@ -268,7 +266,15 @@ mod tests {
             link: Link::new(given),
             is_raftsman: true,
         };
-        for (published, want) in [(format!("{old}{forged}{leaf}"), old), (both.clone(), both), (new.clone(), new)] {
+        for (phase, published, want) in [
+            (Phase::Trust, format!("{old}{forged}{leaf}"), both.clone()),
+            (Phase::Trust, new.clone(), both.clone()),
+            (Phase::Sign, format!("{new}{old}"), both.clone()),
+            (Phase::Remove, both, new),
+        ] {
+            exchange.phase = phase;
+            pki.apply(&exchange).unwrap();
+            pki.renew_due().unwrap();
             tokio::select! {
                 followed = agent.follow_ca() => followed.unwrap(),
                 never = serve(&listener, &pki, &published) => match never {},

@@ -165,8 +165,8 @@ impl Certificates {
     }
 }
 
-/// The chain ends with the CA, because a new agent has only its hash. During a rotation, agents trust the new CA only if it is in
-/// this chain.
+/// The chain ends with the CA, because a new agent has only its hash. Agents follow a rotation by this chain: they add its last
+/// certificate to their CAs, and remove those that it lacks.
 fn material(Files { serving, ca, .. }: &Files) -> TlsMaterial {
     TlsMaterial {
         cert_chain_pem: format!("{}\n{ca}", serving.certificate).into_bytes(),
