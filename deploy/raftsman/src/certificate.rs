@@ -45,6 +45,9 @@ enum Command {
         lifetime: Option<String>,
     },
     /// Replace the CAs of the API and the store. Clients with the old ones are served until you repeat this with --remove-old
+    ///
+    /// The front-proxy CA and the key of service-account tokens are not replaced. Until --remove-old, a holder of the old keys
+    /// who reaches the store can read the new ones. After a leak, first read "Leaked keys of a server" in deploy/MACHINES.md.
     RotateCa {
         /// Time for which the new CAs are valid, such as 43800h [default: ten years]
         #[arg(long)]
@@ -69,10 +72,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             follow(&data_dir, Change::Finish, |progress| progress.is_none())?;
             println!("the old CAs of the API and the store are not trusted any more");
             println!("the front-proxy CA is unchanged; deploy/MACHINES.md explains how to replace it");
+            println!("if keys have leaked, this is not enough: see \"Leaked keys of a server\" in deploy/MACHINES.md");
             Ok(())
         }
         Command::RotateCa { lifetime: text, .. } => {
             let lifetime = text.as_deref().map(lifetime).transpose()?.unwrap_or(AUTHORITY_LIFETIME);
+            println!("until --remove-old, a holder of the old keys who reaches the store can read the new ones");
             let begin = Change::Begin { lifetime_seconds: lifetime.as_secs() };
             let is_done = |progress: Option<&Progress>| {
                 progress.is_some_and(|progress| progress.phase > Phase::Trust && progress.waiting_for.is_empty())

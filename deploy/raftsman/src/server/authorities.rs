@@ -2,8 +2,9 @@
 //! each server confirms when it has completed a phase. The next one begins when all servers have done so. Nothing depends on the
 //! server that began it.
 //!
-//! The store contains the keys of the new authorities only until the exchange ends. Everyone who can read the store's files can read
-//! these keys in the data directory, too.
+//! The store has the keys of the new authorities until the exchange ends, and in its history until the next compaction. Every
+//! client with a certificate of the old store CA can read them during the exchange. Encryption would not prevent that: servers
+//! identify each other only by the old keys, so a holder of these can act as a server.
 
 use crate::pki::Pki;
 use crate::pki::exchange::{Exchange, Phase};
