@@ -5,9 +5,11 @@ mod strict;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
+use x509_parser::x509::AttributeTypeAndValue;
 
 /// The group of all nodes.
 const NODES: &str = "system:nodes";
@@ -62,9 +64,7 @@ impl Request {
     /// Reads the names of a parsed request.
     pub fn of(request: &X509CertificationRequest<'_>) -> Self {
         let subject = &request.certification_request_info.subject;
-        let text = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
-            attribute.as_str().map(str::to_owned).unwrap_or_default()
-        };
+        let text = |attribute: &AttributeTypeAndValue<'_>| attribute_text(attribute).unwrap_or_default();
         let mut found = Self {
             // As in Go, the last common name counts.
             common_name: subject.iter_common_name().last().map(text).unwrap_or_default(),
@@ -122,6 +122,29 @@ impl Request {
         let problem = usages_problem(usages, "server auth");
         let named = self.common_name.starts_with(NODE_PREFIX);
         problem.or_else(|| (!named).then(|| "subject common name does not begin with system:node:".to_owned()))
+    }
+}
+
+/// Decodes an attribute of a subject as Go does. Returns `None` if it is not a valid string.
+pub fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        // Read as Latin-1.
+        Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
+        // UCS-2, optionally with a terminating zero.
+        Tag::BmpString => {
+            let units = bytes.strip_suffix(b"\0\0").unwrap_or(bytes).chunks(2);
+            units.map(bmp_character).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
+    }
+}
+
+/// Returns `None` for an incomplete code unit, a surrogate or a noncharacter.
+fn bmp_character(unit: &[u8]) -> Option<char> {
+    match u16::from_be_bytes(unit.try_into().ok()?) {
+        0xfdd0..=0xfdef | 0xfffe..=0xffff => None,
+        code => char::from_u32(u32::from(code)),
     }
 }
 

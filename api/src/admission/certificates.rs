@@ -2,11 +2,10 @@
 //! act for a signer, by permissions on the virtual resource `signers`.
 
 use crate::auth::UserInfo;
-use crate::auth::authority::attribute_text;
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::MASTERS;
 use crate::registry::{Cx, Kind, Registry};
-use api_machinery::certificates::{parse_request, request_der};
+use api_machinery::certificates::Request;
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
 use api_machinery::value::{self, semantic_eq};
@@ -24,11 +23,8 @@ pub(super) fn create_request(kind: &Kind, object: &Value) -> Result<(), Status> 
     }
     let pem = STANDARD.decode(value::str_or_empty(object, &["spec", "request"])).unwrap_or_default();
     // Validation reports malformed requests.
-    let der = request_der(&pem).unwrap_or_default();
-    let Ok(request) = parse_request(&der) else { return Ok(()) };
-    // `Request::organizations` lacks the T61Strings and BMPStrings, which signers accept.
-    let groups = request.certification_request_info.subject.iter_organization();
-    if groups.filter_map(attribute_text).any(|name| name == MASTERS) {
+    let Ok(request) = Request::from_pem(&pem) else { return Ok(()) };
+    if request.organizations.iter().any(|name| name == MASTERS) {
         let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
         return Err(Status::forbidden(kind.resource(), super::name_of(object), why));
     }

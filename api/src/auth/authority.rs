@@ -6,18 +6,17 @@
 mod der;
 
 use crate::resources::certificates::is_signed;
-use api_machinery::certificates::{Request, parse_request, request_der};
+use api_machinery::certificates::{Request, attribute_text, parse_request, request_der};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use der::{explicit, integer, oid, sequence, tlv};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{KeyPair, SigningKey};
-use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::der::der_read_element_header;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
-use x509_parser::x509::{AttributeTypeAndValue, SubjectPublicKeyInfo, X509Name};
+use x509_parser::x509::{SubjectPublicKeyInfo, X509Name};
 
 /// A certificate is valid from this time before its creation, because clocks differ.
 const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
@@ -168,29 +167,6 @@ fn subject(name: &X509Name<'_>) -> Result<Vec<Vec<u8>>, IssueError> {
         attributes.extend(values[skipped..].iter().map(|value| der::attribute(&id, value)));
     }
     Ok(attributes)
-}
-
-/// Decodes an attribute of a subject as Go does. Returns `None` if it is not a valid string.
-pub(crate) fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
-    let bytes = attribute.as_slice();
-    match attribute.attr_value().tag() {
-        // Read as Latin-1.
-        Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
-        // UCS-2, optionally with a terminating zero.
-        Tag::BmpString => {
-            let units = bytes.strip_suffix(b"\0\0").unwrap_or(bytes).chunks(2);
-            units.map(bmp_character).collect()
-        }
-        _ => attribute.as_str().ok().map(str::to_owned),
-    }
-}
-
-/// Returns `None` for an incomplete code unit, a surrogate or a noncharacter.
-fn bmp_character(unit: &[u8]) -> Option<char> {
-    match u16::from_be_bytes(unit.try_into().ok()?) {
-        0xfdd0..=0xfdef | 0xfffe..=0xffff => None,
-        code => char::from_u32(u32::from(code)),
-    }
 }
 
 /// Encodes the key with a new DER header. `key.raw` ends after the key, but the length in its header includes any padding in the

@@ -176,3 +176,14 @@ fn subjects_with_t61_and_bmp_strings_are_signed() {
     let certificate = pem.parse_x509().expect("a certificate");
     assert_eq!(certificate.subject().to_string(), "O=dev_ops, CN=Łucja");
 }
+
+#[test]
+fn t61_and_bmp_strings_are_decoded_for_approvers() {
+    let mut params = node();
+    let name = &mut params.distinguished_name;
+    name.push(DnType::OrganizationName, rcgen::DnValue::TeletexString("system:nodes".try_into().unwrap()));
+    name.push(DnType::CommonName, rcgen::DnValue::BmpString("system:node:a".try_into().unwrap()));
+    let read = api_machinery::certificates::Request::from_pem(request(&params).as_bytes()).expect("a request");
+    assert_eq!(read.organizations, ["system:nodes"]);
+    assert_eq!(read.common_name, "system:node:a");
+}
