@@ -1,8 +1,9 @@
 //! Creates and updates default roles and bindings: adds missing rules, subjects and labels, and removes subjects that
-//! earlier versions bound but that must no longer have the role.
+//! earlier versions bound but that must no longer have the role. A binding that refers to another role is replaced.
 
 use super::{Bootstrap, policy};
 use crate::registry::Part;
+use crate::registry::options::DeleteOptions;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::value;
@@ -49,7 +50,21 @@ async fn write_one(
     let (namespace, name) = (meta::namespace(&default.object), meta::name(&default.object));
     let Some(existing) = existing else { return bootstrap.create(kind, default.object.clone()).await };
     let existing = existing.decode().map_err(|error| kind.status(&error, name))?;
-    if meta::annotation(&existing, AUTOUPDATE) == Some("false") || reconcile(&existing, default).is_none() {
+    if meta::annotation(&existing, AUTOUPDATE) == Some("false") {
+        return Ok(());
+    }
+    if has_other_role(&existing, default) {
+        tracing::warn!(namespace, binding = name, "replacing a default binding that refers to another role");
+        // `roleRef` is immutable. The precondition protects a binding that another server has already replaced.
+        let uid = value::str_or_empty(&existing, &["metadata", "uid"]).to_owned();
+        let options = DeleteOptions { uid: Some(uid), ..DeleteOptions::default() };
+        match bootstrap.registry.delete(kind, &bootstrap.cx(namespace), name, &options).await {
+            Err(status) if !matches!(status.http_code(), 404 | 409) => return Err(status),
+            _ => {}
+        }
+        return bootstrap.create(kind, default.object.clone()).await;
+    }
+    if reconcile(&existing, default).is_none() {
         return Ok(());
     }
     let change = |current: &Value| Ok(reconcile(current, default).unwrap_or_else(|| current.clone()));
@@ -59,6 +74,9 @@ async fn write_one(
 /// Adds missing rules, subjects, selectors and labels of the default, and removes its withdrawn subjects. Returns `None` if nothing
 /// changes. Additions by users are kept. The rules of an aggregated role are set by its controller.
 fn reconcile(existing: &Value, default: &policy::Default) -> Option<Value> {
+    if has_other_role(existing, default) {
+        return None;
+    }
     let mut object = existing.clone();
     withdraw(&mut object, &default.withdrawn);
     let default = &default.object;
@@ -78,6 +96,11 @@ fn reconcile(existing: &Value, default: &policy::Default) -> Option<Value> {
         }
     }
     (object != *existing).then_some(object)
+}
+
+/// True for a binding whose role is not that of the default. It must not get the default's subjects.
+fn has_other_role(existing: &Value, default: &policy::Default) -> bool {
+    ["kind", "name"].iter().any(|key| existing["roleRef"][key] != default.object["roleRef"][key])
 }
 
 fn withdraw(binding: &mut Value, withdrawn: &[Value]) {

@@ -308,6 +308,27 @@ async fn a_new_cluster_has_its_system_objects_and_starting_again_changes_nothing
 }
 
 #[tokio::test]
+async fn a_default_binding_with_another_role_is_replaced_unless_it_is_protected() {
+    let server = Server::start().await;
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    let path = format!("{bindings}/system:basic-user");
+    let default = server.get(&path).await.expect(200);
+    for autoupdate in ["true", "false"] {
+        let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": autoupdate});
+        let mut changed = default.clone();
+        changed["metadata"] = json!({"name": "system:basic-user", "annotations": annotations});
+        changed["roleRef"]["name"] = json!("cluster-admin");
+        changed["subjects"][0]["name"] = json!("operators");
+        server.delete(&path).await.expect(200);
+        server.post(bindings, &changed).await.expect(201);
+        crate::bootstrap::run(server.handlers.registry(), None).await.expect("again");
+        let found = server.get(&path).await.expect(200);
+        let wanted = if autoupdate == "true" { &default } else { &changed };
+        assert_eq!((&found["roleRef"], &found["subjects"]), (&wanted["roleRef"], &wanted["subjects"]));
+    }
+}
+
+#[tokio::test]
 async fn an_update_creates_where_the_kind_allows_it() {
     let server = Server::start().await;
     let lease = json!({"kind": "Lease", "apiVersion": "coordination.k8s.io/v1", "metadata": {"name": "l"}, "spec": {}});
