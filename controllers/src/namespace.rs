@@ -155,4 +155,19 @@ mod tests {
         let findings = crate::testing::assert_reads_in_pieces(&server, maps, empty::empty(&client, "a")).await;
         assert!(findings.is_empty());
     }
+
+    #[tokio::test]
+    async fn only_the_first_names_of_very_many_finalizers_are_kept() {
+        let server = server("u", true);
+        let names: Vec<String> = (0..300).rev().map(|number| format!("example.com/{number:03}")).collect();
+        for name in ["m", "n"] {
+            let metadata = json!({"name": name, "namespace": "a", "finalizers": names});
+            let path = format!("{NAMESPACE}/configmaps/{name}");
+            server.put(path.as_str(), json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
+        }
+        let findings = empty::empty(&server.client(), "a").await;
+        assert_eq!(findings.finalizers.len(), 256);
+        assert!(findings.finalizers.contains_key("example.com/000"));
+        assert!(findings.finalizers.values().all(|count| *count == 2));
+    }
 }

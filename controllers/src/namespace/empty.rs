@@ -18,6 +18,8 @@ pub(super) const FINALIZER: &str = "kubernetes";
 
 /// Remaining objects per kind whose finalizers are counted. Further objects are only counted themselves.
 const LISTED_MAX: u32 = 500;
+/// Maximum number of finalizers that the condition of a namespace names. The first ones in alphabetical order are kept.
+const FINALIZER_NAMES_MAX: usize = 256;
 
 /// Deletes all objects, first the pods and the others when no pod is left. Returns the objects that remain and all errors.
 pub(super) async fn empty(client: &Client, namespace: &str) -> Findings {
@@ -81,6 +83,9 @@ async fn empty_kind(client: &Client, namespace: &str, kind: &Kind, findings: &mu
         for finalizer in object.metadata.finalizers.unwrap_or_default() {
             has_finalizers = true;
             *findings.finalizers.entry(finalizer).or_default() += 1;
+            if findings.finalizers.len() > FINALIZER_NAMES_MAX {
+                findings.finalizers.pop_last();
+            }
         }
     };
     let list = lists::for_each(client, request, count).await?;
