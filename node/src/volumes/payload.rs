@@ -75,6 +75,8 @@ pub fn token_projections(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjectio
 struct Files<'a> {
     payload: Payload,
     left_bytes: &'a mut usize,
+    /// True if a file did not fit into `left_bytes`.
+    is_over_limit: bool,
 }
 
 impl Files<'_> {
@@ -85,6 +87,7 @@ impl Files<'_> {
             return Err(format!("invalid path: {path:?}"));
         }
         let left = self.left_bytes.checked_sub(names.len() * ENTRY_BYTES + data.len());
+        self.is_over_limit |= left.is_none();
         *self.left_bytes = left.ok_or_else(too_long)?;
         self.payload.insert(names.join("/"), File { data: data.to_vec(), mode, owner });
         Ok(())
@@ -98,29 +101,36 @@ impl Files<'_> {
 /// A required object or key is missing, or the files are too long. The message is the kubelet's, without the volume's
 /// name.
 pub fn payload(inputs: &Inputs<'_>, volume: &Volume, left_bytes: &mut usize) -> Option<Result<Payload, String>> {
-    let mut files = Files { payload: Payload::new(), left_bytes };
-    let made = if let Some(source) = &volume.config_map {
-        let (mode, optional) = (mode(source.default_mode), source.optional.unwrap_or(false));
-        keys(&mut files, inputs.sources, Kind::ConfigMap, &source.name, source.items.as_deref(), optional, mode)
-    } else if let Some(source) = &volume.secret {
-        let (mode, optional) = (mode(source.default_mode), source.optional.unwrap_or(false));
-        let name = source.secret_name.as_deref().unwrap_or_default();
-        keys(&mut files, inputs.sources, Kind::Secret, name, source.items.as_deref(), optional, mode)
-    } else if let Some(source) = &volume.downward_api {
-        downward(&mut files, inputs, source.items.as_deref(), mode(source.default_mode))
-    } else if volume.projected.is_some() {
-        projected(&mut files, inputs, volume)
-    } else {
-        return None;
-    };
+    let mut files = Files { payload: Payload::new(), left_bytes, is_over_limit: false };
+    let made = add_volume(&mut files, inputs, volume)?;
     Some(made.map(|()| files.payload))
 }
 
 /// True if the files of all volumes together exceed [`SMALL_FILES_BYTES_MAX`]. It copies no more than that.
 pub(crate) fn is_large(inputs: &Inputs<'_>) -> bool {
     let mut left_bytes = SMALL_FILES_BYTES_MAX;
-    let volumes = inputs.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(|volume| payload(inputs, volume, &mut left_bytes)?.err()).any(|error| error == too_long())
+    let mut files = Files { payload: Payload::new(), left_bytes: &mut left_bytes, is_over_limit: false };
+    let mut volumes = inputs.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.any(|volume| add_volume(&mut files, inputs, volume).is_some() && files.is_over_limit)
+}
+
+/// Returns `None` for a volume without generated files.
+fn add_volume(files: &mut Files<'_>, inputs: &Inputs<'_>, volume: &Volume) -> Option<Result<(), String>> {
+    let made = if let Some(source) = &volume.config_map {
+        let (mode, optional) = (mode(source.default_mode), source.optional.unwrap_or(false));
+        keys(files, inputs.sources, Kind::ConfigMap, &source.name, source.items.as_deref(), optional, mode)
+    } else if let Some(source) = &volume.secret {
+        let (mode, optional) = (mode(source.default_mode), source.optional.unwrap_or(false));
+        let name = source.secret_name.as_deref().unwrap_or_default();
+        keys(files, inputs.sources, Kind::Secret, name, source.items.as_deref(), optional, mode)
+    } else if let Some(source) = &volume.downward_api {
+        downward(files, inputs, source.items.as_deref(), mode(source.default_mode))
+    } else if volume.projected.is_some() {
+        projected(files, inputs, volume)
+    } else {
+        return None;
+    };
+    Some(made)
 }
 
 fn too_long() -> String {
