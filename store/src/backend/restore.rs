@@ -58,7 +58,8 @@ impl Generation {
         Ok(RecoveredState { last, membership, mvcc: restore.finish(self.read_ranges(meta, threads)?) })
     }
 
-    /// Reads all rows in up to `threads` ranges of revisions, oldest first. The calling thread reads the first range.
+    /// Reads all rows in up to `threads` ranges of revisions, oldest first. The calling thread reads the first range, and
+    /// those for which no thread can be started.
     fn read_ranges(&self, meta: Meta, threads: usize) -> io::Result<Vec<SortedHistories>> {
         let bounds = self.range_bounds(threads)?;
         thread::scope(|scope| {
@@ -66,11 +67,17 @@ impl Generation {
             for (at, &start) in bounds.iter().enumerate() {
                 let end = bounds.get(at + 1).copied();
                 let read = move || self.read_range(meta, start, end);
-                others.push(thread::Builder::new().name("load-index".into()).spawn_scoped(scope, read)?);
+                others.push((thread::Builder::new().name("load-index".into()).spawn_scoped(scope, read), read));
             }
             let mut ranges = vec![self.read_range(meta, Revision::default(), bounds.first().copied())?];
-            for other in others {
-                ranges.push(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+            for (started, read) in others {
+                ranges.push(match started {
+                    Ok(other) => other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to start a thread that loads the index; continuing without it");
+                        read()?
+                    }
+                });
             }
             Ok(ranges)
         })
