@@ -3,7 +3,7 @@
 use crate::server::{cpu_seconds, kibibytes, rss_bytes};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::fmt;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -251,6 +251,18 @@ impl Member {
     }
 }
 
+impl Drop for Member {
+    /// Waits for the end of the process. A killed process keeps its ports until the kernel has released its memory.
+    fn drop(&mut self) {
+        if let Ok(pid) = self.pid()
+            && kill_process(pid, Signal::KILL).is_ok()
+        {
+            // Tokio reaps the process.
+            let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
+        }
+    }
+}
+
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -276,5 +288,22 @@ mod tests {
         let metrics = "# HELP a b\r\na_b 2\r\na 1\r\n";
         assert_eq!(value(metrics, "a").unwrap(), 1);
         assert!(value(metrics, "b").is_err());
+    }
+
+    #[tokio::test]
+    async fn the_process_of_a_dropped_member_is_gone() {
+        let member = Member {
+            authority: String::new(),
+            name: String::new(),
+            peer_url: String::new(),
+            data: PathBuf::new(),
+            kind: Kind::Etcd(PathBuf::new()),
+            initial_cluster: String::new(),
+            initial_cluster_state: "new",
+            process: Some(Command::new("cat").stdin(Stdio::piped()).kill_on_drop(true).spawn().unwrap()),
+        };
+        let pid = member.pid().unwrap();
+        drop(member);
+        assert!(rustix::process::test_kill_process(pid).is_err());
     }
 }
