@@ -239,7 +239,7 @@ fn scale(whole: &str, fraction: &str, multiplier: Multiplier) -> i128 {
     // Multiply by the binary factor first, because dividing first would lose digits.
     match number.checked_mul(factor) {
         Some(product) => number = product,
-        None => return i128::MAX / 2,
+        None => return scale(&long_product(digits, factor), "", Multiplier::Decimal(-(fraction.len() as i32))),
     }
     while exponent > 0 {
         number = match number.checked_mul(10) {
@@ -254,6 +254,17 @@ fn scale(whole: &str, fraction: &str, multiplier: Multiplier) -> i128 {
         exponent += 1;
     }
     number + i128::from(remainder || (number == 0))
+}
+
+/// Multiplies a decimal number of any length by the factor of a binary suffix.
+fn long_product(digits: &str, factor: i128) -> String {
+    let (mut reversed, mut carry) = (String::new(), 0_i128);
+    for digit in digits.bytes().rev() {
+        carry += i128::from(digit - b'0') * factor;
+        reversed.push(char::from(b'0' + (carry % 10) as u8));
+        carry /= 10;
+    }
+    carry.to_string().chars().chain(reversed.chars().rev()).collect()
 }
 
 /// The amount as an integer times the largest possible power of a thousand.
@@ -350,6 +361,15 @@ mod tests {
             ParseError::Format.to_string(),
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
         );
+    }
+
+    #[test]
+    fn a_long_fraction_does_not_enlarge_a_binary_amount() {
+        let zeros = "0".repeat(40);
+        assert_eq!(quantity(&format!("1.5{zeros}Mi")), quantity("1536Ki"));
+        assert_eq!(quantity(&format!("-7.{zeros}Ei")), quantity("-7Ei"));
+        assert_eq!(quantity(&format!("2.{zeros}1Ki")), quantity("2048.000000001"));
+        assert_eq!(quantity(&format!("2{zeros}Ki")).value(), i64::MAX);
     }
 
     #[test]
