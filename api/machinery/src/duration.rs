@@ -5,6 +5,19 @@ use std::time::Duration;
 const SECONDS_A_MINUTE: i64 = 60;
 const SECONDS_AN_HOUR: i64 = 60 * SECONDS_A_MINUTE;
 const SECONDS_A_DAY: i64 = 24 * SECONDS_AN_HOUR;
+const NANOS_A_SECOND: i64 = 1_000_000_000;
+
+/// Units of the format `duration` in schemas: their symbols, the prefix of their longer names, and their nanoseconds.
+const UNITS: &[(&[&str], &str, i64)] = &[
+    (&["ns"], "nano", 1),
+    (&["us", "µs"], "micro", 1_000),
+    (&["ms"], "milli", 1_000_000),
+    (&["s"], "sec", NANOS_A_SECOND),
+    (&["m"], "min", SECONDS_A_MINUTE * NANOS_A_SECOND),
+    (&["h", "hr"], "hour", SECONDS_AN_HOUR * NANOS_A_SECOND),
+    (&["d"], "day", SECONDS_A_DAY * NANOS_A_SECOND),
+    (&["w", "wk"], "week", 7 * SECONDS_A_DAY * NANOS_A_SECOND),
+];
 
 /// Formats a duration with one or two units, less precisely the longer it is (client-go's `duration.HumanDuration`).
 pub fn human(seconds: i64) -> String {
@@ -71,6 +84,26 @@ pub fn parse(text: &str) -> Option<Duration> {
         rest = &rest[unit..];
     }
     Duration::try_from_secs_f64(seconds).ok()
+}
+
+/// The nanoseconds of a text such as `1 week 2d`, saturated; `None` if no number has a unit. Signs and all other text are ignored.
+pub(crate) fn sum_of_parts(text: &str) -> Option<i64> {
+    let text = text.to_lowercase();
+    let numbers = text.split(|one: char| !one.is_ascii_digit()).filter(|digits| !digits.is_empty());
+    let gaps = text.split(|one: char| one.is_ascii_digit()).skip(1).filter(|gap| !gap.is_empty());
+    let parts = numbers.zip(gaps).filter_map(|(digits, gap)| {
+        let word = gap.trim_start().split(|one: char| !one.is_ascii_alphabetic() && one != 'µ').next()?;
+        Some(digits.parse::<i64>().unwrap_or(i64::MAX).saturating_mul(unit_nanos(word)?))
+    });
+    parts.reduce(i64::saturating_add)
+}
+
+/// The length of a unit of the format `duration`, whose name is in lower case.
+pub(crate) fn unit_nanos(word: &str) -> Option<i64> {
+    UNITS
+        .iter()
+        .find(|(symbols, prefix, _)| symbols.contains(&word) || word.starts_with(*prefix))
+        .map(|(.., nanos)| *nanos)
 }
 
 /// The age of an RFC 3339 timestamp; `<unknown>` if it is empty or invalid (`translateTimestampSince` in Kubernetes).

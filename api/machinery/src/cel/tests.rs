@@ -204,3 +204,20 @@ fn the_message_of_an_error_does_not_grow_with_its_value() {
         assert!(message.contains("ééé") && message.len() < 2_000, "{expression}: {} bytes", message.len());
     }
 }
+
+#[test]
+fn a_duration_field_is_the_sum_of_its_parts() {
+    for (text, rule) in [
+        ("100d-2399h", "self == duration('4799h')"),
+        ("-1w", "self == duration('168h')"),
+        ("0 sec", "self == duration('0s')"),
+        ("1 Hour 2 days 5ms", "self == duration('49h') + duration('5ms')"),
+        ("-1.5h", "self == duration('-90m')"),
+        ("99999999999999999999d", "self > duration('1000000h')"),
+    ] {
+        let (value, of) = (json!(text), Type::Duration);
+        let program = Program::compile(rule, &[("self", of.clone())]).unwrap();
+        let result = program.eval(&[Val::typed(&value, &of)], &Budget::new(1000)).map(|result| result.as_bool());
+        assert_eq!(result, Ok(Some(true)), "{text}");
+    }
+}

@@ -8,10 +8,6 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Units of durations such as `3 days`, besides those of Go. Longer words may begin with the last ones.
-const UNITS: [&str; 10] = ["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w"];
-const UNIT_WORDS: [&str; 9] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week", "wk"];
-
 /// Returns true if a string has the format.
 pub(super) type Check = fn(&str) -> bool;
 
@@ -110,7 +106,7 @@ fn is_mac(text: &str) -> bool {
 }
 
 fn is_duration(text: &str) -> bool {
-    let is_unit = |word: &str| UNITS.contains(&word) || UNIT_WORDS.iter().any(|unit| word.starts_with(unit));
+    let is_unit = |word: &str| duration::unit_nanos(word).is_some();
     duration::parse(text).is_some()
         || text.to_lowercase().split(|c: char| c.is_ascii_digit()).skip(1).map(str::trim).any(is_unit)
 }

@@ -38,16 +38,9 @@ pub(in crate::cel) fn parse_duration(text: &str) -> Option<i64> {
     Some(if text.starts_with('-') { -nanos } else { nanos })
 }
 
-/// Parses a field with the format `duration`, which can also begin with weeks and days.
-pub(in crate::cel) fn parse_duration_field(mut text: &str) -> Option<i64> {
-    let mut nanos = 0i64;
-    for (unit, days) in [('w', 7), ('d', 1)] {
-        if let Some((count, rest)) = text.split_once(unit) {
-            nanos = nanos.checked_add(count.trim().parse::<i64>().ok()?.checked_mul(days * 86_400 * SECOND)?)?;
-            text = if rest.is_empty() { "0" } else { rest };
-        }
-    }
-    nanos.checked_add(parse_duration(text)?)
+/// Parses a field with the format `duration`: in the syntax of Go, or else with units such as `3 days`.
+pub(in crate::cel) fn parse_duration_field(text: &str) -> Option<i64> {
+    parse_duration(text).or_else(|| crate::duration::sum_of_parts(text))
 }
 
 pub(in crate::cel) fn format_duration(nanos: i64) -> String {
