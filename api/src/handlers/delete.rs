@@ -59,6 +59,7 @@ impl Call<'_> {
                 codec::decode(format, &bytes).map_err(|error| Status::bad_request(error.to_string()))?.value
             }
         };
+        self.reserve_memory(codec::memory_bytes(&value))?;
         check_types(&value)?;
         if let Some(audit) = &self.cx.audit {
             audit.request_options(|| {

@@ -4,6 +4,7 @@ use super::watches::Events;
 use super::{MAPS, Server, map, pod};
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, FieldManager};
+use api_machinery::codec::DECODED_BYTES_MAX;
 use serde_json::json;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -298,4 +299,18 @@ async fn a_pod_that_is_too_large_to_be_marked_is_deleted_without_a_grace_period(
     }
     server.delete(&format!("{PODS}/p")).await.expect(200);
     assert_eq!(server.get(&format!("{PODS}/p")).await.code, 404);
+}
+
+#[tokio::test]
+async fn long_preconditions_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    let created = server.post(MAPS, &map("a")).await.expect(201);
+    let (path, long) = (format!("{MAPS}/a"), json!({"preconditions": {"uid": "x".repeat(300_000)}}));
+    assert_eq!(server.delete_with(&path, &long).await.code, 409);
+
+    let memory = server.handlers.registry.memory();
+    let _all = memory.reserve(server.user.owner(), 4 * DECODED_BYTES_MAX).expect("no request is in flight");
+    assert_eq!(server.delete_with(&path, &long).await.code, 429);
+    assert_eq!(server.delete_with(MAPS, &long).await.code, 429);
+    server.delete_with(&path, &json!({"preconditions": {"uid": created["metadata"]["uid"]}})).await.expect(200);
 }
