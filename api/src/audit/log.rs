@@ -10,7 +10,9 @@ use daemon::{OnError, Supervisor, TaskKind};
 use jiff::Timestamp;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -28,7 +30,7 @@ const LATE_UNITS_MAX: u32 = QUEUE_UNITS_MAX;
 const UNIT_BYTES: usize = 1024;
 /// Events that are written at once.
 const BATCH_EVENTS_MAX: usize = 256;
-/// Longest time for which a request waits until its event is written. Then the disk hangs.
+/// If no batch ends in this time, the disk hangs: requests stop waiting, and events that are not in the queue are lost.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The relation between a response and its events.
@@ -79,6 +81,8 @@ pub(crate) struct Log {
 struct Queue {
     lines: mpsc::Sender<Line>,
     space: Arc<Semaphore>,
+    /// Number of batches that the writer has finished.
+    batches: Arc<AtomicUsize>,
 }
 
 struct Line {
@@ -101,14 +105,15 @@ impl Log {
         };
         let (sender, lines) = mpsc::channel(QUEUE_EVENTS_MAX);
         let (closing, closed) = (CancellationToken::new(), CancellationToken::new());
-        let writer = Writer { output, maintenance: None, has_failed: false };
+        let batches = Arc::new(AtomicUsize::new(0));
+        let writer = Writer { output, batches: Arc::clone(&batches), maintenance: None, has_failed: false };
         let (stop, done) = (closing.clone(), closed.clone().drop_guard());
         supervisor.spawn(WRITER, async move {
             let _done = done;
             writer.run(lines, stop).await
         });
         Ok(Self {
-            queue: Queue { lines: sender, space: Arc::new(Semaphore::new(QUEUE_UNITS_MAX as usize)) },
+            queue: Queue { lines: sender, space: Arc::new(Semaphore::new(QUEUE_UNITS_MAX as usize)), batches },
             late: TaskTracker::new(),
             late_space: Arc::new(Semaphore::new(LATE_UNITS_MAX as usize)),
             runtime: Handle::current(),
@@ -134,7 +139,7 @@ impl Log {
             self.write_later(text);
             return true;
         }
-        let is_written = tokio::time::timeout(WRITE_TIMEOUT, self.written(text, on_queued)).await.ok().flatten();
+        let is_written = self.queue.unless_stalled(self.written(text, on_queued)).await.flatten();
         if is_written.is_none() {
             metrics::audit_error();
         }
@@ -163,7 +168,7 @@ impl Log {
         let queue = self.queue.clone();
         let write = async move {
             let _late_space = late_space;
-            if tokio::time::timeout(WRITE_TIMEOUT, queue.send(text, None)).await.ok().flatten().is_none() {
+            if queue.unless_stalled(queue.send(text, None)).await.flatten().is_none() {
                 metrics::audit_error();
             }
         };
@@ -186,6 +191,18 @@ impl Log {
 }
 
 impl Queue {
+    /// Runs `wait`, or returns `None` if the disk hangs. With a fixed time limit, a client could hide its events behind a backlog.
+    async fn unless_stalled<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        let mut wait = pin!(wait);
+        loop {
+            let batches = self.batches.load(Relaxed);
+            let result = tokio::time::timeout(WRITE_TIMEOUT, &mut wait).await.ok();
+            if result.is_some() || self.batches.load(Relaxed) == batches {
+                return result;
+            }
+        }
+    }
+
     /// Waits for capacity. `None` if the log is closed.
     async fn send(&self, text: Vec<u8>, written: Option<oneshot::Sender<bool>>) -> Option<()> {
         let space = Arc::clone(&self.space).acquire_many_owned(units(&text)).await.ok()?;
@@ -215,6 +232,7 @@ enum Output {
 
 struct Writer {
     output: Output,
+    batches: Arc<AtomicUsize>,
     /// Compression and removal of old files, which can take minutes.
     maintenance: Option<JoinHandle<()>>,
     /// True after an error, which is logged once.
@@ -261,6 +279,7 @@ impl Writer {
             }
         }
         self.has_failed = result.is_err();
+        self.batches.fetch_add(1, Relaxed);
         for line in batch.drain(..) {
             if let Some(written) = line.written {
                 // The client may have disconnected.

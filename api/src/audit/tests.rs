@@ -354,3 +354,21 @@ async fn a_write_whose_object_is_too_large_for_its_event_is_rejected() {
     let response = server.local_service(UserInfo::new("admin", ["system:masters"])).oneshot(request).await.unwrap();
     assert_eq!(response.status(), 413);
 }
+
+// proves: SE-14
+#[tokio::test(start_paused = true)]
+async fn an_event_waits_while_the_log_writes_others_but_not_while_it_hangs() {
+    const STEP: Duration = Duration::from_secs(6);
+    let fixture = Fixture::new(Mode::Blocking);
+    let log = &fixture.audit.log;
+    let mut full = log.fill().await;
+    let [mut short, mut long] = [1, 10_000].map(|bytes| Box::pin(log.write(vec![b' '; bytes], || {})));
+    assert!(futures::poll!(&mut short).is_pending());
+    assert!(futures::poll!(&mut long).is_pending());
+    tokio::time::advance(STEP).await;
+    drop(full.split(1));
+    assert!(short.await);
+    tokio::time::advance(STEP).await;
+    assert!(futures::poll!(&mut long).is_pending());
+    assert!(tokio::time::timeout(STEP * 2, long).await.is_ok());
+}
