@@ -2,7 +2,8 @@
 //!
 //! Requests never write to the disk themselves. In blocking modes they wait until their event is written. The queue is limited in
 //! number and bytes: above the limits, requests wait in blocking modes, and events are lost in the batch mode. Events of requests
-//! whose client has disconnected, and of renewals of Leases, wait in tasks, which have a limit of their own.
+//! whose client has disconnected, and of renewals of Leases, wait in tasks, which have a limit of their own. The last event of a
+//! request that has run may exceed that limit; new requests then wait behind it.
 
 use super::file::{Limits, RotatingFile};
 use crate::metrics;
@@ -25,7 +26,8 @@ const WRITER: TaskKind = TaskKind { name: "audit-log", on_error: OnError::Log };
 const QUEUE_EVENTS_MAX: usize = 10_000;
 /// Length of the events in the queue, in units of [`UNIT_BYTES`].
 const QUEUE_UNITS_MAX: u32 = 64 * 1024;
-/// Length of the events that wait for the queue without their request, in the same units. Above this they are lost.
+/// Length of the events that wait for the queue without their request, in the same units. Above this they are lost, except
+/// those of [`Log::write_last`].
 const LATE_UNITS_MAX: u32 = QUEUE_UNITS_MAX;
 const UNIT_BYTES: usize = 1024;
 /// Events that are written at once.
@@ -70,6 +72,8 @@ pub(crate) struct Log {
     /// Tasks that wait for the queue, and the memory for their events.
     late: TaskTracker,
     late_space: Arc<Semaphore>,
+    /// Tasks of [`Self::write_last`] that got none of that memory.
+    overflow: TaskTracker,
     runtime: Handle,
     closing: CancellationToken,
     closed: CancellationToken,
@@ -116,6 +120,7 @@ impl Log {
             queue: Queue { lines: sender, space: Arc::new(Semaphore::new(QUEUE_UNITS_MAX as usize)), batches },
             late: TaskTracker::new(),
             late_space: Arc::new(Semaphore::new(LATE_UNITS_MAX as usize)),
+            overflow: TaskTracker::new(),
             runtime: Handle::current(),
             closing,
             closed,
@@ -157,14 +162,52 @@ impl Log {
     /// Writes a line that no request waits for. If the queue is full, the line is lost in the batch mode, and a task waits for
     /// capacity in the blocking modes.
     pub(super) fn write_later(&self, text: Vec<u8>) {
-        let Err(text) = self.queue.try_send(text) else { return };
+        if !self.try_write_later(text) {
+            metrics::audit_error();
+        }
+    }
+
+    /// Delays a new request while events exceed [`LATE_UNITS_MAX`], so that they cannot collect faster than they are written.
+    pub(super) async fn admit(&self) {
+        if !self.overflow.is_empty() {
+            drop(self.queue.unless_stalled(self.queue.space.acquire()).await);
+        }
+    }
+
+    /// As [`Self::write_later`], for the last event of a request that has passed [`Self::admit`]. In blocking modes, other events
+    /// cannot displace it. Above the limit it is encoded again after the wait, because a line can be six times as large as its event.
+    pub(super) fn write_last(&self, encode: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
+        let text = encode();
+        if self.mode == Mode::Batch {
+            return self.write_later(text);
+        }
+        let needed = units(&text);
+        if self.try_write_later(text) {
+            return;
+        }
+        let queue = self.queue.clone();
+        let write = async move {
+            let send = async {
+                let space = Arc::clone(&queue.space).acquire_many_owned(needed).await.ok()?;
+                queue.lines.send(Line { text: encode(), _space: space, written: None }).await.ok()
+            };
+            if queue.unless_stalled(send).await.flatten().is_none() {
+                metrics::audit_error();
+            }
+        };
+        self.late.spawn_on(self.overflow.track_future(write), &self.runtime);
+    }
+
+    /// Returns false if there is no capacity.
+    fn try_write_later(&self, text: Vec<u8>) -> bool {
+        let Err(text) = self.queue.try_send(text) else { return true };
         let late_space = match self.mode {
             Mode::Batch => None,
             Mode::Blocking | Mode::BlockingStrict => {
                 Arc::clone(&self.late_space).try_acquire_many_owned(units(&text)).ok()
             }
         };
-        let Some(late_space) = late_space else { return metrics::audit_error() };
+        let Some(late_space) = late_space else { return false };
         let queue = self.queue.clone();
         let write = async move {
             let _late_space = late_space;
@@ -173,12 +216,19 @@ impl Log {
             }
         };
         self.late.spawn_on(write, &self.runtime);
+        true
     }
 
     /// Occupies the queue, as if the disk did not respond.
     #[cfg(test)]
     pub(super) async fn fill(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.queue.space).acquire_many_owned(QUEUE_UNITS_MAX).await.expect("the log is open")
+    }
+
+    /// Occupies the memory for late events, as if many clients had disconnected.
+    #[cfg(test)]
+    pub(super) fn fill_late(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.late_space).try_acquire_many_owned(LATE_UNITS_MAX).expect("no event is late")
     }
 
     /// Writes what is in the queue or waits for it, and ends the task.

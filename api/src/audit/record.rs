@@ -26,13 +26,15 @@ const TRUNCATED: &str = "audit.k8s.io/truncated";
 pub(crate) struct Record {
     audit: Arc<Audit>,
     settings: Settings,
-    event: Mutex<Event>,
+    event: Arc<Mutex<Event>>,
     /// The memory of the object in the request, until the connection counts it.
     memory: Mutex<Option<Reserved>>,
     /// The stage of the last event. `None` when that event is in the queue of the log.
     last: Mutex<Option<Stage>>,
     /// True if the task of a write records the response.
     is_left_to_task: AtomicBool,
+    /// True if the request has waited for the log and may run. From then on its last event must not be lost.
+    is_admitted: AtomicBool,
     /// True for the renewal of a Lease, which waits only for an event whose loss would fail it.
     is_renewal: bool,
 }
@@ -40,8 +42,9 @@ pub(crate) struct Record {
 impl Record {
     pub(super) fn new(audit: Arc<Audit>, settings: Settings, event: Event, is_renewal: bool) -> Self {
         let last = Mutex::new(Some(Stage::ResponseComplete));
-        let (event, memory) = (Mutex::new(event), Mutex::new(None));
-        Self { audit, settings, event, memory, last, is_left_to_task: AtomicBool::new(false), is_renewal }
+        let (event, memory) = (Arc::new(Mutex::new(event)), Mutex::new(None));
+        let (is_left_to_task, is_admitted) = (AtomicBool::new(false), AtomicBool::new(false));
+        Self { audit, settings, event, memory, last, is_left_to_task, is_admitted, is_renewal }
     }
 
     /// Writes the event of the stage RequestReceived.
@@ -50,6 +53,10 @@ impl Record {
     /// kube-apiserver's response if the event could not be written and the log must be complete.
     pub(crate) async fn received(&self) -> Result<(), Response<Body>> {
         if self.write(Stage::RequestReceived, || {}).await {
+            if !self.is_renewal {
+                self.audit.log.admit().await;
+                self.is_admitted.store(true, Relaxed);
+            }
             return Ok(());
         }
         crate::metrics::audit_rejected();
@@ -189,7 +196,7 @@ impl Record {
         if self.settings.omits(stage) {
             return true;
         }
-        let line = self.line(stage);
+        let line = line(&self.event.lock(), self.audit.log.format(), stage, Timestamp::now());
         let is_required = stage == Stage::RequestReceived && self.audit.log.mode() == Mode::BlockingStrict;
         if self.is_renewal && !is_required {
             self.audit.log.write_later(line);
@@ -197,26 +204,27 @@ impl Record {
         }
         self.audit.log.write(line, on_queued).await
     }
+}
 
-    fn line(&self, stage: Stage) -> Vec<u8> {
-        let event = self.event.lock();
-        match self.audit.log.format() {
-            Format::Json => event.to_json(stage, Timestamp::now()),
-            Format::Legacy => event.to_text(stage),
-        }
+fn line(event: &Event, format: Format, stage: Stage, now: Timestamp) -> Vec<u8> {
+    match format {
+        Format::Json => event.to_json(stage, now),
+        Format::Legacy => event.to_text(stage),
     }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
         let Some(last) = self.last.get_mut().take().filter(|last| !self.settings.omits(*last)) else { return };
-        self.event.get_mut().status.get_or_insert_with(|| {
+        self.event.lock().status.get_or_insert_with(|| {
             let mut status = Status::failure(200, "", "Connection closed early");
             status.status = SUCCESS.to_owned();
             status
         });
-        let line = self.line(last);
-        self.audit.log.write_later(line);
+        let log = &self.audit.log;
+        let (event, format, now) = (Arc::clone(&self.event), log.format(), Timestamp::now());
+        let encode = move || line(&event.lock(), format, last, now);
+        if self.is_admitted.load(Relaxed) { log.write_last(encode) } else { log.write_later(encode()) }
     }
 }
 

@@ -372,3 +372,24 @@ async fn an_event_waits_while_the_log_writes_others_but_not_while_it_hangs() {
     assert!(futures::poll!(&mut long).is_pending());
     assert!(tokio::time::timeout(STEP * 2, long).await.is_ok());
 }
+
+// proves: SE-14
+#[tokio::test]
+async fn a_burst_of_disconnects_does_not_keep_a_served_list_out_of_a_blocking_log() {
+    for mode in [Mode::Blocking, Mode::BlockingStrict] {
+        let fixture = Fixture::new(mode);
+        let record = fixture.record();
+        assert!(record.received().await.is_ok());
+        let body = Body::boxed(Full::new(Bytes::new()).map_err(|never| match never {}));
+        let list = record.respond(false, respond::with_body(StatusCode::OK, body)).await;
+        let full = (fixture.audit.log.fill().await, fixture.audit.log.fill_late());
+        // This request has not begun, so its event must not take memory.
+        drop(fixture.record());
+        assert!(fixture.audit.log.admit().now_or_never().is_some());
+        drop(list);
+        assert!(fixture.audit.log.admit().now_or_never().is_none(), "new requests wait");
+        drop(full);
+        let stages: Vec<Value> = fixture.events().await.iter().map(|event| event["stage"].clone()).collect();
+        assert_eq!(stages, [json!("RequestReceived"), json!("ResponseComplete")], "{mode:?}");
+    }
+}
