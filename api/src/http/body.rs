@@ -184,7 +184,12 @@ impl http_body::Body for Body {
             frame.data_ref().into_iter().for_each(|bytes| ending.sent(bytes));
         }
         Poll::Ready(match (frame, &mut this.delivery) {
-            (Some(Ok(frame)), Some(delivery)) => Some(Ok(frame.map_data(|bytes| delivery.count(bytes)))),
+            (Some(Ok(mut frame)), Some(delivery)) => {
+                if let Some(trailers) = frame.trailers_mut() {
+                    delivery.count_trailers(trailers);
+                }
+                Some(Ok(frame.map_data(|bytes| delivery.count(bytes))))
+            }
             (frame, _) => frame,
         })
     }

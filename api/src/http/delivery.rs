@@ -59,6 +59,11 @@ impl Delivery {
         }
     }
 
+    /// Counts large trailers until they are encoded.
+    pub(crate) fn count_trailers(&self, trailers: &mut HeaderMap) {
+        count_headers(self.response.running.usage(), trailers);
+    }
+
     /// Counts the next frame. The returned bytes are the same.
     pub(crate) fn count(&mut self, bytes: Bytes) -> Bytes {
         let is_long_running = self.response.unread.is_none();

@@ -194,6 +194,21 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn unsent_trailers_count_after_the_end_of_the_body() {
+        let (usage, text) = (Arc::new(Usage::default()), "a".repeat(16_000));
+        let mut trailers = ::http::HeaderMap::new();
+        trailers.insert("x", HeaderValue::from_str(&text).unwrap());
+        let frames = futures::stream::iter([Ok::<_, BoxError>(Frame::<Bytes>::trailers(trailers))]);
+        let mut body = deliver(Response::new(Body::boxed(StreamBody::new(frames))), &usage).into_body();
+        let unsent = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+        drop(body);
+        assert_eq!(unsent["x"], text);
+        assert!(usage.held_bytes() > text.len());
+        drop(unsent);
+        assert_eq!(usage.held_bytes(), 0);
+    }
+
     #[test]
     fn the_service_accounts_of_a_namespace_share_a_limit() {
         let forwarded = Forwarded::default();
