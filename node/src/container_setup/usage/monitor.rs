@@ -10,6 +10,7 @@ use crate::pods::observed::{Observed, reported, uid};
 use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::Runtime;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,10 +107,15 @@ impl Folders {
 }
 
 impl ContainerSetup {
-    /// Measures a pod with the containers in its status.
+    /// Measures a pod with the newest container of each name. The status is only a fallback, because a pod can keep its containers
+    /// out of it, for example with a long `postStart` hook.
     pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> Usage {
-        let containers = reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
-        self.measure(Folders::of(self, pod), containers, Arc::clone(runtime)).await.0
+        let mut listed = runtime.list_containers(Some(uid(pod))).await.unwrap_or_default();
+        listed.sort_by_key(|one| (one.attempt, one.created_at));
+        let mut ids: BTreeMap<String, String> =
+            reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
+        ids.extend(listed.into_iter().map(|one| (one.name, one.id)));
+        self.measure(Folders::of(self, pod), Vec::from_iter(ids), Arc::clone(runtime)).await.0
     }
 
     /// Measures a pod and returns its usage with the duration of the measurement. Parts that cannot be measured, such as
