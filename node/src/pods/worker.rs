@@ -293,7 +293,7 @@ impl Worker {
                 return self.finish(pod, &observed).await;
             }
             // The volumes and the actions before this one can have taken long.
-            if creates(action) && (self.removed.is_cancelled() || self.shared.roster.is_ending(uid(pod))) {
+            if creates(action) && self.is_ending(pod) {
                 return Ok(Outcome::Again);
             }
             // A start can fail without waiting for anything, and a pod can have thousands of containers.
@@ -320,6 +320,11 @@ impl Worker {
         let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
         let usage = self.next_usage_check(pod);
         Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).chain(usage).min()))
+    }
+
+    /// True if the pod is deleted or evicted, even if that happened during the current sync.
+    fn is_ending(&self, pod: &Pod) -> bool {
+        self.removed.is_cancelled() || self.shared.roster.is_ending(uid(pod))
     }
 
     /// Runs work that can take long, such as an image pull or a hook. Fails when the pod is deleted or evicted meanwhile, so

@@ -83,3 +83,17 @@ async fn disk_usage_includes_containers_that_are_not_in_the_status() {
     let usage = setup.measure_pod(&pod, &runtime).await;
     assert_eq!(Vec::from_iter(usage.layers.into_keys()), ["c"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_eviction_does_not_wait_for_the_remaining_image_volumes() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    let names: Vec<String> = (0..30).map(|number| format!("v{number}")).collect();
+    let volumes: Value = names.iter().map(|name| json!({"name": name, "image": {"reference": "web"}})).collect();
+    let mounts: Value = names.iter().map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
+    pod["spec"]["volumes"] = volumes;
+    pod["spec"]["containers"] =
+        json!([{"name": "c", "image": "web"}, {"name": "d", "image": "web", "volumeMounts": mounts}]);
+    runtime.inject("mount_image", Fault::Takes(Duration::from_secs(10)));
+    let time = time_until_eviction(runtime, pod, "Started").await;
+    assert!(time.as_secs() < 120, "{time:?}");
+}

@@ -16,6 +16,10 @@ impl Worker {
         let used: BTreeSet<&str> = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let Some(source) = volume.image.as_ref().filter(|_| used.contains(volume.name.as_str())) else { continue };
+            // Thousands of mounts take minutes, during which other containers of the pod keep running.
+            if self.is_ending(pod) {
+                return Err(Failure::Interrupted);
+            }
             let folder = volume_folder(&root, uid(pod), IMAGE, &volume.name);
             if mounts::is_mounted_async(&folder).await? {
                 continue;
