@@ -133,7 +133,9 @@ impl Collector {
 
     async fn try_to_free(&self, bytes: u64) -> Result<usize, Error> {
         let mut history = self.history.lock().await;
-        let (images, used) = (self.shared.runtime.list_images().await?, self.used().await?);
+        let images = self.shared.runtime.list_images().await?;
+        self.shared.setup.iter().for_each(|setup| setup.pulled.set_listed(&images));
+        let used = self.used().await?;
         let (now, mut unused) = (Instant::now(), Vec::new());
         history.retain(|id, _| images.iter().any(|image| image.id == *id));
         for image in &images {

@@ -13,7 +13,7 @@
 //! ```
 
 use crate::tasks::blocking;
-use node_cri::Runtime;
+use node_cri::{Error, Image, Runtime};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -38,6 +38,8 @@ const GRANTS_MAX: usize = 200;
 pub(crate) struct PulledImages {
     folder: PathBuf,
     intents: Mutex<Vec<Arc<Intent>>>,
+    /// IDs in the last successful list of images, without those that the agent has removed since.
+    listed: Mutex<Option<BTreeSet<String>>>,
 }
 
 /// A pull with credentials whose result is not recorded yet.
@@ -78,7 +80,7 @@ impl PulledImages {
         let read = |file: fs::DirEntry| serde_json::from_slice::<Intent>(&fs::read(file.path()).ok()?).ok();
         let intents = fs::read_dir(folder.join(INTENTS)).into_iter().flatten().flatten().filter_map(read);
         let intents = intents.map(|intent| Arc::new(Intent { abandoned_at: Instant::now().into(), ..intent }));
-        Self { folder, intents: Mutex::new(intents.collect()) }
+        Self { folder, intents: Mutex::new(intents.collect()), listed: Mutex::default() }
     }
 
     pub(crate) fn may_use(&self, image_id: &str, namespace: &str) -> bool {
@@ -112,6 +114,21 @@ impl PulledImages {
     /// True if the agent has pulled the image, for any namespace or for none.
     pub(crate) fn has_record(&self, image_id: &str) -> bool {
         self.folder_of(image_id).exists()
+    }
+
+    pub(crate) fn set_listed(&self, images: &[Image]) {
+        *self.listed.lock() = Some(images.iter().map(|image| image.id.clone()).collect());
+    }
+
+    /// Returns the IDs of the node's images, or those of the last list if the runtime fails. Any pod can make the list exceed the
+    /// size limit of a response, with images whose user names have megabytes.
+    pub(crate) async fn present(&self, runtime: &dyn Runtime) -> Result<BTreeSet<String>, Error> {
+        let outcome = runtime.list_images().await.map(|images| self.set_listed(&images));
+        let listed = self.listed.lock().clone();
+        match (listed, outcome) {
+            (None, Err(error)) => Err(error),
+            (listed, _) => Ok(listed.unwrap_or_default()),
+        }
     }
 
     /// Writes the intent of a pull with credentials. `before` has the IDs of the present images.
@@ -179,6 +196,9 @@ impl PulledImages {
 
     /// Removes the record of a deleted image. It stays if a pull may bring the image back: the image would count as imported.
     pub(crate) fn forget(&self, image_id: &str) {
+        if let Some(listed) = self.listed.lock().as_mut() {
+            listed.remove(image_id);
+        }
         if self.intents.lock().iter().any(|intent| intent.before.contains(image_id)) {
             return;
         }

@@ -19,6 +19,7 @@ pub(crate) enum Fault {
     Takes(Duration),
     /// Only the next call.
     Fails,
+    KeepsFailing,
     /// Only the next call.
     Panics,
 }
@@ -100,7 +101,7 @@ impl FaultyRuntime {
                 tokio::time::sleep(time).await;
                 Ok(())
             }
-            Some((_, Fault::Fails)) => Err(Error::new(ErrorKind::Other, "on purpose")),
+            Some((_, Fault::Fails | Fault::KeepsFailing)) => Err(Error::new(ErrorKind::Other, "on purpose")),
             Some((_, Fault::Panics)) => panic!("{call}: on purpose"),
         }
     }

@@ -193,3 +193,26 @@ async fn the_access_to_an_image_is_checked_for_the_id_that_the_container_gets() 
     std::fs::create_dir_all(folder.path().join(format!("pulled-images/{:x}", Sha256::digest(id)))).unwrap();
     assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_private_image_is_pulled_while_images_cannot_be_listed() {
+    let runtime = FaultyRuntime::new();
+    runtime.inner.pull_image("web", None).await.unwrap();
+    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b")), ("secrets", pull_secret("1", "p"))]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 0)).await;
+    runtime.inject("list_images", Fault::KeepsFailing);
+    runtime.inject("pull_image", Fault::Hangs);
+    let mut owner = pod("p");
+    owner["spec"]["containers"][0]["image"] = json!("private");
+    owner["spec"]["imagePullSecrets"] = json!([{"name": "s"}]);
+    api.change("pods", owner);
+    until(|| runtime.was_called("pull_image")).await;
+    runtime.inner.pull_image("private", None).await.unwrap();
+    for (namespace, image, wanted) in [("c", "web", "running"), ("d", "private", "ErrImageNeverPull")] {
+        let mut pod = pod_without_pull(namespace);
+        pod["spec"]["containers"][0]["image"] = json!(image);
+        api.change("pods", pod);
+        assert_eq!(outcome_without_pull(&api, namespace).await, wanted);
+    }
+}

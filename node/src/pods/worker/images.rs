@@ -177,7 +177,7 @@ impl Worker {
         let runtime = &self.shared.runtime;
         let mut pull = None;
         if let Some(setup) = self.shared.setup.as_ref().filter(|_| !credentials.is_empty()) {
-            let present = runtime.list_images().await?.into_iter().map(|image| image.id).collect();
+            let present = setup.pulled.present(runtime.as_ref()).await?;
             pull = Some(setup.pulled.begin(image, present).await?);
         }
         let (mut errors, mut is_pulled, mut is_for_all) = (Vec::<String>::new(), false, false);
