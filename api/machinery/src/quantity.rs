@@ -373,6 +373,18 @@ mod tests {
     }
 
     #[test]
+    fn the_fast_path_for_integers_agrees_with_scale() {
+        let units = BINARY.into_iter().chain(DECIMAL.map(|(suffix, _)| suffix)).map(String::from);
+        for suffix in units.chain((-11..=30).map(|power| format!("e{power}"))) {
+            for whole in ["0", "1", "007", "8", "10", "1023", "4294967295", "4294967296"] {
+                let want = scale(whole, "", multiplier(&suffix).unwrap().1).min(UNITS_MAX * NANO);
+                assert_eq!(quantity(&format!("{whole}{suffix}")).nanos, want, "{whole}{suffix}");
+                assert_eq!(quantity(&format!("-{whole}.{suffix}")).nanos, -want, "-{whole}.{suffix}");
+            }
+        }
+    }
+
+    #[test]
     fn amounts_compare_add_and_round_up() {
         assert!(quantity("1Gi") > quantity("1G"));
         assert_eq!(quantity("1k"), quantity("1000"));

@@ -19,6 +19,12 @@ async fn create_quota(server: &Server, name: &str, hard: Value) {
     server.patch(&format!("{QUOTAS}/{name}/status"), "merge-patch", &status).await.expect(200);
 }
 
+/// Waits until the cache of a server has the quotas that another one wrote. The create of a quota waits for that cache.
+async fn wait_for_quotas(server: &Server) {
+    let quota = json!({"kind": "ResourceQuota", "apiVersion": "v1", "metadata": {"name": "s"}});
+    server.post(QUOTAS, &quota).await.expect(201);
+}
+
 async fn used(server: &Server, name: &str) -> Value {
     server.get(&format!("{QUOTAS}/{name}")).await.expect(200)["status"]["used"].clone()
 }
@@ -74,11 +80,7 @@ async fn concurrent_requests_to_two_servers_never_exceed_a_quota() {
     let servers = [Server::on(Arc::clone(&store), |it| it).await, Server::on(store, |it| it).await];
     create_quota(&servers[0], "q", json!({"configmaps": LIMIT.to_string()})).await;
     create_quota(&servers[0], "r", json!({"count/configmaps": "1k"})).await;
-    // The second server may not have the quotas in its cache yet.
-    servers[1]
-        .post(QUOTAS, &json!({"kind": "ResourceQuota", "apiVersion": "v1", "metadata": {"name": "s"}}))
-        .await
-        .expect(201);
+    wait_for_quotas(&servers[1]).await;
     let requests = (0..3 * LIMIT).map(|number| {
         let server = &servers[number % 2];
         async move { server.post(MAPS, &map(&format!("m{number}"))).await.code }
@@ -89,4 +91,23 @@ async fn concurrent_requests_to_two_servers_never_exceed_a_quota() {
     let count = LIMIT.to_string();
     assert_eq!(used(&servers[0], "q").await, json!({"configmaps": count}));
     assert_eq!(used(&servers[1], "r").await, json!({"count/configmaps": count}));
+}
+
+// proves: EX-18
+#[tokio::test]
+async fn a_create_that_loses_the_race_for_a_quota_is_charged_for_its_content() {
+    const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let store = Arc::new(MemoryStore::new());
+    let servers = [Server::on(Arc::clone(&store), |it| it).await, Server::on(store, |it| it).await];
+    create_quota(&servers[0], "q", json!({"requests.storage": "1Ti"})).await;
+    wait_for_quotas(&servers[1]).await;
+    let requests = (0..10_usize).map(|number| {
+        let server = &servers[number % 2];
+        let claim = json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1", "metadata": {"name": format!("c{number}")},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "3Gi"}}}});
+        async move { server.post(CLAIMS, &claim).await.expect(201) }
+    });
+    // The requests share one task, so the caches are not updated between them.
+    futures::future::join_all(requests).await;
+    assert_eq!(used(&servers[0], "q").await, json!({"requests.storage": "30Gi"}));
 }

@@ -130,10 +130,12 @@ fn colliding(base: &str) -> String {
 #[tokio::test]
 async fn a_unique_name_is_generated_in_at_most_eight_attempts() {
     let server = Server::with(|registry| registry.with_name_generator(colliding)).await;
-    let generated = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"generateName": "g-"}});
+    let generated =
+        json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"generateName": "g-"}, "data": {"k": "v"}});
     let first = server.post(MAPS, &generated).await.expect(201);
     let second = server.post(MAPS, &generated).await.expect(201);
     assert_eq!((&first["metadata"]["name"], &second["metadata"]["name"]), (&json!("g-0"), &json!("g-1")));
+    assert_eq!(second["data"], generated["data"], "the content survives a collision");
 
     let server = Server::with(|registry| registry.with_name_generator(|base| format!("{base}same"))).await;
     server.post(MAPS, &generated).await.expect(201);
