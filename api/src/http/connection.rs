@@ -79,6 +79,7 @@ pub async fn serve<S: Service>(
     stop: CancellationToken,
 ) {
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    // From hyper to the socket: `Gathered` joins small frames, `Metered` counts them, `Records` encrypts them and joins the records.
     let stream = Records::new(stream, is_http2);
     let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), is_http2);
     let io = TokioIo::new(output.clone());

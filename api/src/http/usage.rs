@@ -249,7 +249,7 @@ impl Usage {
         HeldBytes { usage: Arc::clone(self), bytes }
     }
 
-    /// Counts bytes that the socket accepted.
+    /// Counts bytes that TLS accepted for sending.
     pub(crate) fn sent(&self, bytes: usize) {
         self.consumed(bytes / SENT_PER_ACKNOWLEDGED_BYTE);
     }
