@@ -26,17 +26,21 @@ pub(super) struct Records<I> {
     large_buffers: &'static Semaphore,
     /// Held from when the small buffer is full until all records are sent.
     large_buffer: Option<SemaphorePermit<'static>>,
+    /// True from when the socket is full until all records are sent. The buffer is then only refilled to its small size: on a slow
+    /// link, an HTTP/2 ping behind a large one would time out.
+    is_behind: bool,
 }
 
 impl<I> Records<I> {
     pub(super) fn new(tls: TlsStream<I>, waits_for_flush: bool) -> Self {
-        Self { tls, waits_for_flush, large_buffers: &LARGE_BUFFERS, large_buffer: None }
+        Self { tls, waits_for_flush, large_buffers: &LARGE_BUFFERS, large_buffer: None, is_behind: false }
     }
 
     /// Encrypts as many bytes as fit into the buffer, and returns their number.
     fn buffer(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        let is_large = self.large_buffer.is_some() && !self.is_behind;
         let (_, session) = self.tls.get_mut();
-        session.set_buffer_limit(Some(if self.large_buffer.is_some() { LARGE_BUFFER_BYTES } else { BUFFER_BYTES }));
+        session.set_buffer_limit(Some(if is_large { LARGE_BUFFER_BYTES } else { BUFFER_BYTES }));
         session.writer().write_vectored(pieces)
     }
 }
@@ -61,15 +65,17 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Records<I> {
             return Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
         }
         let mut bytes = self.buffer(bufs)?;
-        if bytes == 0 && self.large_buffer.is_none() {
+        if bytes == 0 && self.large_buffer.is_none() && !self.is_behind {
             self.large_buffer = self.large_buffers.try_acquire().ok();
             bytes = self.buffer(bufs)?;
         }
-        match bytes {
-            // The buffer is full. This sends its records, or waits for the client.
-            0 => Pin::new(&mut self.tls).poll_write_vectored(cx, bufs),
-            _ => Poll::Ready(Ok(bytes)),
+        if bytes > 0 {
+            return Poll::Ready(Ok(bytes));
         }
+        // The buffer is full. This sends its records, or waits for the client.
+        let outcome = Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
+        self.is_behind |= outcome.is_pending();
+        outcome
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -77,7 +83,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Records<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
+        let outcome = Pin::new(&mut self.tls).poll_flush(cx);
+        self.is_behind = outcome.is_pending();
+        ready!(outcome)?;
         self.large_buffer = None;
         Poll::Ready(Ok(()))
     }
@@ -150,5 +158,22 @@ mod tests {
             assert!(received == content);
         }
         assert_eq!(ONE.available_permits(), 1);
+    }
+
+    #[tokio::test]
+    async fn the_large_buffer_of_a_slow_client_is_not_refilled() {
+        static ONE: Semaphore = Semaphore::const_new(1);
+        let (mut server, mut client) = connect(&ONE).await;
+        let content = vec![0; 3 * LARGE_BUFFER_BYTES];
+        let (mut unread, mut buffer) = (content.len(), [0; SOCKET_BYTES]);
+        let mut send = std::pin::pin!(server.write_all(&content));
+        loop {
+            tokio::select! {
+                biased;
+                bytes = client.read(&mut buffer) => unread -= bytes.unwrap(),
+                sent = &mut send => break sent.unwrap(),
+            }
+        }
+        assert!(unread < 2 * BUFFER_BYTES, "{unread}");
     }
 }
