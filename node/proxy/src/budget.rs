@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_sets_go_to_waiting_services() {
+    fn released_units_go_to_waiting_services() {
         let mut budget = Budget::<10>::default();
         let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Key::new("n", name));
         let granted = [&a, &b, &c, &d, &a].map(|service| budget.request(service, 5).0);
