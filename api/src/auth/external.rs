@@ -131,15 +131,12 @@ impl Expression {
         Program::compile(source, &[(variable, of)]).map(Self)
     }
 
-    fn eval(&self, input: &Value) -> Result<Value, String> {
+    fn eval<'a>(&'a self, input: Val<'a>) -> Result<Value, String> {
         let budget = Budget::new(cel::CONDITIONS_COST_MAX);
-        self.0
-            .eval(&[Val::json(input)], &budget)
-            .and_then(|value| value.to_json(&budget))
-            .map_err(|error| error.to_string())
+        self.0.eval(&[input], &budget).and_then(|value| value.to_json(&budget)).map_err(|error| error.to_string())
     }
 
-    fn holds(&self, input: &Value) -> Result<bool, String> {
+    fn holds<'a>(&'a self, input: Val<'a>) -> Result<bool, String> {
         self.eval(input)?.as_bool().ok_or_else(|| "the expression must return a boolean".to_owned())
     }
 }

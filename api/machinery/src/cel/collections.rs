@@ -1,7 +1,7 @@
 //! Lists and maps at run time.
 
 use super::cost::Meter;
-use super::types::{DYN, Identity, Type, unescape};
+use super::types::{DYN, ESCAPED, Identity, Type, unescape};
 use super::{EvalError, Outcome, Val, failed};
 use serde_json::Value;
 use std::rc::Rc;
@@ -81,6 +81,7 @@ impl<'a> List<'a> {
     pub(super) fn at(&self, index: usize, meter: &Meter) -> Outcome<Val<'a>> {
         match *self {
             Self::Json(items, Type::List(item, _)) => Val::read(&items[index], item, meter),
+            Self::Json(items, of) if *of == ESCAPED => Ok(Val::escaped(&items[index])),
             Self::Json(items, _) => Ok(Val::json(&items[index])),
             Self::Built(ref items, _) => Ok(items[index].clone()),
         }
@@ -117,8 +118,13 @@ impl<'a> Map<'a> {
 
     /// The value for a key in an expression. In an object with a schema, names are escaped and null is absent.
     pub(super) fn select(&self, key: &Val<'_>, meter: &Meter) -> Outcome<Option<Val<'a>>> {
-        let (Self::Json(_, Type::Object(_)), Some(name)) = (self, key.as_str()) else { return self.get(key, meter) };
-        Ok(self.get(&Val::Str(&unescape(name)), meter)?.filter(|value| !matches!(value, Val::Null)))
+        match (self, key.as_str()) {
+            (Self::Json(_, Type::Object(_)), Some(name)) => {
+                Ok(self.get(&Val::Str(&unescape(name)), meter)?.filter(|value| !matches!(value, Val::Null)))
+            }
+            (Self::Json(_, of), Some(name)) if **of == ESCAPED => self.get(&Val::Str(&unescape(name)), meter),
+            _ => self.get(key, meter),
+        }
     }
 
     pub(super) fn get(&self, key: &Val<'_>, meter: &Meter) -> Outcome<Option<Val<'a>>> {
@@ -150,6 +156,7 @@ fn value_type<'t>(map: &'t Type, key: &str) -> &'t Type {
     match map {
         Type::Map(_, value) => value,
         Type::Object(fields) => fields.get(key).unwrap_or(&DYN),
+        _ if *map == ESCAPED => map,
         _ => &DYN,
     }
 }

@@ -7,6 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 pub(super) static DYN: Type = Type::Dyn;
+/// Marks JSON at run time that has no schema, but whose keys are selected by escaped names at every depth.
+pub(super) static ESCAPED: Type = Type::Named("escaped");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Type {

@@ -3,7 +3,7 @@
 use super::collections::{List, Map};
 use super::cost::{Budget, Meter};
 use super::library::{Opaque, time};
-use super::types::{DYN, Type};
+use super::types::{DYN, ESCAPED, Type};
 use super::{EvalError, Outcome, failed, no_overload};
 use crate::formats::GO_BASE64;
 use base64::Engine;
@@ -42,6 +42,11 @@ impl<'a> Val<'a> {
     /// JSON without a schema.
     pub fn json(value: &'a Value) -> Self {
         Self::typed(value, &DYN)
+    }
+
+    /// JSON whose keys can also be selected by escaped names, such as `a__dot__b`. kube-apiserver reads claims in this way.
+    pub fn escaped(value: &'a Value) -> Self {
+        Self::typed(value, &ESCAPED)
     }
 
     /// JSON with the type of its schema. A value that does not fit the type keeps its type in JSON.

@@ -5,7 +5,7 @@ use super::remote::Remote;
 use super::{Expression, Files, Settings};
 use crate::auth::authz::Attributes;
 use crate::outbound::turns::{NoTurn, Turns};
-use api_machinery::cel::Type;
+use api_machinery::cel::{Type, Val};
 use api_machinery::selector::FieldSelector;
 use api_machinery::value::str_or_empty;
 use serde::Deserialize;
@@ -190,7 +190,7 @@ impl Webhook {
 
     async fn ask(&self, attributes: &Attributes<'_>) -> Result<Opinion, String> {
         let mut spec = spec(attributes);
-        let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(&spec)).collect();
+        let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(Val::json(&spec))).collect();
         if conditions.contains(&Ok(false)) {
             return Ok(Opinion::default());
         }

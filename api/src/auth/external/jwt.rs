@@ -5,6 +5,7 @@ mod keys;
 
 use super::Expression;
 use crate::auth::UserInfo;
+use api_machinery::cel::Val;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
@@ -129,7 +130,7 @@ impl Mapping {
         match self {
             Self::None => Ok((Value::Null, "")),
             Self::Claim { name, prefix } => Ok((claims[name].clone(), prefix)),
-            Self::Expression(expression) => Ok((expression.eval(claims)?, "")),
+            Self::Expression(expression) => Ok((expression.eval(Val::escaped(claims))?, "")),
         }
     }
 
@@ -148,7 +149,7 @@ impl Mapping {
 
 fn check_rules(rules: &[(Expression, String)], input: &Value) -> Result<(), String> {
     for (rule, message) in rules {
-        if !rule.holds(input)? {
+        if !rule.holds(Val::escaped(input))? {
             return Err(format!("oidc: validation expression failed: {message}"));
         }
     }
@@ -164,4 +165,34 @@ pub(super) fn texts(value: &Value) -> Result<Vec<String>, String> {
     };
     let texts: Option<_> = items.iter().map(|item| item.as_str().map(str::to_owned)).collect();
     texts.ok_or_else(|| "expected a string or a list of strings".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_with_escaped_names_reject_a_token() {
+        let plain = json!({"aud": "cluster", "exp": 1, "sub": "jane", "orgs": [{}]});
+        let (of_claims, of_user) = ("claimValidationRules", "userValidationRules");
+        let revoked = "!('JTI=1' in user.extra.?authentication__dot__kubernetes__dot__io__slash__credential__dash__id\
+            .orValue([]))";
+        for (rules, expression, claim, value) in [
+            (of_claims, "!has(claims.is__dash__guest)", "is-guest", json!(true)),
+            (of_claims, "!('is-guest' in claims)", "is-guest", json!(null)),
+            (of_claims, "claims.?a__dot__io.?__namespace__.orValue('') != 'b'", "a.io", json!({"namespace": "b"})),
+            (of_claims, "!has(claims.orgs[0].is__dash__locked)", "orgs", json!([{"is-locked": true}])),
+            (of_user, revoked, "jti", json!("1")),
+        ] {
+            let mut config = json!({"issuer": {"url": "https://a", "audiences": ["cluster"]},
+                "claimMappings": {"username": {"claim": "sub", "prefix": ""}}});
+            config[rules] = json!([{"expression": expression, "message": "denied"}]);
+            let issuer = Issuer::new(serde_json::from_value(config).unwrap()).unwrap();
+            let error = |claims: &Value| issuer.check_claims(claims, 0.0).and_then(|()| issuer.user(claims)).err();
+            assert_eq!(error(&plain), None, "{expression}");
+            let mut claims = plain.clone();
+            claims[claim] = value;
+            assert_eq!(error(&claims).as_deref(), Some("oidc: validation expression failed: denied"), "{expression}");
+        }
+    }
 }
