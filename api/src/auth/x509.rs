@@ -1,7 +1,7 @@
 //! Authenticates clients by their certificate: the common name is the user, the organizations are the groups.
 //!
-//! The chain is verified against the client CA once per connection, and again after a change of the CA. Other requests only
-//! check that it has not expired.
+//! The chain is verified against the client CA once per connection, and again after a change of the CA or the expiry of any
+//! of these certificates.
 
 use crate::auth::user::UserInfo;
 use crate::http::Peer;
@@ -29,9 +29,6 @@ pub enum X509Error {
     Untrusted(String),
     #[error("failed to parse the certificate: {0}")]
     Malformed(String),
-    /// It expired after the connection began.
-    #[error("certificate has expired")]
-    Expired,
 }
 
 /// The result of verifying the certificate of a connection.
@@ -52,6 +49,7 @@ struct Verified {
 #[derive(Debug)]
 struct Identity {
     user: Arc<UserInfo>,
+    /// The next expiry in the chain or the client CA.
     not_after_seconds: i64,
 }
 
@@ -61,7 +59,7 @@ pub struct Verifier(RwLock<ClientCa>);
 
 #[derive(Debug)]
 struct ClientCa {
-    webpki: Arc<dyn ClientCertVerifier>,
+    roots: Vec<CertificateDer<'static>>,
     /// Number of replacements.
     generation: u64,
 }
@@ -70,22 +68,14 @@ impl Verifier {
     /// # Errors
     /// A certificate is invalid, or there is none.
     pub fn new(client_ca: &[CertificateDer<'static>]) -> Result<Self, X509Error> {
-        let malformed = |error: &dyn std::fmt::Display| X509Error::Malformed(error.to_string());
-        let mut roots = RootCertStore::empty();
-        for certificate in client_ca {
-            roots.add(certificate.clone()).map_err(|error| malformed(&error))?;
-        }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let webpki = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-            .build()
-            .map_err(|error| malformed(&error))?;
-        Ok(Self(RwLock::new(ClientCa { webpki, generation: 0 })))
+        chain_verifier(client_ca.iter())?;
+        Ok(Self(RwLock::new(ClientCa { roots: client_ca.to_vec(), generation: 0 })))
     }
 
     /// Takes over the CA of another verifier, also for open connections.
     pub fn replace(&self, other: Self) {
         let mut client_ca = self.0.write();
-        *client_ca = ClientCa { webpki: other.0.into_inner().webpki, generation: client_ca.generation + 1 };
+        *client_ca = ClientCa { roots: other.0.into_inner().roots, generation: client_ca.generation + 1 };
     }
 
     /// The user of a connection; `None` if the client sent no certificate, or one without a common name.
@@ -99,13 +89,16 @@ impl Verifier {
         let now = UnixTime::now();
         let client_ca = self.0.read();
         let mut cached = peer.identity.verified.lock();
-        let verified = match cached.take().filter(|verified| verified.generation == client_ca.generation) {
+        let is_current = |verified: &Verified| match &verified.outcome {
+            Ok(Some(identity)) if (now.as_secs() as i64) > identity.not_after_seconds => false,
+            _ => verified.generation == client_ca.generation,
+        };
+        let verified = match cached.take().filter(is_current) {
             Some(verified) => verified,
             None => Verified { generation: client_ca.generation, outcome: client_ca.verify(&peer.chain, now) },
         };
         match &cached.insert(verified).outcome {
             Ok(None) => Ok(None),
-            Ok(Some(identity)) if (now.as_secs() as i64) > identity.not_after_seconds => Err(X509Error::Expired),
             Ok(Some(identity)) => {
                 peer.identity.was_accepted.store(true, Ordering::Relaxed);
                 Ok(Some(Arc::clone(&identity.user)))
@@ -123,13 +116,35 @@ impl Verifier {
 impl ClientCa {
     fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<Option<Identity>, X509Error> {
         let (leaf, intermediates) = chain.split_first().expect("the caller checks for an empty chain");
-        self.webpki
-            .verify_client_cert(leaf, usable_intermediates(intermediates), now)
+        let intermediates = usable_intermediates(intermediates);
+        // Unlike Go, webpki ignores the expiry of roots.
+        chain_verifier(self.roots.iter().filter(|root| coming_expiry(root, now).is_some()))
+            .map_err(|_| X509Error::Untrusted("the client CA has expired".to_owned()))?
+            .verify_client_cert(leaf, intermediates, now)
             .map_err(|error| X509Error::Untrusted(error.to_string()))?;
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| X509Error::Malformed(error.to_string()))?;
-        let not_after_seconds = parsed.validity().not_after.timestamp();
+        let ends = self.roots.iter().chain(intermediates).filter_map(|issuer| coming_expiry(issuer, now));
+        let not_after_seconds = ends.fold(parsed.validity().not_after.timestamp(), i64::min);
         Ok(user(&parsed, leaf).map(|user| Identity { user: Arc::new(user), not_after_seconds }))
     }
+}
+
+fn chain_verifier<'a>(
+    client_ca: impl Iterator<Item = &'a CertificateDer<'static>>,
+) -> Result<Arc<dyn ClientCertVerifier>, X509Error> {
+    let malformed = |error: &dyn std::fmt::Display| X509Error::Malformed(error.to_string());
+    let mut roots = RootCertStore::empty();
+    for certificate in client_ca {
+        roots.add(certificate.clone()).map_err(|error| malformed(&error))?;
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().map_err(|error| malformed(&error))
+}
+
+/// The end of a certificate in seconds since the epoch; `None` if it has expired or cannot be parsed.
+fn coming_expiry(der: &[u8], now: UnixTime) -> Option<i64> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    Some(certificate.validity().not_after.timestamp()).filter(|end| *end >= now.as_secs() as i64)
 }
 
 /// The user that a certificate names; `None` without a common name.
@@ -249,6 +264,31 @@ mod tests {
             let chain = [vec![leaf.clone()], vec![root.clone(); before], vec![issuer.clone(); 9]].concat();
             let outcome = verifier.authenticate(&Peer::new(SocketAddr::from(([127, 0, 0, 1], 1)), chain));
             assert_eq!(outcome.is_ok(), before < INTERMEDIATES_MAX, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_client_is_rejected_after_its_root_or_intermediate_has_expired() {
+        let (root, key) = (ca(), KeyPair::generate().expect("a key"));
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(2021, 1, 1);
+        let der = params.signed_by(&key, &root.issuer).expect("signs").der().clone();
+        let expired = Ca { issuer: Issuer::new(params, key), der };
+        let in_2020 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_600_000_000));
+        let jane = client(&expired, "jane", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100);
+        for (trusted, chain) in [
+            (vec![root.der.clone()], vec![jane.chain[0].clone(), expired.der.clone()]),
+            (vec![root.der.clone(), expired.der.clone()], vec![jane.chain[0].clone()]),
+        ] {
+            let (verifier, peer) = (Verifier::new(&trusted).expect("a CA"), Peer::new(jane.address, chain));
+            let outcome = verifier.0.read().verify(&peer.chain, in_2020);
+            assert!(outcome.is_ok(), "{outcome:?}");
+            *peer.identity.verified.lock() = Some(Verified { generation: 0, outcome });
+            assert!(verifier.authenticate(&peer).is_err());
+            assert!(
+                verifier.authenticate(&client(&root, "joe", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100)).is_ok()
+            );
         }
     }
 }

@@ -89,7 +89,7 @@ impl Reloading {
 #[derive(Clone)]
 pub struct Acceptor {
     tls: TlsAcceptor,
-    client_verifier: Arc<dyn ClientCertVerifier>,
+    client_ca: Arc<[CertificateDer<'static>]>,
 }
 
 /// Requests a client certificate, and accepts every one whose private key the client has. The CA is checked after the
@@ -144,24 +144,35 @@ impl ClientCertVerifier for AcceptAnyCertificate {
 /// The certificates cannot be used.
 fn acceptor(certificates: &Certificates) -> Result<Acceptor, TlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut roots = RootCertStore::empty();
-    for certificate in rustls_pemfile::certs(&mut certificates.client_ca_pem.as_slice()) {
-        roots.add(certificate?)?;
-    }
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
-    let client_verifier: Arc<dyn ClientCertVerifier> = verifier.allow_unauthenticated().build()?;
+    let client_ca = rustls_pemfile::certs(&mut certificates.client_ca_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
     let chain = rustls_pemfile::certs(&mut certificates.certificate_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
     let key = rustls_pemfile::private_key(&mut certificates.key_pem.as_slice())?.ok_or(TlsError::NoKey)?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::new(AcceptAnyCertificate(Arc::clone(&client_verifier))))
+        .with_client_cert_verifier(Arc::new(AcceptAnyCertificate(chain_verifier(client_ca.iter())?)))
         .with_single_cert(chain, key)?;
     // The API server opens a new connection for each request, so stored sessions would not be used. With many simulated
     // nodes in one process they would take much memory.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Acceptor { tls: TlsAcceptor::from(Arc::new(config)), client_verifier })
+    Ok(Acceptor { tls: TlsAcceptor::from(Arc::new(config)), client_ca: client_ca.into() })
+}
+
+fn chain_verifier<'a>(
+    client_ca: impl Iterator<Item = &'a CertificateDer<'static>>,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in client_ca {
+        roots.add(certificate.clone())?;
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?)
+}
+
+fn is_unexpired(der: &[u8], now: UnixTime) -> bool {
+    X509Certificate::from_der(der)
+        .is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() >= now.as_secs() as i64)
 }
 
 impl Acceptor {
@@ -179,8 +190,11 @@ impl Acceptor {
     /// The client has no certificate of the cluster's CA.
     pub fn subject(&self, chain: &[CertificateDer<'static>]) -> Result<Subject, Unauthenticated> {
         let (first, others) = chain.split_first().ok_or(Unauthenticated)?;
-        self.client_verifier
-            .verify_client_cert(first, usable_intermediates(others), UnixTime::now())
+        let now = UnixTime::now();
+        // Unlike Go, webpki ignores the expiry of roots.
+        chain_verifier(self.client_ca.iter().filter(|root| is_unexpired(root, now)))
+            .map_err(|_| Unauthenticated)?
+            .verify_client_cert(first, usable_intermediates(others), now)
             .map_err(|_| Unauthenticated)?;
         let (_, certificate) = X509Certificate::from_der(first).map_err(|_| Unauthenticated)?;
         let subject = certificate.subject();
@@ -337,5 +351,16 @@ pub(crate) mod tests {
         assert_eq!(ask_at(&reloading.acceptor(), &new, Some(client)).await, Err(Unauthenticated));
         *present.lock() = Err("the disk is broken".to_owned());
         assert_eq!(ask_at(&reloading.acceptor(), &new, Some(new.leaf(ADMINISTRATORS))).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn clients_of_an_expired_ca_are_rejected() {
+        let (own, mut expired) = (Authority::new(), Authority::new());
+        expired.0.not_after = rcgen::date_time_ymd(2021, 1, 1);
+        let mut both = certificates(&own);
+        both.client_ca_pem.extend(expired.0.self_signed(&expired.1).unwrap().pem().into_bytes());
+        let acceptor = super::acceptor(&both).unwrap();
+        assert_eq!(ask_at(&acceptor, &own, Some(own.leaf(ADMINISTRATORS))).await, Ok(true));
+        assert_eq!(ask_at(&acceptor, &own, Some(expired.leaf(ADMINISTRATORS))).await, Err(Unauthenticated));
     }
 }
