@@ -76,3 +76,17 @@ async fn pods_and_templates_keep_their_group_only_while_pod_groups_are_served() 
         server.patch(&format!("{pods}/a"), "merge-patch", &moved).await.expect(if is_served { 422 } else { 200 });
     }
 }
+
+#[tokio::test]
+async fn the_status_of_a_pod_group_cannot_change_its_metadata() {
+    let server = with_betas().await;
+    let path = "/apis/scheduling.k8s.io/v1beta1/namespaces/default/podgroups";
+    let spec = json!({"schedulingPolicy": {"gang": {"minCount": 2}}});
+    server.post(path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "gone", "uid": "u"});
+    let change = json!({"metadata": {"labels": {"a": "b"}, "ownerReferences": [owner]}});
+    let group = server.patch(&format!("{path}/a/status"), "merge-patch", &change).await.expect(200);
+    for key in ["labels", "ownerReferences"] {
+        assert_eq!(group["metadata"].get(key), None, "{key}");
+    }
+}

@@ -1,6 +1,6 @@
 //! PodGroup (beta): pods that are to be scheduled together, by a scheduler that supports it.
 
-use crate::registry::strategy::{Cx, KindInfo, Strategy, Subresource};
+use crate::registry::strategy::{Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
 use crate::resources::value::{has, int, remove, text};
 use crate::resources::{check, lifecycle};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -39,6 +39,15 @@ impl Strategy for PodGroup {
 
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         lifecycle::update_with_status(new, old);
+    }
+
+    fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        keep_all_but_status(new, old);
+        lifecycle::keep_metadata(new, old);
+    }
+
+    fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
+        lifecycle::reset_with_metadata(subresource)
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
