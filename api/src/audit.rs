@@ -13,7 +13,7 @@ mod objects;
 pub mod policy;
 mod record;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;

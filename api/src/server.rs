@@ -29,6 +29,7 @@ use crate::health::{Health, Root};
 use crate::http::accept::Acceptor;
 use crate::http::connections::Connections;
 use crate::http::tls::{self, ServerTls, TlsError, TlsMaterial};
+use crate::outbound::turns::Turns;
 use crate::registry::{Registry, Settings};
 use crate::{aggregation, resources};
 use api_machinery::status::Status;
@@ -202,6 +203,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         blocked: Arc::clone(&blocked),
         advertise,
         openapi_turn: Arc::default(),
+        openapi_user_turns: Turns::default(),
         handlers: Handlers::new(
             Arc::clone(&registry),
             Arc::clone(&tokens),

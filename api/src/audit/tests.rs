@@ -220,7 +220,7 @@ fn config(audit: AuditConfig) -> Config {
 }
 
 /// A server with one rule for all requests. It writes no events for their arrival.
-async fn start(level: &str, mode: Mode, path: PathBuf, supervisor: &Supervisor) -> crate::server::Handle {
+pub(crate) async fn start(level: &str, mode: Mode, path: PathBuf, supervisor: &Supervisor) -> crate::server::Handle {
     let rules = format!("omitStages: [RequestReceived]\nrules: [{{level: {level}}}]");
     let policy = Policy::parse(format!("apiVersion: audit.k8s.io/v1\nkind: Policy\n{rules}").as_bytes()).unwrap();
     let log = LogConfig { path: Some(path), mode, ..LogConfig::default() };

@@ -17,6 +17,7 @@ use crate::http::connection::{Service, UNREAD_BYTES_MAX};
 use crate::http::usage::HeldBytes;
 use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
+use crate::outbound::turns::Turns;
 use crate::registry::Registry;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::server::checks::Shutdown;
@@ -52,6 +53,8 @@ pub struct App {
     pub(crate) advertise: Option<SocketAddr>,
     /// Limits requests for OpenAPI documents to one thread.
     pub(crate) openapi_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Lets only one request per user wait for `openapi_turn`. Seats limit these queues.
+    pub(crate) openapi_user_turns: Turns<1, { usize::MAX }>,
     pub(crate) handlers: Handlers,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tokens: Arc<Tokens>,
@@ -353,7 +356,7 @@ impl App {
             Ok(()) if cx.info.is_resource() => Ok(self.handlers.serve(cx, request).await),
             Ok(()) => {
                 let (head, _) = request.into_parts();
-                let found = self.document(cx.snapshot(&self.registry), &cx.info, &head).await;
+                let found = self.document(cx, &head).await;
                 Ok(found.unwrap_or_else(|status| handlers::reject(cx.info.query(), &head.headers, &status)))
             }
         };
@@ -366,12 +369,8 @@ impl App {
     ///
     /// kube-apiserver serves some of them through a router that allows only GET, and the others through a mux that treats
     /// every method as GET.
-    async fn document(
-        &self,
-        snapshot: &Arc<Snapshot>,
-        info: &RequestInfo,
-        head: &Parts,
-    ) -> Result<Response<Body>, Status> {
+    async fn document(&self, cx: &RequestContext, head: &Parts) -> Result<Response<Body>, Status> {
+        let (snapshot, info) = (cx.snapshot(&self.registry), &cx.info);
         let (path, headers) = (info.path().trim_end_matches('/'), &head.headers);
         let produced: Option<&[&str]> = match path {
             "/version" | "/.well-known/openid-configuration" => Some(&["application/json"]),
@@ -408,6 +407,7 @@ impl App {
             "" if info.path().len() > 1 => None,
             _ if info.path() == "/openapi/v3/" => return self.missing_path(snapshot, info.path()),
             _ if path.starts_with("/openapi/") => {
+                let _user_turn = self.openapi_user_turns.take(&cx.user, Duration::MAX).await;
                 // Generating a document takes too long for a thread that serves other requests.
                 let (snapshot, path, query, headers) =
                     (Arc::clone(snapshot), path.to_owned(), query.clone(), headers.clone());
@@ -501,6 +501,30 @@ fn is_ambiguous(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::audit::{self, Mode};
+    use daemon::Supervisor;
+
+    #[tokio::test]
+    async fn only_one_openapi_request_of_a_user_is_ahead_of_other_users() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+        let (app, user) = (server.app(), Arc::new(UserInfo::new("jane", ["x"])));
+        let get = || {
+            let request = Request::get("/openapi/v3/missing").body(RequestBody::default()).unwrap();
+            Box::pin(Arc::clone(app).serve_local(Arc::clone(&user), request))
+        };
+        // Renews the budget of the task, so that each poll reaches its queue.
+        tokio::task::yield_now().await;
+        let running = app.openapi_turn.lock().await;
+        let (mut first, mut second, mut other_user) = (get(), get(), Box::pin(app.openapi_turn.lock()));
+        assert!(futures::poll!(&mut first).is_pending());
+        assert!(futures::poll!(&mut second).is_pending());
+        assert!(futures::poll!(&mut other_user).is_pending());
+        drop(running);
+        assert_eq!(first.await.status(), StatusCode::NOT_FOUND);
+        assert!(futures::poll!(&mut other_user).is_ready());
+        assert_eq!(second.await.status(), StatusCode::NOT_FOUND);
+    }
 
     #[test]
     fn requests_without_seats_do_not_outlive_their_client() {
