@@ -165,6 +165,11 @@ fn phases(arguments: &Arguments) -> Vec<(Phase, Option<f64>)> {
         // Raftsman converts each object once, and keeps the result.
         (list("first LIST in protobuf", 1, PROTOBUF), None),
         (list("LIST pods in protobuf", lists, PROTOBUF).with_goal(LISTED_OBJECT_GOAL), Some(25.0)),
+        // Raftsman compresses only the parts of a list that have changed since the last one.
+        (list("first LIST with gzip", 1, JSON).with_gzip(), None),
+        (list("LIST pods with gzip", lists, JSON).with_gzip(), Some(25.0)),
+        (list("first LIST in protobuf with gzip", 1, PROTOBUF).with_gzip(), None),
+        (list("LIST pods in protobuf with gzip", lists, PROTOBUF).with_gzip(), Some(25.0)),
         (apply("apply new Deployment", |at, _| objects::deployment(&name(at), "1.42.0")), Some(10.0)),
         (apply("apply changed Deployment", |at, _| objects::deployment(&name(at), "1.43.0")), Some(10.0)),
     ]

@@ -27,6 +27,7 @@ pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: String,
     token: Option<String>,
+    pub(crate) accepts_gzip: bool,
 }
 
 impl Connection {
@@ -42,7 +43,7 @@ impl Connection {
             .await?;
         // Ignore errors here: every request on the connection reports them.
         drivers.spawn(async move { drop(driver.await) });
-        Ok(Self { sender, authority: target.authority.clone(), token: target.token.clone() })
+        Ok(Self { sender, authority: target.authority.clone(), token: target.token.clone(), accepts_gzip: false })
     }
 
     /// Opens several connections.
@@ -75,6 +76,9 @@ impl Connection {
             .header("user-agent", "raftsman-load");
         if let Some(token) = &self.token {
             request = request.header("authorization", format!("Bearer {token}"));
+        }
+        if self.accepts_gzip {
+            request = request.header("accept-encoding", "gzip");
         }
         if !body.is_empty() {
             request = request.header("content-type", content_type);

@@ -41,6 +41,7 @@ pub(crate) struct Phase {
     objects: u64,
     goal: Option<f64>,
     request: Request,
+    accepts_gzip: bool,
 }
 
 /// Result of a phase.
@@ -66,7 +67,7 @@ struct Shared {
 impl Phase {
     /// Creates a phase of `count` requests by `clients`, which each wait for their responses.
     pub(crate) fn new(name: &'static str, count: u64, clients: usize, request: Request) -> Self {
-        Self { name, count, first: 0, clients, objects: 1, goal: None, request }
+        Self { name, count, first: 0, clients, objects: 1, goal: None, request, accepts_gzip: false }
     }
 
     /// Sets the number of objects in each response. CPU time is then reported per object.
@@ -84,6 +85,11 @@ impl Phase {
         Self { goal: Some(goal), ..self }
     }
 
+    /// Asks for compressed responses, as client-go does by default. They are not decompressed.
+    pub(crate) fn with_gzip(self) -> Self {
+        Self { accepts_gzip: true, ..self }
+    }
+
     pub(crate) fn without_goal(self) -> Self {
         Self { goal: None, ..self }
     }
@@ -97,6 +103,7 @@ impl Phase {
         let mut clients = JoinSet::new();
         for connection in connections.iter().cycle().take(self.clients) {
             let (mut connection, shared, request) = (connection.clone(), Arc::clone(&shared), Arc::clone(&request));
+            connection.accepts_gzip = self.accepts_gzip;
             clients.spawn(async move {
                 let (mut latencies, mut failures) = (Latencies::new(), 0);
                 while failures < FAILURES_MAX {
