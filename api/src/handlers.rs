@@ -17,6 +17,7 @@ mod get;
 pub(crate) mod kubelets;
 mod list;
 mod list_body;
+mod list_frames;
 mod log;
 pub mod negotiate;
 mod pace;

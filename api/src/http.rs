@@ -19,6 +19,7 @@ pub mod query;
 mod records;
 pub mod request_body;
 pub mod respond;
+pub(crate) mod segments;
 pub mod tls;
 pub(crate) mod upgrade;
 pub(crate) mod usage;

@@ -242,6 +242,11 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
+    /// True if the event includes the response, so that [`Self::sent`] must get all frames.
+    pub(crate) fn copies_response(&self) -> bool {
+        self.copy.is_some()
+    }
+
     /// Memory of the event that the client can choose, without the copy of the response, which has a budget of its own.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.record.event.lock().request_bytes()

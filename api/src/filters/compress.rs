@@ -1,27 +1,24 @@
 //! Compresses large responses with gzip for clients that accept it.
 //!
-//! The body is compressed piece by piece while it is sent, so the compressed body is never in memory as a whole.
+//! The body is compressed piece by piece while it is sent, so the compressed body is never in memory as a whole. The compressed
+//! segments of lists are kept for further lists of the same objects.
+
+mod cache;
+mod gzip;
 
 use crate::filters::request_info::Verb;
-use crate::http::{Body, BoxError};
+use crate::http::Body;
+use crate::http::segments::SEGMENT_BYTES;
 use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap, HeaderValue, VARY};
 use ::http::{Response, StatusCode};
-use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use http_body::Frame;
-use std::io::Write;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+pub(crate) use cache::SegmentCache;
+use gzip::Gzip;
+use std::sync::Arc;
 
 /// Smaller responses are not compressed (kube-apiserver's value).
 pub const COMPRESSED_BYTES_MIN: u64 = 128 * 1024;
-/// The fastest level at which zlib-rs adapts its codes to the data, as kube-apiserver's level 1 does.
-const LEVEL: u32 = 2;
-/// A large piece is compressed in steps of this size, so that no response occupies a thread for long.
-const STEP_BYTES: usize = 64 * 1024;
-/// Approximate memory of an encoder.
-const ENCODER_BYTES: usize = 320 * 1024;
+/// Approximate memory of an encoder and of the segment that it compresses.
+const ENCODER_BYTES: usize = 320 * 1024 + SEGMENT_BYTES;
 
 /// True if the headers of the request accept gzip.
 pub fn wanted(request: &HeaderMap) -> bool {
@@ -34,7 +31,7 @@ pub fn wanted(request: &HeaderMap) -> bool {
 }
 
 /// Compresses the response to a get or list if it is large enough.
-pub fn apply(wanted: bool, verb: Verb, response: Response<Body>) -> Response<Body> {
+pub(crate) fn apply(wanted: bool, verb: Verb, response: Response<Body>, cache: &Arc<SegmentCache>) -> Response<Body> {
     let long_enough = http_body::Body::size_hint(response.body()).lower() >= COMPRESSED_BYTES_MIN;
     if !wanted
         || !long_enough
@@ -51,57 +48,25 @@ pub fn apply(wanted: bool, verb: Verb, response: Response<Body>) -> Response<Bod
     head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     let bytes = body.occupied_bytes() + ENCODER_BYTES;
     let kept = body.kept();
-    let encoder = Some(GzEncoder::new(Vec::new(), Compression::new(LEVEL)));
-    let compressed = Body::boxed(Gzip { inner: body, piece: Bytes::new(), encoder });
+    let compressed = Body::boxed(Gzip::new(body, Arc::clone(cache)));
     Response::from_parts(head, compressed.occupying(bytes).keeping(kept))
-}
-
-struct Gzip {
-    inner: Body,
-    piece: Bytes,
-    encoder: Option<GzEncoder<Vec<u8>>>,
-}
-
-impl http_body::Body for Gzip {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let this = &mut *self;
-        let Some(encoder) = &mut this.encoder else { return Poll::Ready(None) };
-        if this.piece.is_empty() {
-            match Pin::new(&mut this.inner).poll_frame(cx) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                Poll::Ready(Some(Ok(frame))) => this.piece = frame.into_data().unwrap_or_default(),
-                Poll::Ready(None) => {
-                    let encoder = this.encoder.take().expect("checked above");
-                    return Poll::Ready(Some(match encoder.finish() {
-                        Ok(rest) => Ok(Frame::data(Bytes::from(rest))),
-                        Err(error) => Err(error.into()),
-                    }));
-                }
-            }
-        }
-        let step = this.piece.split_to(this.piece.len().min(STEP_BYTES));
-        if let Err(error) = encoder.write_all(&step) {
-            return Poll::Ready(Some(Err(error.into())));
-        }
-        let out = encoder.get_mut();
-        if out.is_empty() {
-            // Megabytes of repetitive input give no output, so a full socket would not interrupt the task.
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from(std::mem::take(out))))))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::gzip::STEP_BYTES;
     use super::*;
+    use crate::http::BoxError;
+    use bytes::Bytes;
+    use http_body::Frame;
     use http_body_util::BodyExt;
     use std::io::Read;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    fn respond(verb: Verb, body: Body) -> Response<Body> {
+        apply(true, verb, Response::new(body), &Arc::default())
+    }
 
     struct Pieces(std::vec::IntoIter<Bytes>);
 
@@ -139,7 +104,7 @@ mod tests {
         let text: Vec<u8> = (0..300_000u32).flat_map(|number| number.to_string().into_bytes()).collect();
         let whole = Bytes::from(text);
         let pieces = vec![whole.slice(..100_000), whole.slice(100_000..100_001), whole.slice(100_001..)];
-        let response = apply(true, Verb::List, Response::new(Body::boxed(Pieces(pieces.into_iter()))));
+        let response = respond(Verb::List, Body::boxed(Pieces(pieces.into_iter())));
         assert_eq!(response.headers()[CONTENT_ENCODING], "gzip");
         let sent = response.into_body().collect().await.expect("in memory").to_bytes();
         assert!(sent.len() < whole.len() / 2);
@@ -150,16 +115,16 @@ mod tests {
 
     #[tokio::test]
     async fn small_responses_and_responses_to_writes_are_not_compressed() {
-        let small = apply(true, Verb::List, Response::new(Body::full(vec![b'x'; 1000])));
+        let small = respond(Verb::List, Body::full(vec![b'x'; 1000]));
         assert!(!small.headers().contains_key(CONTENT_ENCODING));
-        let written = apply(true, Verb::Create, Response::new(Body::full(vec![b'x'; 200_000])));
+        let written = respond(Verb::Create, Body::full(vec![b'x'; 200_000]));
         assert!(!written.headers().contains_key(CONTENT_ENCODING));
     }
 
     #[test]
     fn a_response_that_compresses_well_lets_others_run() {
         const STEPS: usize = 64;
-        let mut body = apply(true, Verb::List, Response::new(Body::full(vec![b'x'; STEPS * STEP_BYTES]))).into_body();
+        let mut body = respond(Verb::List, Body::full(vec![b'x'; STEPS * STEP_BYTES])).into_body();
         let (mut cx, mut polls) = (Context::from_waker(std::task::Waker::noop()), 0);
         while !matches!(http_body::Body::poll_frame(Pin::new(&mut body), &mut cx), Poll::Ready(None)) {
             polls += 1;

@@ -67,7 +67,7 @@ impl Call<'_> {
         let json = match output.view {
             View::Object => {
                 if output.encoding == Encoding::Protobuf {
-                    return protobuf::list(self.shown, list_body::meta(&page), &page, &mut pace).await;
+                    return protobuf::list(self.shown, page, &mut pace).await;
                 }
                 let plain = output.encoding == Encoding::Json && !pretty::wanted(self.query(), &self.head.headers);
                 // A body cannot yield within a frame, which can hold many large objects if they shrink by their conversion.

@@ -1,24 +1,18 @@
 //! Objects and lists in protobuf, made of their stored JSON. An object is encoded once per version, and shared by all
 //! responses and watches.
 
-use crate::http::body::Kept;
-use crate::http::{Body, BoxError, respond};
+use crate::http::{Body, respond};
 use crate::registry::Kind;
 use crate::registry::form::Form;
 use ::http::{HeaderValue, Response, StatusCode};
-use api_machinery::list::ListMeta;
 use api_machinery::schema::{Schema, protobuf};
 use api_machinery::status::Status;
 use api_storage::{EncodingKey, ListPage, Stored};
 use bytes::{Bytes, BytesMut};
-use http_body::{Frame, SizeHint};
-use parking_lot::Mutex;
-use std::pin::Pin;
-use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use http_body::SizeHint;
 
-use super::frame_size::{FRAME_BYTES, FrameSize};
-use super::list_body::kept_bytes;
+use super::list_body;
+use super::list_frames::{Format, List};
 use super::negotiate::Encoding;
 use super::pace::Pace;
 
@@ -88,83 +82,21 @@ fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
 ///
 /// # Errors
 /// 500 if a stored object does not fit the schema.
-pub(super) async fn list(
-    shown: &Kind,
-    meta: ListMeta<'_>,
-    page: &ListPage,
-    pace: &mut Pace,
-) -> Result<Response<Body>, Status> {
-    let mut items = Vec::with_capacity(page.items.len());
+pub(super) async fn list(shown: &Kind, page: ListPage, pace: &mut Pace) -> Result<Response<Body>, Status> {
+    let mut messages = Vec::with_capacity(page.items.len());
     for item in &page.items {
         // The messages belong to the objects, not to this list.
         pace.before(item, 0).await;
-        items.push(message(shown, item)?);
+        messages.push(message(shown, item)?);
     }
-    let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &meta, &items);
-    let bytes = head.len() + items.iter().map(|item| protobuf::item_bytes(item)).sum::<usize>();
-    let size = FrameSize::for_list(bytes);
-    let occupied_bytes = size.bytes() + items.capacity() * (size_of::<Bytes>() + size_of::<Arc<Stored>>());
-    let items = Arc::new(Items(Mutex::new((items.into_iter(), page.items.clone().into_iter()))));
-    let kept: Weak<dyn Kept> = Arc::<Items>::downgrade(&items);
-    let mut frames = Frames { out: head, size, items, bytes };
-    let body = if bytes <= FRAME_BYTES {
-        Body::full(frames.next_frame())
-    } else {
-        Body::boxed(frames).occupying(occupied_bytes).keeping(Some(kept))
+    let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &list_body::meta(&page), &messages);
+    let bytes = head.len() + messages.iter().map(|message| protobuf::item_bytes(message)).sum::<usize>();
+    let list = List {
+        head: head.as_slice().into(),
+        items: page.items,
+        format: Format::Protobuf(messages.into_iter()),
+        bytes,
+        size_hint: SizeHint::with_exact(bytes as u64),
     };
-    let mut response = response(StatusCode::OK, Bytes::new());
-    *response.body_mut() = body;
-    Ok(response)
-}
-
-/// The messages that are still to be sent, and their objects, which share them with other responses.
-struct Items(Mutex<(std::vec::IntoIter<Bytes>, std::vec::IntoIter<Arc<Stored>>)>);
-
-impl Kept for Items {
-    fn kept_bytes(&self) -> usize {
-        kept_bytes(self.0.lock().1.as_slice())
-    }
-}
-
-/// The frames of a list.
-struct Frames {
-    /// Bytes for the next frame.
-    out: Vec<u8>,
-    size: FrameSize,
-    items: Arc<Items>,
-    /// Number of bytes that have not been sent.
-    bytes: usize,
-}
-
-impl Frames {
-    fn next_frame(&mut self) -> Bytes {
-        let mut items = self.items.0.lock();
-        self.out.reserve(self.bytes.min(self.size.capacity_bytes()));
-        while self.out.len() < self.size.bytes() {
-            let (Some(item), _) = (items.0.next(), items.1.next()) else { break };
-            protobuf::write_item(&item, &mut self.out);
-        }
-        self.bytes -= self.out.len();
-        Bytes::from(std::mem::take(&mut self.out))
-    }
-}
-
-impl http_body::Body for Frames {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if self.is_end_stream() {
-            return Poll::Ready(None);
-        }
-        Poll::Ready(Some(Ok(Frame::data(self.next_frame()))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.bytes == 0
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.bytes as u64)
-    }
+    Ok(response(StatusCode::OK, Bytes::new()).map(|_| list.into_body(shown)))
 }

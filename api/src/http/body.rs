@@ -4,6 +4,7 @@ use crate::audit::Ending;
 use crate::filters::blocked::Permit;
 use crate::filters::capacity::Slot;
 use crate::http::delivery::Delivery;
+use crate::http::segments::Segmented;
 use crate::http::usage::Running;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -45,6 +46,7 @@ enum Kind {
     Empty,
     Full(Bytes),
     Boxed(BoxedBody),
+    Segmented(Box<dyn Segmented>),
 }
 
 impl Body {
@@ -64,6 +66,19 @@ impl Body {
         B: http_body::Body<Data = Bytes, Error = BoxError> + Send + 'static,
     {
         Self::of(Kind::Boxed(Box::pin(body)))
+    }
+
+    pub(crate) fn segmented(body: impl Segmented + 'static) -> Self {
+        Self::of(Kind::Segmented(Box::new(body)))
+    }
+
+    /// The segments of the body, if it has some and they may be skipped.
+    pub(crate) fn segments(&mut self) -> Option<&mut dyn Segmented> {
+        let is_copied = self.ending.as_ref().is_some_and(|ending| ending.copies_response());
+        match &mut self.kind {
+            Kind::Segmented(body) if !is_copied => Some(body.as_mut()),
+            _ => None,
+        }
     }
 
     const fn of(kind: Kind) -> Self {
@@ -136,7 +151,7 @@ impl Body {
 
     /// True if the body is completely in memory.
     pub fn is_whole(&self) -> bool {
-        !matches!(self.kind, Kind::Boxed(_))
+        matches!(self.kind, Kind::Empty | Kind::Full(_))
     }
 
     /// The content, if it is completely in memory.
@@ -144,7 +159,7 @@ impl Body {
         match &self.kind {
             Kind::Empty => Some(Bytes::new()),
             Kind::Full(bytes) => Some(bytes.clone()),
-            Kind::Boxed(_) => None,
+            Kind::Boxed(_) | Kind::Segmented(_) => None,
         }
     }
 
@@ -179,6 +194,7 @@ impl http_body::Body for Body {
                 Some(Ok(Frame::data(piece)))
             }
             Kind::Boxed(body) => ready!(body.as_mut().poll_frame(cx)),
+            Kind::Segmented(body) => ready!(Pin::new(body).poll_frame(cx)),
         };
         if let (Some(Ok(frame)), Some(ending)) = (&frame, &mut this.ending) {
             frame.data_ref().into_iter().for_each(|bytes| ending.sent(bytes));
@@ -199,6 +215,7 @@ impl http_body::Body for Body {
             Kind::Empty => true,
             Kind::Full(_) => false,
             Kind::Boxed(body) => body.is_end_stream(),
+            Kind::Segmented(body) => body.is_end_stream(),
         }
     }
 
@@ -207,6 +224,7 @@ impl http_body::Body for Body {
             Kind::Empty => SizeHint::with_exact(0),
             Kind::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Kind::Boxed(body) => body.size_hint(),
+            Kind::Segmented(body) => body.size_hint(),
         }
     }
 }

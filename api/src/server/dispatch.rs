@@ -55,6 +55,7 @@ pub struct App {
     pub(crate) openapi_turn: Arc<tokio::sync::Mutex<()>>,
     /// Lets only one request per user wait for `openapi_turn`. Seats limit these queues.
     pub(crate) openapi_user_turns: Turns<1, { usize::MAX }>,
+    pub(crate) compressed_segments: Arc<compress::SegmentCache>,
     pub(crate) handlers: Handlers,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tokens: Arc<Tokens>,
@@ -227,7 +228,7 @@ impl App {
             }
             None => response,
         };
-        Ok(compress::apply(gzip, verb, response))
+        Ok(compress::apply(gzip, verb, response, &self.compressed_segments))
     }
 
     /// Runs a request, unless an administrator has blocked its `sender` or the user that the sender impersonates.

@@ -9,7 +9,7 @@ use api_machinery::codec;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 /// Maximum number of bytes that the resourceVersion adds to the stored JSON.
@@ -20,6 +20,8 @@ const LABELS_SCANNED_MAX: usize = 16;
 /// Converted forms that are kept with an object. A further one replaces the oldest.
 const VIEWS_MAX: usize = 3;
 
+static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
+
 /// Identifies a derived encoding of an object, such as a Table row. Define one constant per encoding: all encodings in use
 /// are kept with the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,7 @@ pub struct EncodingKey(pub &'static str);
 
 /// One version of a stored object. The JSON has no resourceVersion; [`Stored::write_json`] inserts it.
 pub struct Stored {
+    serial: u64,
     resource_version: i64,
     key: Bytes,
     name_start: u32,
@@ -59,6 +62,7 @@ impl Stored {
             Err(error) => return Err(corrupt(EnvelopeError::Damaged(error.valid_up_to()))),
         };
         Ok(Arc::new(Self {
+            serial: NEXT_SERIAL.fetch_add(1, Relaxed),
             resource_version,
             name_start: name_start as u32,
             namespaced: resource.namespaced,
@@ -76,6 +80,7 @@ impl Stored {
     /// The same state with another revision, for the last state of a deleted object.
     pub fn at_revision(&self, resource_version: i64) -> Arc<Self> {
         Arc::new(Self {
+            serial: NEXT_SERIAL.fetch_add(1, Relaxed),
             resource_version,
             key: self.key.clone(),
             name_start: self.name_start,
@@ -88,6 +93,12 @@ impl Stored {
             label_index: OnceLock::new(),
             is_cached: AtomicBool::new(false),
         })
+    }
+
+    /// A number that no other `Stored` in this process has. Unlike the revision, it differs between the objects of one transaction
+    /// and between the views of an object.
+    pub fn serial(&self) -> u64 {
+        self.serial
     }
 
     /// Revision of the write that created this version.

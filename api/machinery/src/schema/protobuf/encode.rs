@@ -3,9 +3,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::BufMut;
 
 use super::json::Json;
-use super::message::varint_bytes;
+use super::message::{varint_bytes, write_prefix};
 use super::{MAGIC, Message};
 use crate::list::ListMeta;
 use crate::schema::{Definition, Field, SCHEMA_OF_FIELDS, Scalar, Schema, Shape};
@@ -94,10 +95,9 @@ pub fn list_head(api_version: &str, kind: &str, meta: &ListMeta<'_>, items: &[im
 }
 
 /// Appends an item with this message to a list.
-pub fn write_item(message: &[u8], out: &mut Vec<u8>) {
-    let mut list = Message::of(std::mem::take(out));
-    list.bytes(ITEMS, message);
-    *out = list.into_bytes();
+pub fn write_item(message: &[u8], out: &mut impl BufMut) {
+    write_prefix(ITEMS, message.len(), out);
+    out.put_slice(message);
 }
 
 /// Number of bytes that [`write_item`] appends.

@@ -1,5 +1,7 @@
 //! Writes protobuf messages.
 
+use bytes::BufMut;
+
 /// A protobuf message under construction.
 #[derive(Default)]
 pub(in crate::schema) struct Message(Vec<u8>);
@@ -21,12 +23,8 @@ impl Message {
         self.0
     }
 
-    fn raw_varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
+    fn raw_varint(&mut self, value: u64) {
+        write_varint(value, |byte| self.0.push(byte));
     }
 
     pub(in crate::schema) fn varint(&mut self, number: u32, value: u64) {
@@ -79,6 +77,20 @@ impl Message {
         encoded.raw_varint(length as u64);
         self.0.splice(start - 1..start, encoded.0);
     }
+}
+
+/// As [`Message::prefix`], for any buffer.
+pub(super) fn write_prefix(number: u32, bytes: usize, out: &mut impl BufMut) {
+    write_varint(u64::from(number) << 3 | 2, |byte| out.put_u8(byte));
+    write_varint(bytes as u64, |byte| out.put_u8(byte));
+}
+
+fn write_varint(mut value: u64, mut write: impl FnMut(u8)) {
+    while value >= 0x80 {
+        write(value as u8 | 0x80);
+        value >>= 7;
+    }
+    write(value as u8);
 }
 
 /// Number of bytes of a number in this encoding.

@@ -1,0 +1,176 @@
+//! A body in the gzip format (RFC 1952), made of newly compressed frames and of segments from the cache.
+//!
+//! The encoder is flushed to a byte boundary after each frame, and reset before and after each segment. So the result is one deflate
+//! stream; some clients would read only the first of several gzip members.
+
+use super::cache::{Compressed, SegmentCache};
+use crate::http::segments::SegmentKey;
+use crate::http::{Body, BoxError};
+use bytes::{BufMut, Bytes};
+use flate2::{Compress, CompressError, Compression, FlushCompress};
+use http_body::Frame;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// The fastest level at which zlib-rs adapts its codes to the data, as kube-apiserver's level 1 does.
+const LEVEL: u32 = 2;
+/// A large frame is compressed in steps of this size, so that no response occupies a thread for long.
+pub(super) const STEP_BYTES: usize = 64 * 1024;
+/// The output buffer grows by at least this size.
+const GROWTH_BYTES: usize = 8 * 1024;
+/// Output is collected until it has this length, or until the inner body waits.
+const SENT_BYTES_MIN: usize = 32 * 1024;
+/// Magic number, method deflate, no flags, no time, unknown operating system.
+const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+/// An empty deflate block that is marked as the last one.
+const LAST_BLOCK: [u8; 2] = [3, 0];
+
+pub(super) struct Gzip {
+    inner: Body,
+    cache: Arc<SegmentCache>,
+    /// `None` if the next block must not refer to earlier content.
+    encoder: Option<Compress>,
+    /// The part of the current frame that is not compressed yet.
+    input: Bytes,
+    /// Set while the current frame is a segment.
+    segment: Option<NewSegment>,
+    output: Vec<u8>,
+    /// Checksum and length of all content so far.
+    checksum: crc32fast::Hasher,
+    content_bytes: u64,
+    has_ended: bool,
+}
+
+/// A segment that is being compressed.
+struct NewSegment {
+    key: SegmentKey,
+    /// Position of its first block in the output.
+    start: usize,
+    checksum: crc32fast::Hasher,
+    content_bytes: usize,
+}
+
+impl Gzip {
+    pub(super) fn new(inner: Body, cache: Arc<SegmentCache>) -> Self {
+        Self {
+            inner,
+            cache,
+            encoder: None,
+            input: Bytes::new(),
+            segment: None,
+            output: HEADER.to_vec(),
+            checksum: crc32fast::Hasher::new(),
+            content_bytes: 0,
+            has_ended: false,
+        }
+    }
+
+    /// Takes the next frame as input, or copies it from the cache to the output, or ends the output.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        let mut key = None;
+        if let Some(segments) = self.inner.segments()
+            && let Some(begun) = segments.begin_segment()
+        {
+            self.encoder = None;
+            if let Some(cached) = self.cache.get(&begun) {
+                segments.skip_segment();
+                self.output.put_slice(&cached.blocks);
+                self.add_content(&cached.checksum, cached.content_bytes);
+                return Poll::Ready(Ok(()));
+            }
+            key = Some(begun);
+        }
+        match ready!(http_body::Body::poll_frame(Pin::new(&mut self.inner), cx)) {
+            Some(frame) => self.begin_frame(frame?.into_data().unwrap_or_default(), key),
+            None => self.end(),
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn begin_frame(&mut self, content: Bytes, key: Option<SegmentKey>) {
+        let mut checksum = crc32fast::Hasher::new();
+        checksum.update(&content);
+        self.add_content(&checksum, content.len());
+        self.segment =
+            key.map(|key| NewSegment { key, start: self.output.len(), checksum, content_bytes: content.len() });
+        self.input = content;
+    }
+
+    fn add_content(&mut self, checksum: &crc32fast::Hasher, bytes: usize) {
+        self.checksum.combine(checksum);
+        self.content_bytes += bytes as u64;
+    }
+
+    fn compress_step(&mut self) -> Result<(), CompressError> {
+        let is_last = self.input.len() <= STEP_BYTES;
+        let (step, flush) = if is_last {
+            (std::mem::take(&mut self.input), FlushCompress::Sync)
+        } else {
+            (self.input.split_to(STEP_BYTES), FlushCompress::None)
+        };
+        let encoder = self.encoder.get_or_insert_with(|| Compress::new(Compression::new(LEVEL), false));
+        deflate(encoder, &step, flush, &mut self.output)?;
+        if is_last && let Some(NewSegment { key, start, checksum, content_bytes }) = self.segment.take() {
+            let blocks = Bytes::copy_from_slice(&self.output[start..]);
+            self.cache.insert(key, Compressed { blocks, checksum, content_bytes });
+            self.encoder = None;
+        }
+        Ok(())
+    }
+
+    fn end(&mut self) {
+        self.output.put_slice(&LAST_BLOCK);
+        self.output.put_u32_le(self.checksum.clone().finalize());
+        // The format has only the lower 32 bits of the length.
+        self.output.put_u32_le(self.content_bytes as u32);
+        (self.encoder, self.has_ended) = (None, true);
+    }
+
+    fn has_frame(&self) -> bool {
+        self.has_ended || (self.segment.is_none() && self.output.len() >= SENT_BYTES_MIN)
+    }
+}
+
+impl http_body::Body for Gzip {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        while !self.has_frame() {
+            if !self.input.is_empty() {
+                self.compress_step()?;
+                // Megabytes of repetitive input give little output, so a full socket would not interrupt the task.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            match self.poll_input(cx)? {
+                Poll::Ready(()) => {}
+                Poll::Pending if self.output.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+            }
+        }
+        // Shrunk, because only the length of a frame counts as memory of the connection.
+        let output = std::mem::take(&mut self.output).into_boxed_slice();
+        Poll::Ready((!output.is_empty()).then(|| Ok(Frame::data(output.into()))))
+    }
+}
+
+/// Passes all of `input` to the encoder, and appends the blocks that it returns.
+fn deflate(
+    encoder: &mut Compress,
+    mut input: &[u8],
+    flush: FlushCompress,
+    output: &mut Vec<u8>,
+) -> Result<(), CompressError> {
+    loop {
+        output.reserve(GROWTH_BYTES);
+        let read_before = encoder.total_in();
+        encoder.compress_vec(input, output, flush)?;
+        input = &input[(encoder.total_in() - read_before) as usize..];
+        // If the buffer is full, the encoder may have more output.
+        if input.is_empty() && output.len() < output.capacity() {
+            return Ok(());
+        }
+    }
+}

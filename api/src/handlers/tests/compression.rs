@@ -1,0 +1,80 @@
+//! Lists whose compressed segments are shared.
+
+use super::{MAPS, Server, map};
+use crate::filters::compress::{self, SegmentCache};
+use crate::filters::request_info::Verb;
+use ::http::Method;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use serde_json::json;
+use std::io::Read;
+use std::sync::Arc;
+
+const MEDIA_TYPES: [&str; 2] = ["application/json", "application/vnd.kubernetes.protobuf"];
+
+/// Checks that compression does not change a list in any media type. Returns the number of segments that the cache did not have.
+async fn check(server: &Server, cache: &Arc<SegmentCache>, path: &str) -> usize {
+    let before = cache.count();
+    for accept in MEDIA_TYPES {
+        let want = server.get_as(path, accept).await.bytes;
+        let response = server.open(Method::GET, path, &[("accept", accept)], Bytes::new()).await.0;
+        let sent = compress::apply(true, Verb::List, response, cache).into_body().collect().await.unwrap().to_bytes();
+        let mut content = Vec::new();
+        flate2::read::GzDecoder::new(&sent[..]).read_to_end(&mut content).unwrap();
+        assert!(content == want, "{path} as {accept}");
+    }
+    cache.count() - before
+}
+
+async fn create(server: &Server, name: &str, bytes: usize) {
+    let mut object = map(name);
+    object["data"] = json!({"k": name.repeat(bytes / name.len())});
+    server.post(MAPS, &object).await.expect(201);
+}
+
+async fn start_cache(server: &Server, path: &str) {
+    server.get(&format!("{path}?resourceVersion=0")).await.expect(200);
+}
+
+// proves: AM-29
+#[tokio::test]
+async fn only_the_changed_parts_of_a_list_are_compressed_again() {
+    let (server, cache) = (Server::start().await, Arc::default());
+    start_cache(&server, MAPS).await;
+    for number in 100..200 {
+        create(&server, &format!("m{number}"), 60_000).await;
+    }
+    let all = check(&server, &cache, MAPS).await;
+    assert_eq!(check(&server, &cache, MAPS).await, 0);
+    server.delete(&format!("{MAPS}/m101")).await.expect(200);
+    assert!(check(&server, &cache, MAPS).await < all / 2);
+    server.patch(&format!("{MAPS}/m150"), "merge-patch", &json!({"data": {"new": "v"}})).await.expect(200);
+    assert!((1..all / 2).contains(&check(&server, &cache, MAPS).await));
+}
+
+#[tokio::test]
+async fn a_selector_gets_only_its_objects_from_shared_segments() {
+    let (server, cache) = (Server::start().await, Arc::default());
+    start_cache(&server, MAPS).await;
+    // Without "a", the second segment becomes the first. Without "c", it keeps its first and last object.
+    for (name, bytes) in [("a", 300_000), ("b", 10), ("c", 10), ("d", 300_000)] {
+        create(&server, name, bytes).await;
+    }
+    for omitted in ["none", "a", "b", "c", "d"] {
+        check(&server, &cache, &format!("{MAPS}?fieldSelector=metadata.name!={omitted}")).await;
+    }
+}
+
+#[tokio::test]
+async fn api_versions_of_the_same_objects_share_no_segments() {
+    let (server, cache) = (Server::start().await, Arc::default());
+    let paths = ["/api/v1/namespaces/default/events", "/apis/events.k8s.io/v1/namespaces/default/events"];
+    start_cache(&server, paths[0]).await;
+    let event =
+        json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}, "message": "x".repeat(300_000)});
+    server.post(paths[0], &event).await.expect(201);
+    for path in paths {
+        assert_eq!(check(&server, &cache, path).await, MEDIA_TYPES.len());
+        assert_eq!(check(&server, &cache, path).await, 0);
+    }
+}
