@@ -207,6 +207,43 @@ pub async fn update(
     Ok(())
 }
 
+/// Repeats checks of [`create`] and [`update`] after the second call of a webhook or policy has changed the object. kube-apiserver
+/// makes these checks on every final object. They are not in [`check`], so that other writes do not pay for them twice.
+async fn recheck(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), Status> {
+    let has = |plugin| registry.plugins().has(plugin);
+    match (kind.key(), old, cx.subresource) {
+        (("", "pods"), None, None) => {
+            if has(Plugin::ServiceAccount) {
+                service_account::check(registry, kind, cx, new).await?;
+            }
+            if has(Plugin::PodNodeSelector) {
+                node_selector::create(registry, kind, cx, &mut new.clone()).await?;
+            }
+            if has(Plugin::RuntimeClass) {
+                runtime_class::check(registry, kind, new).await?;
+            }
+            Ok(())
+        }
+        (("certificates.k8s.io", "certificatesigningrequests"), None, _) => certificates::create_request(kind, new),
+        (("certificates.k8s.io", "certificatesigningrequests"), Some(old), Some(_)) => {
+            certificates::update_request(registry, kind, cx, new, old).await
+        }
+        (("certificates.k8s.io", "clustertrustbundles"), ..) => {
+            certificates::trust_bundle(registry, kind, cx, new, old).await
+        }
+        (("scheduling.k8s.io", "priorityclasses"), ..) if has(Plugin::Priority) => {
+            priority::check_class(registry, kind, new).await
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Runs the plugins that accept or reject the final object, after its validation. Returns warnings for the client. `old` is
 /// `None` for a create.
 ///

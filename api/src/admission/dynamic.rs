@@ -1,8 +1,10 @@
 //! Admission by webhooks and policies, which administrators configure at run time.
 //!
 //! A write passes mutating policies and then mutating webhooks. If one of them changes the object, the built-in plugins run a
-//! second time, and so do the policies and webhooks that ask for it. After validation it passes validating policies and then
-//! validating webhooks. While none is configured, [`Request::new`] returns `None` and a write does no further work here.
+//! second time, and so do the policies and webhooks that ask for it. The plugins only check the changes of that second call.
+//! After validation the write passes validating policies and then validating webhooks.
+//!
+//! While none is configured, [`Request::new`] returns `None` and a write does no further work here.
 
 mod activation;
 mod config;
@@ -95,7 +97,12 @@ impl Request<'_> {
                 self.repeat_built_in(object).await?;
                 rounds.changes += usize::from(before != *object);
                 rounds.is_second = true;
+                let checked_changes = rounds.changes;
                 self.round(object, &mut rounds).await?;
+                if rounds.changes > checked_changes {
+                    let old = Some(self.old()).filter(|old| !old.is_null());
+                    super::recheck(self.registry, self.kind, self.cx, object, old).await?;
+                }
                 dedup_owners(self.http, object, true);
             }
             Ok(())

@@ -11,14 +11,21 @@ use serde_json::{Map, Value};
 const MERGED_MAX: usize = 100;
 
 pub(super) async fn create(registry: &Registry, kind: &Kind, pod: &mut Value) -> Result<(), Status> {
-    let class =
-        match value::str_at(pod, &["spec", "runtimeClassName"]) {
-            Some(name) => Some(find(registry, name).await?.ok_or_else(|| {
-                rejection(kind, pod, format!("pod rejected: RuntimeClass {} not found", quote(name)))
-            })?),
-            None => None,
-        };
-    apply(pod, &class.unwrap_or_default()).map_err(|why| rejection(kind, pod, why))
+    let class = class_of(registry, kind, pod).await?;
+    apply(pod, &class).map_err(|why| rejection(kind, pod, why))
+}
+
+/// Checks that the class of a new pod exists, and that the pod has its overhead.
+pub(super) async fn check(registry: &Registry, kind: &Kind, pod: &Value) -> Result<(), Status> {
+    let class = class_of(registry, kind, pod).await?;
+    check_overhead(pod, &class).map_err(|why| rejection(kind, pod, why))
+}
+
+/// The class of a pod; null if it names none.
+async fn class_of(registry: &Registry, kind: &Kind, pod: &Value) -> Result<Value, Status> {
+    let Some(name) = value::str_at(pod, &["spec", "runtimeClassName"]) else { return Ok(Value::Null) };
+    let class = find(registry, name).await?;
+    class.ok_or_else(|| rejection(kind, pod, format!("pod rejected: RuntimeClass {} not found", quote(name))))
 }
 
 fn rejection(kind: &Kind, pod: &Value, why: String) -> Status {
@@ -41,23 +48,10 @@ async fn find(registry: &Registry, name: &str) -> Result<Option<Value>, Status> 
 
 /// Adds the settings of the class; `class` is null if the pod has none. The error is the reason why they do not fit.
 fn apply(pod: &mut Value, class: &Value) -> Result<(), String> {
-    let is_set = |value: Option<&Value>| value.and_then(Value::as_object).is_some_and(|map| !map.is_empty());
-    let wanted = value::get(pod, &["spec", "overhead"]).cloned();
-    match class.get("overhead").filter(|overhead| !overhead.is_null()) {
-        Some(overhead) => {
-            let fixed = overhead.get("podFixed").filter(|fixed| !fixed.is_null());
-            if is_set(wanted.as_ref()) && !semantic_eq(wanted.as_ref(), fixed) {
-                return Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned());
-            }
-            if let Some(fixed) = fixed {
-                value::set(pod, &["spec", "overhead"], fixed.clone());
-            }
-        }
-        // A pod's overhead may only come from its runtime class.
-        None if is_set(wanted.as_ref()) => {
-            return Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".to_owned());
-        }
-        None => {}
+    if value::map_at(pod, &["spec", "overhead"]).is_some_and(|own| !own.is_empty()) {
+        check_overhead(pod, class)?;
+    } else if let Some(fixed) = value::get(class, &["overhead", "podFixed"]) {
+        value::set(pod, &["spec", "overhead"], fixed.clone());
     }
     let mut selector = value::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
     add_selector(&mut selector, value::map_at(class, &["scheduling", "nodeSelector"]))?;
@@ -70,6 +64,18 @@ fn apply(pod: &mut Value, class: &Value) -> Result<(), String> {
         value::set(pod, &["spec", "tolerations"], if all.len() <= MERGED_MAX { merged(&all) } else { all });
     }
     Ok(())
+}
+
+/// A pod's overhead may only come from its runtime class.
+fn check_overhead(pod: &Value, class: &Value) -> Result<(), String> {
+    if semantic_eq(value::get(pod, &["spec", "overhead"]), value::get(class, &["overhead", "podFixed"])) {
+        return Ok(());
+    }
+    let why = match value::get(class, &["overhead"]) {
+        Some(_) => "Pod's Overhead doesn't match RuntimeClass's defined Overhead",
+        None => "Pod Overhead set without corresponding RuntimeClass defined Overhead",
+    };
+    Err(format!("pod rejected: {why}"))
 }
 
 fn add_selector(selector: &mut Map<String, Value>, added: Option<&Map<String, Value>>) -> Result<(), String> {

@@ -66,10 +66,32 @@ pub(super) async fn create(
     Ok(gets_secrets.then_some(memory))
 }
 
+/// Checks a new pod without changing it.
+pub(super) async fn check(registry: &Registry, kind: &Kind, cx: &Cx<'_>, pod: &Value) -> Result<(), Status> {
+    if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
+        return check_mirror(kind, pod);
+    }
+    let Some((account, _memory)) = enforcing_account(registry, kind, cx, pod).await? else { return Ok(()) };
+    mountable::check_pod(pod, &account).map_err(|why| Status::forbidden(kind.resource(), super::name_of(pod), why))
+}
+
 /// Checks the Secrets that ephemeral containers use.
 pub(super) async fn check_ephemeral(registry: &Registry, kind: &Kind, cx: &Cx<'_>, pod: &Value) -> Result<(), Status> {
-    let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(()) };
-    let forbidden = |why| Status::forbidden(kind.resource(), meta::name(pod), why);
+    let Some((account, _memory)) = enforcing_account(registry, kind, cx, pod).await? else { return Ok(()) };
+    // kube-apiserver returns this as a server error.
+    mountable::check_containers("ephemeral container", pod, "ephemeralContainers", &account)
+        .map_err(|why| Status::failure(500, "", why))
+}
+
+/// The account of a pod if it limits the pod's Secrets. A missing account is an error.
+async fn enforcing_account(
+    registry: &Registry,
+    kind: &Kind,
+    cx: &Cx<'_>,
+    pod: &Value,
+) -> Result<Option<(Value, Reserved)>, Status> {
+    let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(None) };
+    let forbidden = |why| Status::forbidden(kind.resource(), super::name_of(pod), why);
     let name = value::str_or_empty(pod, &["spec", "serviceAccountName"]);
     if name.is_empty() {
         let why = format!("no service account specified for pod {}/{}", cx.namespace, meta::name(pod));
@@ -78,13 +100,8 @@ pub(super) async fn check_ephemeral(registry: &Registry, kind: &Kind, cx: &Cx<'_
     let account = find(accounts, cx.namespace, name)
         .await
         .map_err(|why| forbidden(format!("error looking up service account {}/{name}: {why}", cx.namespace)))?;
-    let (account, _memory) = registry.decode(cx.user, accounts, &account).await?;
-    if !mountable::is_enforced(&account) {
-        return Ok(());
-    }
-    // kube-apiserver returns this as a server error.
-    mountable::check_containers("ephemeral container", pod, "ephemeralContainers", &account)
-        .map_err(|why| Status::failure(500, "", why))
+    let (account, memory) = registry.decode(cx.user, accounts, &account).await?;
+    Ok(mountable::is_enforced(&account).then_some((account, memory)))
 }
 
 async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Arc<Stored>, String> {

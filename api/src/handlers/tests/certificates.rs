@@ -6,9 +6,9 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
 use std::sync::Arc;
 
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+pub(super) const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-fn request(organization: impl Into<DnValue>, signer: &str) -> Value {
+pub(super) fn request(organization: impl Into<DnValue>, signer: &str) -> Value {
     let mut params = CertificateParams::new(Vec::new()).expect("no names");
     params.distinguished_name.push(DnType::OrganizationName, organization);
     let pem = params.serialize_request(&KeyPair::generate().expect("a key")).expect("a request").pem().expect("PEM");

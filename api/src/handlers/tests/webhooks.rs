@@ -41,6 +41,7 @@ async fn backend() -> testing::Server {
             json!({"patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
         };
         let containers = review["request"]["object"]["spec"]["containers"].as_array().map_or(0, Vec::len);
+        let metadata = &review["request"]["object"]["metadata"];
         let response = match path {
             "/deny" => json!({"allowed": false, "status": {"code": 403, "message": "no"}, "warnings": ["careful"]}),
             "/count" => add("/metadata/labels", json!({"containers": containers.to_string()})),
@@ -60,6 +61,11 @@ async fn backend() -> testing::Server {
                 "/metadata/ownerReferences/-",
                 review["request"]["object"]["metadata"]["ownerReferences"][0].clone(),
             ),
+            // Makes the change that the annotations describe, but only after `/count` has run.
+            "/late" if metadata["labels"]["containers"].is_string() => {
+                let [path, value] = ["path", "value"].map(|key| metadata["annotations"][key].as_str().unwrap());
+                add(path, serde_json::from_str(value).unwrap())
+            }
             "/mistype" => add("/data", json!(1)),
             _ => json!({}),
         };
@@ -482,4 +488,46 @@ async fn of_two_updates_that_create_an_object_the_second_changes_it() {
     let (path, object) = ("/api/v1/namespaces/default/endpoints/e", json!({"metadata": {"name": "e"}}));
     let (first, second) = tokio::join!(server.put(path, &object), server.put(path, &object));
     assert_eq!((first.code.min(second.code), first.code.max(second.code)), (200, 201));
+}
+
+#[tokio::test]
+async fn plugins_check_the_changes_of_a_reinvoked_webhook() {
+    const PRIORITIES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
+    let selectors = json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=a"}});
+    let settings = json!([{"name": "PodNodeSelector", "configuration": selectors}]);
+    let (server, backend) = (super::plugins::server_with("PodNodeSelector", "", settings).await, backend().await);
+    let strict = json!({"metadata": {"annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}}});
+    server.patch("/api/v1/namespaces/default/serviceaccounts/default", "merge-patch", &strict).await.expect(200);
+    let runtime = json!({"metadata": {"name": "vm"}, "handler": "vm", "overhead": {"podFixed": {"cpu": "1"}}});
+    server.post("/apis/node.k8s.io/v1/runtimeclasses", &runtime).await.expect(201);
+    server.post(PRIORITIES, &json!({"metadata": {"name": "a"}, "value": 1, "globalDefault": true})).await.expect(201);
+    // A consistent list waits for the cache that admission reads.
+    for path in [PRIORITIES, "/api/v1/serviceaccounts"] {
+        server.get(path).await.expect(200);
+    }
+    let late = with(hook(&backend, "late", "*"), json!({"reinvocationPolicy": "IfNeeded"}));
+    server.hooks("mutating", &[late, hook(&backend, "count", "*")]).await;
+    let create = async |target: &(&str, Value), path: &str, value: Value| {
+        let metadata = json!({"name": "new", "annotations": {"path": path, "value": value.to_string()}});
+        server.post(target.0, &with(target.1.clone(), json!({"metadata": metadata}))).await
+    };
+    let (pods, priorities) = ((PODS, pod("new")), (PRIORITIES, json!({"value": 2})));
+    let requests = (super::certificates::REQUESTS, super::certificates::request("system:masters", "example.com/a"));
+    for (target, path, value, error) in [
+        (&pods, "/spec/serviceAccountName", json!("missing"), "error looking up service account"),
+        (&pods, "/spec/imagePullSecrets", json!([{"name": "s"}]), "does not reference that imagePullSecret"),
+        (&pods, "/spec/nodeSelector/pool", json!("b"), "conflicts with its namespace"),
+        (&pods, "/spec/runtimeClassName", json!("missing"), "not found"),
+        (&pods, "/spec/runtimeClassName", json!("vm"), "Overhead doesn't match"),
+        (&pods, "/spec/overhead", json!({"cpu": "1"}), "Overhead set without"),
+        (&priorities, "/globalDefault", json!(true), "already marked as default"),
+        (&requests, "/spec/signerName", json!("kubernetes.io/kube-apiserver-client"), "system:masters"),
+    ] {
+        let status = create(target, path, value).await.expect(403);
+        assert!(status["message"].as_str().unwrap().contains(error), "{status}");
+    }
+    // The plugins do not change the pod again.
+    let created = create(&pods, "/spec/containers/-", json!({"name": "late", "image": "i"})).await.expect(201);
+    let added = &created["spec"]["containers"][1];
+    assert!(added["name"] == "late" && added["volumeMounts"].is_null(), "{added}");
 }
