@@ -2,6 +2,7 @@
 
 use super::Call;
 use crate::admission;
+use crate::admission::dynamic::{Operation, Request};
 use crate::auth::tokens::{Kubernetes, POD_TOKEN_SECONDS, Ref};
 use crate::http::{Body, RequestBody};
 use crate::registry::Object;
@@ -36,28 +37,22 @@ impl Call<'_> {
         let mut request = self.object_body(body, options.field_validation).await?;
         let (name, namespace) = (self.name(), self.namespace());
         check_place(&request, name, namespace)?;
-        admission::check_token(self.registry(), &self.registry_cx(options.dry_run), name, &request).await?;
-        self.admit_body(&mut request, options.dry_run).await?;
+        let cx = self.registry_cx(options.dry_run);
+        admission::check_token(self.registry(), &cx, name, &request).await?;
+        admission::check_namespace(self.registry(), self.kind, &cx, name).await?;
+        let dynamic = Request::new(self.registry(), self.kind, &cx, Operation::Create);
+        if let Some(dynamic) = &dynamic {
+            // kube-apiserver sets these fields before mutating admission, and the others before validating admission.
+            value::set(&mut request, &["metadata", "namespace"], namespace);
+            value::set_default(&mut request, &["spec", "expirationSeconds"], SECONDS_DEFAULT);
+            dynamic.mutate(&mut request).await?;
+        }
         let account = self.look_up("serviceaccounts", name).await?;
         check_account_uid(&request, name, account.uid())?;
         let seconds = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
         check_seconds(seconds)?;
-        let mut bound = Kubernetes {
-            namespace: namespace.to_owned(),
-            serviceaccount: Ref { name: name.to_owned(), uid: account.uid().to_owned() },
-            ..Kubernetes::default()
-        };
-        if let Some(reference) = value::get(&request, &["spec", "boundObjectRef"]) {
-            self.bind_token(&mut bound, reference, name).await?;
-        }
         let tokens = &self.handlers.tokens;
-        let mut audiences: Vec<String> = value::items_at(&request, &["spec", "audiences"])
-            .iter()
-            .filter_map(|audience| audience.as_str().map(str::to_owned))
-            .collect();
-        if audiences.is_empty() {
-            audiences = tokens.audiences().to_vec();
-        }
+        let audiences = audiences_of(&request, tokens.audiences());
         let now = Timestamp::now();
         let expires = now.checked_add(SignedDuration::from_secs(seconds)).map_err(Status::internal_error)?;
         value::set(&mut request, &["metadata", "name"], name);
@@ -66,6 +61,17 @@ impl Call<'_> {
         value::set(&mut request, &["metadata", "creationTimestamp"], format_seconds(now));
         value::set(&mut request, &["spec", "audiences"], audiences.clone());
         value::set(&mut request, &["spec", "expirationSeconds"], seconds);
+        if let Some(dynamic) = &dynamic {
+            dynamic.validate(&request).await?;
+        }
+        let mut bound = Kubernetes {
+            namespace: namespace.to_owned(),
+            serviceaccount: Ref { name: name.to_owned(), uid: account.uid().to_owned() },
+            ..Kubernetes::default()
+        };
+        if let Some(reference) = value::get(&request, &["spec", "boundObjectRef"]) {
+            self.bind_token(&mut bound, reference, name).await?;
+        }
         let is_extended = tokens.extends_expiration()
             && seconds == POD_TOKEN_SECONDS
             && bound.pod.is_some()
@@ -136,6 +142,12 @@ impl Call<'_> {
         }
         Ok(())
     }
+}
+
+fn audiences_of(request: &Value, default: &[String]) -> Vec<String> {
+    let items = value::items_at(request, &["spec", "audiences"]);
+    let own: Vec<String> = items.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    if own.is_empty() { default.to_vec() } else { own }
 }
 
 /// Checks that name and namespace in the request, if any, are those of the path.

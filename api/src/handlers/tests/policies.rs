@@ -14,6 +14,12 @@ impl Server {
         self.configure(&format!("{phase}admissionpolicybindings"), json!({"spec": binding})).await;
     }
 
+    /// Denies the requests for a resource for which the expression is false.
+    async fn require(&self, resource: &str, expression: &str) {
+        let spec = json!({"matchConstraints": {"resourceRules": rules(resource)}, "validations": [{"expression": expression}]});
+        self.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    }
+
     async fn try_deployment(&self) -> Reply {
         self.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("d")).await
     }
@@ -204,5 +210,24 @@ async fn large_parameters_count_as_memory_whatever_the_failure_policy() {
         assert_eq!(server.try_deployment().await.code, 429, "{phase}");
         drop(all);
         server.try_deployment().await.expect(201);
+    }
+}
+
+#[tokio::test]
+async fn a_policy_sees_the_defaults_of_a_token_request() {
+    let (server, path) = (Server::start().await, "/api/v1/namespaces/default/serviceaccounts/default/token");
+    let issued = server.post(path, &json!({"spec": {}})).await.expect(201);
+    for (part, field) in [
+        ("spec", "expirationSeconds"),
+        ("spec", "audiences"),
+        ("metadata", "name"),
+        ("metadata", "namespace"),
+        ("metadata", "uid"),
+    ] {
+        for (operator, code) in [("==", 201), ("!=", 422)] {
+            let expression = format!("object.{part}.{field} {operator} {}", issued[part][field]);
+            server.require("serviceaccounts/token", &expression).await;
+            server.post(path, &json!({"spec": {}})).await.expect(code);
+        }
     }
 }
