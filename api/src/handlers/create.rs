@@ -31,7 +31,8 @@ impl Call<'_> {
 
     pub(super) async fn bind(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "CreateOptions")?;
-        let binding = self.object_body(body, options.field_validation).await?;
+        let mut binding = self.object_body(body, options.field_validation).await?;
+        set_scope(self.kind, self.namespace(), &mut binding)?;
         if meta::name(&binding) != self.name() {
             return Err(Status::bad_request("name in URL does not match name in Binding object"));
         }

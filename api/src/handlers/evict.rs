@@ -3,6 +3,7 @@
 use super::Call;
 use crate::http::{Body, RequestBody};
 use crate::registry::create::set_scope;
+use crate::registry::metadata::clear_for_create;
 use crate::registry::options::{DeleteOptions, WriteOptions};
 use ::http::{Response, StatusCode};
 use api_machinery::meta;
@@ -13,6 +14,7 @@ impl Call<'_> {
     pub(super) async fn evict(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "CreateOptions")?;
         let mut eviction = self.object_body(body, options.field_validation).await?;
+        clear_for_create(&mut eviction);
         set_scope(self.kind, self.namespace(), &mut eviction)?;
         if meta::name(&eviction) != self.name() {
             return Err(Status::bad_request("name in URL does not match name in Eviction object"));

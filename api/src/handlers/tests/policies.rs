@@ -231,3 +231,17 @@ async fn a_policy_sees_the_defaults_of_a_token_request() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_binding_or_eviction_cannot_show_false_metadata_to_a_policy() {
+    let server = Server::start().await;
+    server.post(PODS, &pod("p")).await.expect(201);
+    server.require("pods/binding", "!has(object.metadata.namespace) || object.metadata.namespace != 'default'").await;
+    for (metadata, code) in [(json!({"name": "p", "namespace": "kube-system"}), 400), (json!({"name": "p"}), 422)] {
+        let binding = json!({"metadata": metadata, "target": {"name": "n"}});
+        server.post(&format!("{PODS}/p/binding"), &binding).await.expect(code);
+    }
+    server.require("pods/eviction", "has(object.metadata.deletionTimestamp)").await;
+    let eviction = json!({"metadata": {"name": "p", "deletionTimestamp": "2020-01-01T00:00:00Z"}});
+    server.post(&format!("{PODS}/p/eviction"), &eviction).await.expect(422);
+}
