@@ -261,8 +261,9 @@ impl Registry {
         }
         strategy.canonicalize(new);
         apply::keep_times(new, old);
-        let admitted =
-            if part == Part::Exact { Vec::new() } else { admission::check(self, kind, cx, new, Some(old)).await? };
+        // Unlike other exact updates, `finalize` stores all metadata that the client sends.
+        let is_checked = part != Part::Exact || cx.subresource == Some("finalize");
+        let admitted = if is_checked { admission::check(self, kind, cx, new, Some(old)).await? } else { Vec::new() };
         if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
             request.validate(new).await?;
         }

@@ -175,3 +175,14 @@ async fn plugins_decode_other_large_objects_in_turns() {
     assert!(replies.iter().all(|reply| reply.code == 200));
     assert!(polls >= REQUESTS, "{polls} polls");
 }
+
+#[tokio::test]
+async fn finalize_needs_the_permission_to_delete_for_a_new_owner() {
+    let mut server = server_with("OwnerReferencesPermissionEnforcement", "", json!([])).await;
+    let mut namespace = server.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    namespace = server.put("/api/v1/namespaces/n/finalize", &namespace).await.expect(200);
+    namespace["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "1"}]);
+    server.put("/api/v1/namespaces/n/finalize", &namespace).await.expect(403);
+}
