@@ -174,6 +174,9 @@ impl Material {
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key))
             .map_err(|error| failed(&files.cert_file, &error))?;
+        // rustls resumes a session without checking the certificate, so a client could reconnect after that has expired.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
@@ -402,5 +405,37 @@ mod tests {
             Tls { outgoing_identity: Some((path.clone(), path.clone())), trusted_ca_file: path, ..Tls::default() };
         let resolver = Arc::clone(&client_config(&files).unwrap().client_auth_cert_resolver);
         assert_eq!(resolver.resolve(&[], &[]).unwrap().cert, [leaf.der().clone()]);
+    }
+
+    #[tokio::test]
+    async fn a_client_cannot_skip_the_verification_by_resuming_a_session() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let ([root, issuer, leaf], key) = chain();
+        let material = Material {
+            certificate: [leaf.pem(), issuer.pem()].concat().into(),
+            key: key.serialize_pem().into(),
+            authority: root.pem().into(),
+            revocations: None,
+        };
+        let acceptor = TlsAcceptor::from(material.server_config(&Tls::default()).unwrap());
+        let mut roots = RootCertStore::empty();
+        roots.add(root.der().clone()).unwrap();
+        for &version in rustls::ALL_VERSIONS {
+            let (chain, key) = material.identity(&Tls::default()).unwrap();
+            let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[version]).unwrap();
+            let client = builder.with_root_certificates(roots.clone()).with_client_auth_cert(chain, key).unwrap();
+            let connector = TlsConnector::from(Arc::new(client));
+            for _ in 0..2 {
+                let (near, far) = tokio::io::duplex(64 * 1024);
+                let connecting = connector.connect("localhost".try_into().unwrap(), near);
+                let (connected, accepted) = tokio::join!(connecting, acceptor.accept(far));
+                let (mut connected, mut accepted) = (connected.unwrap(), accepted.unwrap());
+                assert_ne!(accepted.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Resumed), "{version:?}");
+                // The client receives tickets of TLS 1.3 only when it reads.
+                accepted.write_u8(0).await.unwrap();
+                accepted.flush().await.unwrap();
+                connected.read_u8().await.unwrap();
+            }
+        }
     }
 }
