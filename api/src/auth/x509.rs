@@ -5,11 +5,9 @@
 
 use crate::auth::user::UserInfo;
 use crate::http::Peer;
-use daemon::certificates::usable_intermediates;
+use daemon::certificates::ClientVerifier;
 use parking_lot::{Mutex, RwLock};
-use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -50,7 +48,7 @@ struct Verified {
 struct Identity {
     user: Arc<UserInfo>,
     /// The next expiry in the chain or the client CA.
-    not_after_seconds: i64,
+    not_after_seconds: u64,
 }
 
 /// Verifies client certificates against the client CA, which can be replaced at any time.
@@ -59,7 +57,7 @@ pub struct Verifier(RwLock<ClientCa>);
 
 #[derive(Debug)]
 struct ClientCa {
-    roots: Vec<CertificateDer<'static>>,
+    verifier: ClientVerifier,
     /// Number of replacements.
     generation: u64,
 }
@@ -68,14 +66,14 @@ impl Verifier {
     /// # Errors
     /// A certificate is invalid, or there is none.
     pub fn new(client_ca: &[CertificateDer<'static>]) -> Result<Self, X509Error> {
-        chain_verifier(client_ca.iter())?;
-        Ok(Self(RwLock::new(ClientCa { roots: client_ca.to_vec(), generation: 0 })))
+        let verifier = ClientVerifier::new(client_ca).map_err(|error| X509Error::Malformed(error.to_string()))?;
+        Ok(Self(RwLock::new(ClientCa { verifier, generation: 0 })))
     }
 
     /// Takes over the CA of another verifier, also for open connections.
     pub fn replace(&self, other: Self) {
         let mut client_ca = self.0.write();
-        *client_ca = ClientCa { roots: other.0.into_inner().roots, generation: client_ca.generation + 1 };
+        *client_ca = ClientCa { verifier: other.0.into_inner().verifier, generation: client_ca.generation + 1 };
     }
 
     /// The user of a connection; `None` if the client sent no certificate, or one without a common name.
@@ -90,7 +88,7 @@ impl Verifier {
         let client_ca = self.0.read();
         let mut cached = peer.identity.verified.lock();
         let is_current = |verified: &Verified| match &verified.outcome {
-            Ok(Some(identity)) if (now.as_secs() as i64) > identity.not_after_seconds => false,
+            Ok(Some(identity)) if now.as_secs() > identity.not_after_seconds => false,
             _ => verified.generation == client_ca.generation,
         };
         let verified = match cached.take().filter(is_current) {
@@ -116,35 +114,13 @@ impl Verifier {
 impl ClientCa {
     fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<Option<Identity>, X509Error> {
         let (leaf, intermediates) = chain.split_first().expect("the caller checks for an empty chain");
-        let intermediates = usable_intermediates(intermediates);
-        // Unlike Go, webpki ignores the expiry of roots.
-        chain_verifier(self.roots.iter().filter(|root| coming_expiry(root, now).is_some()))
-            .map_err(|_| X509Error::Untrusted("the client CA has expired".to_owned()))?
+        self.verifier
             .verify_client_cert(leaf, intermediates, now)
             .map_err(|error| X509Error::Untrusted(error.to_string()))?;
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| X509Error::Malformed(error.to_string()))?;
-        let ends = self.roots.iter().chain(intermediates).filter_map(|issuer| coming_expiry(issuer, now));
-        let not_after_seconds = ends.fold(parsed.validity().not_after.timestamp(), i64::min);
+        let not_after_seconds = self.verifier.next_expiry_seconds(leaf, intermediates, now);
         Ok(user(&parsed, leaf).map(|user| Identity { user: Arc::new(user), not_after_seconds }))
     }
-}
-
-fn chain_verifier<'a>(
-    client_ca: impl Iterator<Item = &'a CertificateDer<'static>>,
-) -> Result<Arc<dyn ClientCertVerifier>, X509Error> {
-    let malformed = |error: &dyn std::fmt::Display| X509Error::Malformed(error.to_string());
-    let mut roots = RootCertStore::empty();
-    for certificate in client_ca {
-        roots.add(certificate.clone()).map_err(|error| malformed(&error))?;
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().map_err(|error| malformed(&error))
-}
-
-/// The end of a certificate in seconds since the epoch; `None` if it has expired or cannot be parsed.
-fn coming_expiry(der: &[u8], now: UnixTime) -> Option<i64> {
-    let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    Some(certificate.validity().not_after.timestamp()).filter(|end| *end >= now.as_secs() as i64)
 }
 
 /// The user that a certificate names; `None` without a common name.

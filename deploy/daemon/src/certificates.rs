@@ -1,7 +1,11 @@
-//! Limits the work of verifying the certificate chain of a peer.
+//! Verifies the certificate chain of a peer, with a limit for the work.
 //!
 //! webpki tries every order of the intermediate certificates that have matching names, and parses all of them again at each step.
 //! It checks signatures only afterwards, so a peer without any credentials could keep a thread busy for seconds.
+
+mod clients;
+
+pub use clients::{ClientVerifier, InvalidCa};
 
 /// Intermediates that are used. Four allow at most 65 steps, five already 326. Public CAs need up to three, not counting the root.
 pub const INTERMEDIATES_MAX: usize = 4;

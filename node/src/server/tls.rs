@@ -2,13 +2,12 @@
 
 use super::access::Subject;
 use crate::options::{CertificateSource, Certificates};
-use daemon::certificates::usable_intermediates;
+use daemon::certificates::{ClientVerifier, InvalidCa};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ pub enum TlsError {
     Rustls(#[from] rustls::Error),
     /// Client certificates cannot be verified with this CA.
     #[error(transparent)]
-    Verifier(#[from] rustls::server::VerifierBuilderError),
+    Verifier(#[from] InvalidCa),
 }
 
 /// The client has no certificate, or one that the cluster's CA has not signed.
@@ -89,13 +88,13 @@ impl Reloading {
 #[derive(Clone)]
 pub struct Acceptor {
     tls: TlsAcceptor,
-    client_ca: Arc<[CertificateDer<'static>]>,
+    verifier: Arc<ClientVerifier>,
 }
 
 /// Requests a client certificate, and accepts every one whose private key the client has. The CA is checked after the
 /// handshake, so that an unknown client gets a 401 instead of a broken connection, as from the kubelet.
 #[derive(Debug)]
-struct AcceptAnyCertificate(Arc<dyn ClientCertVerifier>);
+struct AcceptAnyCertificate(Arc<ClientVerifier>);
 
 impl ClientCertVerifier for AcceptAnyCertificate {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -147,32 +146,17 @@ fn acceptor(certificates: &Certificates) -> Result<Acceptor, TlsError> {
     let client_ca = rustls_pemfile::certs(&mut certificates.client_ca_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
     let chain = rustls_pemfile::certs(&mut certificates.certificate_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
     let key = rustls_pemfile::private_key(&mut certificates.key_pem.as_slice())?.ok_or(TlsError::NoKey)?;
+    let verifier = Arc::new(ClientVerifier::new(&client_ca)?);
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::new(AcceptAnyCertificate(chain_verifier(client_ca.iter())?)))
+        .with_client_cert_verifier(Arc::new(AcceptAnyCertificate(Arc::clone(&verifier))))
         .with_single_cert(chain, key)?;
     // The API server opens a new connection for each request, so stored sessions would not be used. With many simulated
     // nodes in one process they would take much memory.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Acceptor { tls: TlsAcceptor::from(Arc::new(config)), client_ca: client_ca.into() })
-}
-
-fn chain_verifier<'a>(
-    client_ca: impl Iterator<Item = &'a CertificateDer<'static>>,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in client_ca {
-        roots.add(certificate.clone())?;
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?)
-}
-
-fn is_unexpired(der: &[u8], now: UnixTime) -> bool {
-    X509Certificate::from_der(der)
-        .is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() >= now.as_secs() as i64)
+    Ok(Acceptor { tls: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 
 impl Acceptor {
@@ -190,12 +174,7 @@ impl Acceptor {
     /// The client has no certificate of the cluster's CA.
     pub fn subject(&self, chain: &[CertificateDer<'static>]) -> Result<Subject, Unauthenticated> {
         let (first, others) = chain.split_first().ok_or(Unauthenticated)?;
-        let now = UnixTime::now();
-        // Unlike Go, webpki ignores the expiry of roots.
-        chain_verifier(self.client_ca.iter().filter(|root| is_unexpired(root, now)))
-            .map_err(|_| Unauthenticated)?
-            .verify_client_cert(first, usable_intermediates(others), now)
-            .map_err(|_| Unauthenticated)?;
+        self.verifier.verify_client_cert(first, others, UnixTime::now()).map_err(|_| Unauthenticated)?;
         let (_, certificate) = X509Certificate::from_der(first).map_err(|_| Unauthenticated)?;
         let subject = certificate.subject();
         let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok()).ok_or(Unauthenticated)?;
@@ -212,8 +191,8 @@ pub(crate) mod tests {
     use super::*;
     use daemon::certificates::INTERMEDIATES_MAX;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-    use rustls::ClientConfig;
     use rustls::pki_types::{PrivateKeyDer, ServerName};
+    use rustls::{ClientConfig, RootCertStore};
     use std::net::SocketAddr;
     use tokio::io::AsyncReadExt;
     use tokio_rustls::TlsConnector;

@@ -1,0 +1,113 @@
+//! The verifier of client certificates that all servers share.
+
+use super::usable_intermediates;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use std::sync::Arc;
+
+/// Client certificates cannot be verified with this CA.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidCa {
+    #[error(transparent)]
+    Malformed(#[from] rustls::Error),
+    #[error(transparent)]
+    Empty(#[from] VerifierBuilderError),
+}
+
+/// Verifies a client with its [`usable_intermediates`] and the roots that have not expired. Unlike Go, webpki ignores the expiry of
+/// roots.
+#[derive(Debug)]
+pub struct ClientVerifier {
+    roots: Arc<RootCertStore>,
+    /// The end of each root, in seconds since the epoch.
+    ends: Vec<u64>,
+    with_all_roots: Arc<dyn ClientCertVerifier>,
+}
+
+impl ClientVerifier {
+    /// Expired roots are no error: a server must start, so that an operator can replace them.
+    ///
+    /// # Errors
+    /// A certificate is malformed, or there is none.
+    pub fn new(client_ca: &[CertificateDer<'_>]) -> Result<Self, InvalidCa> {
+        let mut roots = RootCertStore::empty();
+        for certificate in client_ca {
+            roots.add(certificate.clone())?;
+        }
+        let roots = Arc::new(roots);
+        let with_all_roots = webpki(Arc::clone(&roots))?;
+        Ok(Self { roots, ends: client_ca.iter().map(end_seconds).collect(), with_all_roots })
+    }
+
+    /// The time after which an accepted chain must be verified again: the next expiry in it or among the roots, in seconds since the
+    /// epoch.
+    pub fn next_expiry_seconds(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> u64 {
+        let ends = usable_intermediates(intermediates).iter().map(end_seconds).chain(self.ends.iter().copied());
+        ends.filter(|end| *end >= now.as_secs()).fold(end_seconds(leaf), u64::min)
+    }
+
+    fn with_unexpired_roots(&self, now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
+        if self.ends.iter().all(|end| *end >= now.as_secs()) {
+            return Ok(Arc::clone(&self.with_all_roots));
+        }
+        let unexpired = self.roots.roots.iter().zip(&self.ends).filter(|(_, end)| **end >= now.as_secs());
+        let roots = unexpired.map(|(root, _)| root.clone()).collect();
+        webpki(Arc::new(RootCertStore { roots })).map_err(|_| CertificateError::Expired)
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.with_all_roots.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.with_unexpired_roots(now)?.verify_client_cert(leaf, usable_intermediates(intermediates), now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.with_all_roots.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.with_all_roots.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.with_all_roots.supported_verify_schemes()
+    }
+}
+
+/// Fails if there is no root.
+fn webpki(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    WebPkiClientVerifier::builder_with_provider(roots, Arc::new(rustls::crypto::aws_lc_rs::default_provider())).build()
+}
+
+/// The end of a certificate in seconds since the epoch; 0 if it cannot be parsed.
+fn end_seconds(certificate: &CertificateDer<'_>) -> u64 {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return 0 };
+    u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default()
+}
