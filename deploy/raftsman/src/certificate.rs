@@ -38,7 +38,7 @@ enum Command {
     },
     /// Renew certificates of this server now. A running server uses them within seconds
     Renew {
-        /// Names as `check` shows them [default: all but those of the CAs]
+        /// Names as `check` shows them. Of the CAs, only store-ca can be renewed; it keeps its key [default: all but those of the CAs]
         names: Vec<String>,
         /// Time for which they are valid, such as 2160h, now and after each later renewal [default: as before]
         #[arg(long)]

@@ -19,6 +19,7 @@
 pub(crate) mod exchange;
 mod issue;
 mod read;
+mod store_ca;
 
 pub(crate) use issue::{AUTHORITY_LIFETIME, Use};
 pub(crate) use read::{Facts, split};
@@ -32,6 +33,7 @@ use std::fs::File;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use store_ca::STORE_CA;
 
 /// Flags of `raftsman pki`.
 #[derive(Args)]
@@ -223,7 +225,7 @@ impl Pki {
     }
 
     /// Renews the certificates with these names, or all, with a new key. Without `lifetime`, they are valid for as long as before.
-    /// Returns their names.
+    /// Returns their names. The store CA is renewed only if it is named, and keeps its key.
     ///
     /// # Errors
     /// There is no such certificate, or another CA has signed it; or as for [`Self::ensure_server`].
@@ -231,12 +233,17 @@ impl Pki {
         let _lock = self.lock()?;
         let mut leaves = self.leaves()?;
         if !names.is_empty() {
-            if let Some(unknown) = names.iter().find(|name| !leaves.iter().any(|(known, _)| known == *name)) {
+            let is_known = |name: &str| name == STORE_CA || leaves.iter().any(|(known, _)| known == name);
+            if let Some(unknown) = names.iter().find(|name| !is_known(name.as_str())) {
                 bail!("there is no certificate {unknown:?} that can be renewed");
             }
             leaves.retain(|(name, _)| names.contains(name));
         }
         let mut renewed = Vec::new();
+        if names.iter().any(|name| name == STORE_CA) {
+            self.renew_store_ca(lifetime)?;
+            renewed.push(STORE_CA.to_owned());
+        }
         for (name, facts) in leaves {
             let (Some(authority), Some(leaf)) = (self.authority_of(&facts), Leaf::of(&facts)) else {
                 if names.is_empty() {

@@ -143,6 +143,10 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     let pki = Pki::create(&config.data_dir.join("pki"))?;
     let certificates = Certificates::open(config, &pki)?;
     files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    // Other warnings about certificates begin only when there is a quorum.
+    if let Err(error) = pki.check_store_ca() {
+        tracing::warn!("{error:#}");
+    }
     let member = store::start(store_config(config, &pki), &stages.store).await?;
     // Before the API server, which does not start without a quorum.
     backup::socket::serve(&config.data_dir, member.backups(), &stages.store);

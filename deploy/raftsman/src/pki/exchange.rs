@@ -9,7 +9,7 @@
 //! During the first two, clients may know either authority. Each phase changes one file after another, and a server starts from any
 //! state in between.
 
-use super::{AUTHORITIES, Pair, Pki, issue, read};
+use super::{AUTHORITIES, Facts, Pair, Pki, issue, read};
 use crate::files;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
@@ -83,7 +83,11 @@ impl Pki {
             if exchange.phase < Phase::Remove && self.cross_signed(authority).as_ref() != Some(&new.cross_signed) {
                 files::write_public(&cross_signed, new.cross_signed.as_bytes())?;
             }
-            if !trusted.contains(&new.certificate) {
+            // Found by its key, because an operator may have renewed the certificate.
+            let public_key = issue::public_key(&new.key)?;
+            let present =
+                trusted.iter().find(|pem| Facts::of(pem).is_ok_and(|facts| facts.public_key == public_key)).cloned();
+            if present.is_none() {
                 trusted.push(new.certificate.clone());
                 files::write_public(&certificate, trusted.concat().as_bytes())?;
             }
@@ -92,7 +96,7 @@ impl Pki {
             }
             if exchange.phase == Phase::Remove {
                 if trusted.len() > 1 {
-                    files::write_public(&certificate, new.certificate.as_bytes())?;
+                    files::write_public(&certificate, present.as_ref().unwrap_or(&new.certificate).as_bytes())?;
                 }
                 match std::fs::remove_file(&cross_signed) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {

@@ -57,9 +57,13 @@ impl Leaf {
 
 /// A new self-signed authority.
 pub(super) fn authority(common_name: &str, lifetime: Duration) -> Result<Pair> {
-    let key = KeyPair::generate()?;
-    let certificate = authority_params(common_name, lifetime).self_signed(&key)?;
-    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+    let key = signing_key()?;
+    Ok(Pair { certificate: self_signed(common_name, lifetime, &key)?, key })
+}
+
+/// A new self-signed certificate for the key of an authority.
+pub(super) fn self_signed(common_name: &str, lifetime: Duration, key: &str) -> Result<String> {
+    Ok(authority_params(common_name, lifetime).self_signed(&KeyPair::from_pem(key)?)?.pem())
 }
 
 /// A certificate for an authority, signed by the one that it replaces. With it, clients that only know the old one also accept

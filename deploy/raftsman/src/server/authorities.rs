@@ -64,8 +64,10 @@ impl Authorities {
     /// Begins to replace the authorities, if this has not begun.
     ///
     /// # Errors
-    /// A key of the present authorities is missing, or the store does not respond.
+    /// A key of the present authorities is missing, the store CA has expired, or the store does not respond.
     pub(crate) async fn begin(&self, lifetime: Duration) -> Result<()> {
+        // Each phase opens new connections between the members.
+        self.pki.check_store_ca()?;
         if self.read(false).await?.is_some() {
             return Ok(());
         }
@@ -78,8 +80,9 @@ impl Authorities {
     /// Begins to remove the old authorities.
     ///
     /// # Errors
-    /// A server still needs them, or the store does not respond.
+    /// A server still needs them, the store CA has expired, or the store does not respond.
     pub(crate) async fn finish(&self) -> Result<()> {
+        self.pki.check_store_ca()?;
         let Some(state) = self.read(false).await? else { bail!("no certificate authority is being replaced") };
         let waiting_for = self.waiting_for(&state);
         if state.exchange.phase == Phase::Remove {

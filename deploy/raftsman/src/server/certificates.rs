@@ -239,4 +239,34 @@ mod tests {
         assert_eq!(access(), given);
         stages.shut_down(&api, &member).await.expect("a clean stop");
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_server_starts_with_expired_authorities_and_replaces_them() -> Result<()> {
+        use crate::pki::AUTHORITY_LIFETIME;
+        let folder = tempfile::tempdir()?;
+        let config = config(&folder.path().join("data"));
+        crate::files::claim_data_dir(&config.data_dir)?;
+        Pki::create(&config.data_dir.join("pki"))?.expire_authorities();
+        let stages = Stages::default();
+        let ControlPlane { pki, mut certificates, authorities, member, api } =
+            start_control_plane(&config, &stages).await?;
+        let running = Running { api: api.clone(), members: Some(member.members()) };
+        let accepted = || [pki.accepts("store-ca", "default.store"), pki.accepts("ca", "admin")];
+        assert_eq!(accepted(), [false, false]);
+        let error = authorities.begin(AUTHORITY_LIFETIME).await.expect_err("expired").to_string();
+        assert!(error.contains("renew store-ca"), "{error}");
+
+        // The certificate of the member is unchanged, as are those of other servers.
+        assert_eq!(pki.renew(&["store-ca".to_owned()], None)?, ["store-ca"]);
+        assert_eq!(accepted(), [true, false]);
+        authorities.begin(AUTHORITY_LIFETIME).await?;
+        for has_admin in [false, true] {
+            let state = authorities.read(false).await?.expect("an exchange");
+            certificates.refresh(Some(&state.exchange), &running)?;
+            authorities.confirm(state).await?;
+            assert_eq!(accepted(), [true, has_admin]);
+        }
+        authorities.finish().await?;
+        stages.shut_down(&api, &member).await
+    }
 }
