@@ -5,7 +5,7 @@
 
 mod restrictions;
 
-use daemon::certificates::usable_intermediates;
+use daemon::certificates::{ClientVerifier, usable_intermediates};
 use parking_lot::Mutex;
 use std::fs;
 use std::io;
@@ -20,7 +20,6 @@ use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
     self, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
@@ -151,12 +150,11 @@ impl Material {
     }
 
     fn verifier(&self, files: &Tls) -> Result<Arc<dyn ClientCertVerifier>, StartError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(&self.authority, &files.trusted_ca_file)?);
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
-            .build()
-            .map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
+        let mut roots = certificates(&self.authority, &files.trusted_ca_file)?;
+        // A bundle may have certificates that webpki does not support.
+        roots.retain(|root| RootCertStore::empty().add(root.clone()).is_ok());
+        let verifier =
+            ClientVerifier::new(&roots).map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
         Ok(Arc::new(Verifier(verifier, Restrictions::new(files, self.revocations.as_deref())?)))
     }
 
@@ -182,9 +180,9 @@ impl Material {
     }
 }
 
-/// A verifier that gets only the [`usable_intermediates`] of a client, and then checks the restrictions.
+/// Verifies the chain of a client, and then checks the restrictions.
 #[derive(Debug)]
-struct Verifier(Arc<dyn ClientCertVerifier>, Restrictions);
+struct Verifier(ClientVerifier, Restrictions);
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -197,9 +195,8 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let intermediates = usable_intermediates(intermediates);
         let verified = self.0.verify_client_cert(leaf, intermediates, now)?;
-        self.1.check(leaf, intermediates)?;
+        self.1.check(leaf, usable_intermediates(intermediates))?;
         Ok(verified)
     }
 
@@ -436,6 +433,25 @@ mod tests {
                 accepted.flush().await.unwrap();
                 connected.read_u8().await.unwrap();
             }
+        }
+    }
+
+    #[test]
+    fn a_client_is_rejected_after_its_root_has_expired() {
+        let (mut root, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        root.distinguished_name.push(DnType::CommonName, "expired");
+        root.not_after = rcgen::date_time_ymd(2021, 1, 1);
+        let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        let leaf = leaf.signed_by(&key, &Issuer::from_params(&root, &key)).unwrap();
+        let ([other, _, _], _) = chain();
+        let in_2020 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_600_000_000));
+        for others in [String::new(), other.pem()] {
+            let authority = [others, root.self_signed(&key).unwrap().pem()].concat().into_bytes();
+            let material = Material { certificate: Vec::new(), key: Vec::new(), authority, revocations: None };
+            let verifier = material.verifier(&Tls::default()).unwrap();
+            assert!(verifier.verify_client_cert(leaf.der(), &[], in_2020).is_ok());
+            assert!(verifier.verify_client_cert(leaf.der(), &[], UnixTime::now()).is_err());
         }
     }
 }
