@@ -5,6 +5,7 @@ use crate::auth::authz::review::user_info;
 use crate::registry::Kind;
 use crate::registry::subresource::{replicas_paths, scale_of};
 use crate::resources::value::keep;
+use api_machinery::codec::NESTING_DEPTH_MAX;
 use api_machinery::schema::{Definition, Schema};
 use api_machinery::status::Status;
 use api_machinery::{apply, value};
@@ -81,10 +82,15 @@ impl<'a> View<'a> {
     /// Replaces the object with a changed one. It is checked, pruned and defaulted like the body of a request.
     ///
     /// # Errors
-    /// 500 if it is no object of the kind.
+    /// 500 if it is no object of the kind, or exceeds the size or depth of a request body.
     pub(super) fn replace(&mut self, mut changed: Value) -> Result<(), Status> {
         if !changed.is_object() || value::encoded_bytes(&changed) > OBJECT_BYTES_MAX {
             return Err(Status::internal_error("the result of the patch is no object, or is too large"));
+        }
+        // A mutation can wrap the result of the previous one, so their levels add up.
+        if value::depth(&changed) > NESTING_DEPTH_MAX {
+            let message = format!("the result of the patch has more than {NESTING_DEPTH_MAX} levels");
+            return Err(Status::internal_error(message));
         }
         for field in ["apiVersion", "kind"] {
             changed[field] = self.object[field].clone();

@@ -111,6 +111,25 @@ async fn mutations_build_on_each_other() {
 }
 
 #[tokio::test]
+async fn a_mutation_cannot_nest_an_object_deeper_than_a_request() {
+    const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    let server = Server::start().await;
+    let expression = "[JSONPatch{op: 'replace', path: '', \
+                      value: Object{metadata: object.metadata, revision: 1, data: {'a': object.data}}}]";
+    let spec = json!({"matchConstraints": {"resourceRules": rules("controllerrevisions")}, "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]});
+    server.policy("mutating", spec, json!({})).await;
+    let revision = |levels: usize| {
+        let data = (1..levels).fold(json!(1), |inner, _| json!({"a": inner}));
+        json!({"metadata": {"name": "r"}, "revision": 1, "data": data})
+    };
+    let rejected = server.post(REVISIONS, &revision(codec::NESTING_DEPTH_MAX)).await.expect(500);
+    assert!(rejected["message"].as_str().unwrap().contains("levels"), "{rejected}");
+    server.post(REVISIONS, &revision(codec::NESTING_DEPTH_MAX - 1)).await.expect(201);
+    server.delete(&format!("{REVISIONS}/r")).await.expect(200);
+}
+
+#[tokio::test]
 async fn a_built_in_object_has_a_status_even_if_the_client_sends_none() {
     let server = Server::start().await;
     let expression = "Object{spec: Object.spec{replicas: has(object.status.replicas) ? 1 : 5}}";
