@@ -13,6 +13,9 @@ const CONSENSUS_THREADS: usize = 2;
 /// Threads for the heartbeats of simulated nodes. 5,000 nodes renew 500 Leases per second, and on busy cores a thread gets only a
 /// part of one.
 const HEARTBEAT_THREADS: usize = 2;
+/// Stack of each thread; only the used pages take memory. An overflow aborts the process. The deepest regular expression needs
+/// about 3 MiB if its compiler is not optimized, as in the profile `up`, and the default is 2 MiB.
+const STACK_BYTES: usize = 8 << 20;
 
 /// Both runtimes. `requests` stops first.
 pub(crate) struct Runtimes {
@@ -96,17 +99,27 @@ impl ClientThreads {
 }
 
 fn start(builder: &mut Builder) -> Result<Runtime> {
-    builder.enable_all().build().context("cannot start the runtime")
+    builder.thread_stack_size(STACK_BYTES).enable_all().build().context("cannot start the runtime")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api_machinery::cel::Program;
     use rustix::process::{getpriority_process, setpriority_process};
     use thread_priority::thread_schedule_policy;
 
     fn policy_of(runtime: &Runtime) -> ThreadSchedulePolicy {
         runtime.block_on(runtime.spawn(async { thread_schedule_policy() })).unwrap().unwrap()
+    }
+
+    #[test]
+    fn the_deepest_regular_expression_fits_the_stack() {
+        // The empty quotations allow nested repetitions without groups. The crate `regex` accepts 250 levels.
+        let expression = format!("'a'.matches(r'a{}'){}", r"+\Q\E".repeat(245), " == true".repeat(245));
+        let runtime = one().unwrap();
+        let compiled = runtime.spawn(async move { Program::compile(&expression, &[]).map(drop) });
+        assert_eq!(runtime.block_on(compiled).unwrap(), Ok(()));
     }
 
     #[test]
