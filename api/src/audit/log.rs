@@ -139,12 +139,16 @@ impl Log {
 
     /// Writes a line. Returns false if that failed and the request must fail, too. In blocking modes, `on_queued` is called when
     /// the line is in the queue: from then on it is written even if this future is dropped.
-    pub(super) async fn write(&self, text: Vec<u8>, on_queued: impl FnOnce() + Send) -> bool {
+    pub(super) async fn write(
+        &self,
+        encode: impl Fn() -> Vec<u8> + Send + Sync,
+        on_queued: impl FnOnce() + Send,
+    ) -> bool {
         if self.mode == Mode::Batch {
-            self.write_later(text);
+            self.write_later(encode());
             return true;
         }
-        let is_written = self.queue.unless_stalled(self.written(text, on_queued)).await.flatten();
+        let is_written = self.queue.unless_stalled(self.written(encode, on_queued)).await.flatten();
         if is_written.is_none() {
             metrics::audit_error();
         }
@@ -152,9 +156,24 @@ impl Log {
     }
 
     /// Waits until the line is written. `None` if the log is closed.
-    async fn written(&self, text: Vec<u8>, on_queued: impl FnOnce() + Send) -> Option<bool> {
+    async fn written(
+        &self,
+        encode: impl Fn() -> Vec<u8> + Send + Sync,
+        on_queued: impl FnOnce() + Send,
+    ) -> Option<bool> {
         let (written, result) = oneshot::channel();
-        self.queue.send(text, Some(written)).await?;
+        let text = encode();
+        let needed = units(&text);
+        let (text, space) = match Arc::clone(&self.queue.space).try_acquire_many_owned(needed) {
+            Ok(space) => (text, space),
+            Err(_) => {
+                // No limit counts the line yet, and it can be six times as large as its event.
+                drop(text);
+                let space = Arc::clone(&self.queue.space).acquire_many_owned(needed).await.ok()?;
+                (encode(), space)
+            }
+        };
+        self.queue.lines.send(Line { text, _space: space, written: Some(written) }).await.ok()?;
         on_queued();
         result.await.ok()
     }
@@ -211,7 +230,7 @@ impl Log {
         let queue = self.queue.clone();
         let write = async move {
             let _late_space = late_space;
-            if queue.unless_stalled(queue.send(text, None)).await.flatten().is_none() {
+            if queue.unless_stalled(queue.send(text)).await.flatten().is_none() {
                 metrics::audit_error();
             }
         };
@@ -254,9 +273,9 @@ impl Queue {
     }
 
     /// Waits for capacity. `None` if the log is closed.
-    async fn send(&self, text: Vec<u8>, written: Option<oneshot::Sender<bool>>) -> Option<()> {
+    async fn send(&self, text: Vec<u8>) -> Option<()> {
         let space = Arc::clone(&self.space).acquire_many_owned(units(&text)).await.ok()?;
-        self.lines.send(Line { text, _space: space, written }).await.ok()
+        self.lines.send(Line { text, _space: space, written: None }).await.ok()
     }
 
     /// Returns the text if there is no capacity.

@@ -196,13 +196,14 @@ impl Record {
         if self.settings.omits(stage) {
             return true;
         }
-        let line = line(&self.event.lock(), self.audit.log.format(), stage, Timestamp::now());
+        let now = Timestamp::now();
+        let encode = move || line(&self.event.lock(), self.audit.log.format(), stage, now);
         let is_required = stage == Stage::RequestReceived && self.audit.log.mode() == Mode::BlockingStrict;
         if self.is_renewal && !is_required {
-            self.audit.log.write_later(line);
+            self.audit.log.write_later(encode());
             return true;
         }
-        self.audit.log.write(line, on_queued).await
+        self.audit.log.write(encode, on_queued).await
     }
 }
 

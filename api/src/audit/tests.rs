@@ -282,6 +282,22 @@ async fn a_response_that_waits_for_a_slow_log_counts_as_memory_of_its_connection
 }
 
 #[tokio::test]
+async fn a_request_keeps_no_line_while_it_waits_for_a_slow_log() {
+    let fixture = Fixture::new(Mode::Blocking);
+    let (record, full) = (fixture.record(), fixture.audit.log.fill().await);
+    let mut received = Box::pin(record.received());
+    assert!(futures::poll!(&mut received).is_pending());
+    // A line from before the wait would not have this annotation.
+    record.annotate("late", "true");
+    drop(full);
+    assert!(received.await.is_ok());
+    drop(record);
+    let event = fixture.events().await.remove(0);
+    assert_eq!(event["stage"], "RequestReceived");
+    assert_eq!(event["annotations"]["late"], "true");
+}
+
+#[tokio::test]
 async fn large_responses_are_parsed_for_their_events_in_turns() {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     const REQUESTS: usize = 25;
@@ -362,7 +378,7 @@ async fn an_event_waits_while_the_log_writes_others_but_not_while_it_hangs() {
     let fixture = Fixture::new(Mode::Blocking);
     let log = &fixture.audit.log;
     let mut full = log.fill().await;
-    let [mut short, mut long] = [1, 10_000].map(|bytes| Box::pin(log.write(vec![b' '; bytes], || {})));
+    let [mut short, mut long] = [1, 10_000].map(|bytes| Box::pin(log.write(move || vec![b' '; bytes], || {})));
     assert!(futures::poll!(&mut short).is_pending());
     assert!(futures::poll!(&mut long).is_pending());
     tokio::time::advance(STEP).await;
