@@ -120,8 +120,9 @@ impl Handlers {
     pub async fn serve(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
         let info = &cx.info;
         let (head, body) = request.into_parts();
-        if !self.serves(cx) && info.group().contains('.') {
-            // The client may know of a definition that has not reached this server yet.
+        if !self.serves(cx) && info.group().contains('.') && info.is_classified() {
+            // The client may know of a definition that has not reached this server yet. Only seats limit this work, and no
+            // definition serves the requests that take none, such as those for `log`.
             if let Err(status) = self.registry.load_definitions().boxed().await {
                 return reject(info.query(), &head.headers, &status);
             }

@@ -8,7 +8,6 @@
 use crate::fairness::{Fairness, Flow, Seat, Watching};
 use crate::filters::authorize;
 use crate::filters::in_flight::{self, InFlight};
-use crate::filters::request_info::Verb;
 use crate::http::{Body, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use ::http::header::{HeaderMap, HeaderValue, RETRY_AFTER};
@@ -61,9 +60,8 @@ pub(crate) struct LongRunning {
 
 impl Capacity {
     pub(crate) fn claim<'a>(&'a self, cx: &'a Arc<RequestContext>, labels: Labels<'a>) -> Claim<'a> {
-        let is_classified = !cx.info.is_long_running() || cx.info.verb() == Verb::Watch;
         let flow = match self {
-            Self::Fair(fairness) if is_classified => Some(fairness.classify(cx)),
+            Self::Fair(fairness) if cx.info.is_classified() => Some(fairness.classify(cx)),
             _ => None,
         };
         Claim { capacity: self, cx, labels, flow }

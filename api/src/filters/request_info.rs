@@ -287,6 +287,11 @@ impl RequestInfo {
             || (self.is_resource && matches!(self.subresource(), "attach" | "exec" | "proxy" | "log" | "portforward"))
     }
 
+    /// True if priority and fairness apply. Of the long-running requests, only watches take seats.
+    pub fn is_classified(&self) -> bool {
+        !self.is_long_running() || self.verb == Verb::Watch
+    }
+
     fn text(&self, span: Span) -> &str {
         &self.path[span.range()]
     }

@@ -227,6 +227,21 @@ async fn another_server_serves_an_established_definition_at_once() {
 }
 
 #[tokio::test]
+async fn requests_without_seats_do_not_load_definitions() {
+    let store = Arc::new(MemoryStore::new());
+    let one = Server::on(Arc::clone(&store), |registry| registry).await;
+    let other = Server::on(store, |registry| registry).await;
+    one.define(&definition("example.com", "hats")).await;
+    let before = other.handlers.registry().snapshot();
+    for path in [format!("{HAT}/log"), format!("{HAT}/exec"), "/apis/example.com/v1/proxy/hats/a".to_owned()] {
+        assert_eq!(other.get(&path).await.code, 404, "{path}");
+        assert!(Arc::ptr_eq(&before, &other.handlers.registry().snapshot()), "{path}");
+    }
+    let (watch, _) = other.open(Method::GET, &format!("{HATS}?watch=1"), &[], Default::default()).await;
+    assert_eq!(watch.status(), 200);
+}
+
+#[tokio::test]
 async fn an_object_whose_owners_would_be_too_deep_to_read_is_rejected() {
     let server = Server::with_hats().await;
     let deep = |levels| hat("a", (0..levels).fold(json!(1), |inner, _| json!({"open": inner})));
