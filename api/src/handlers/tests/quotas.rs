@@ -50,6 +50,27 @@ async fn a_request_is_charged_only_if_it_is_stored() {
     server.post(MAPS, &map("c")).await.expect(201);
 }
 
+/// A small object is freed before its write, so the second attempt must restore it.
+#[tokio::test]
+async fn a_small_object_that_is_too_large_with_its_quotas_is_stored_without_its_owners() {
+    // With their other fields, the quotas leave about 20 KiB of a transaction of 1,536 KiB.
+    const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+    let padding = json!({"metadata": {"annotations": {"a": "x".repeat((1536 - 28) * 1024 / NAMES.len())}}});
+    let server = Server::start().await;
+    for name in NAMES {
+        create_quota(&server, name, json!({"configmaps": "2"})).await;
+        server.patch(&format!("{QUOTAS}/{name}"), "merge-patch", &padding).await.expect(200);
+    }
+    // The object has 29 KiB with its owners, and 13 KiB without them.
+    let mut small = map("a");
+    small["data"] = (0..1200).map(|number| (format!("k{number:04}"), json!(""))).collect();
+    let created = server.post(MAPS, &small).await.expect(201);
+    assert_eq!(created["metadata"].get("managedFields"), None);
+    assert_eq!(created["data"], small["data"]);
+    assert_eq!(server.get(&format!("{MAPS}/a")).await.expect(200), created);
+    assert_eq!(used(&server, "a").await, json!({"configmaps": "1"}));
+}
+
 // proves: EX-18
 #[tokio::test]
 async fn a_resized_pod_is_charged_for_the_difference() {
