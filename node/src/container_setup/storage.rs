@@ -252,7 +252,7 @@ fn of_volume(name: &str, error: String) -> String {
     format!("MountVolume.SetUp failed for volume {name:?} : {error}")
 }
 
-pub(super) fn empty_dir_folder(root: &Path, uid: &str, name: &str) -> PathBuf {
+pub(crate) fn empty_dir_folder(root: &Path, uid: &str, name: &str) -> PathBuf {
     volume_folder(root, uid, EMPTY_DIR, name)
 }
 

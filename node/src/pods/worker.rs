@@ -42,6 +42,7 @@ use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -75,7 +76,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Releases the resources of a stopped pod that are outside of its folder. The folder must stay until this has succeeded.
+    /// Releases the emptyDirs of a stopped pod, and its resources outside of its folder. The folder must stay until this has succeeded.
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
         real.sandboxes.send_if_modified(|all| all.remove(uid));
@@ -90,12 +91,21 @@ impl Shared {
         // These mounts would keep the devices of the volumes busy.
         let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
         blocking(move || mounts::remove(&parts)).await?;
+        // Drivers and thousands of image volumes can take minutes. Further pods would be evicted for this space meanwhile.
+        let empty_dirs = storage::empty_dir_folder(&real.root, uid, "");
+        let freeing = blocking(move || mounts::remove(&empty_dirs));
+        // The removal of the remaining folders tries again after a failure, and logs it.
+        let (_, released) = tokio::join!(freeing, self.release_drivers_and_images(&real.root, uid));
+        released
+    }
+
+    async fn release_drivers_and_images(&self, root: &Path, uid: &str) -> std::io::Result<()> {
         if let Some(setup) = &self.setup {
             // A driver that is missing does not keep the others from being called.
             let released = setup.hardware.dra.unprepare(uid).await.and(setup.csi.tear_down(uid).await);
             released.inspect_err(|error| tracing::warn!(uid, "{error}; retrying")).map_err(std::io::Error::other)?;
         }
-        self.unmount_images(&real.root, uid).await
+        self.unmount_images(root, uid).await
     }
 }
 

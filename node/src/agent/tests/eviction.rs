@@ -97,3 +97,23 @@ async fn an_eviction_does_not_wait_for_the_remaining_image_volumes() {
     let time = time_until_eviction(runtime, pod, "Started").await;
     assert!(time.as_secs() < 120, "{time:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_eviction_frees_empty_dirs_while_image_volumes_are_unmounted() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}, {"name": "i", "image": {"reference": "web"}}]);
+    pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
+    let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+    std::fs::create_dir_all(&empty_dir).unwrap();
+    std::fs::create_dir_all(crate::volumes::volume_folder(folder.path(), "p", "image", "i")).unwrap();
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("unmount_image", Fault::Hangs);
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let (mut options, mut real) = options(folder.path());
+    let config = "cgroupsPerQOS: false\nevictionHard: {}\n\
+        evictionSoft: {memory.available: 1Ei}\nevictionSoftGracePeriod: {memory.available: 1m}";
+    real.kubelet = kubelet_config(config).unwrap().into();
+    options.real = Some(real);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("unmount_image") && !empty_dir.exists()).await;
+}
