@@ -123,6 +123,8 @@ impl ContainerSetup {
         sandbox.hostname = network::hostname(pod, sandbox.hostname, &self.settings.cluster_domain)?;
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let sysctls = context.into_iter().flat_map(|context| context.sysctls.iter().flatten());
+        sandbox.run_as_user = context.and_then(|context| context.run_as_user);
+        sandbox.run_as_group = context.and_then(|context| context.run_as_group);
         sandbox.selinux = context.and_then(|context| context.se_linux_options.clone()).map(security::selinux);
         sandbox.sysctls = sysctls.map(|one| (with_dots(&one.name), one.value.clone())).collect();
         let hosts = network::RESOLVER_FILES.map(|path| std::fs::read_to_string(path).unwrap_or_default());

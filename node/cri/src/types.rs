@@ -118,6 +118,10 @@ pub struct SandboxConfig {
     pub resources: Resources,
     /// Kernel parameters for the namespaces of the pod.
     pub sysctls: Map,
+    /// User of the sandbox's own process; 65535 by default.
+    pub run_as_user: Option<i64>,
+    /// Group of the sandbox's own process; 65535 by default.
+    pub run_as_group: Option<i64>,
     /// Supplemental groups of all processes.
     pub supplemental_groups: Vec<i64>,
     /// True if the processes of all containers do not get the groups from `/etc/group` of their image. Old runtimes ignore it.

@@ -26,6 +26,9 @@ const MASKED_PATHS: [&str; 12] = [
 static THROTTLE_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| throttle_paths(Path::new("/sys/devices/system/cpu")));
 /// Paths that containers cannot write (kubelet: `defaultReadonlyPaths`).
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+/// Default user and group of a sandbox's process, as in Kubernetes' pause image. The built-in image has no user, because pods also run
+/// its busybox as root.
+const SANDBOX_USER_ID: i64 = 65_535;
 
 pub(super) fn selector(pod_uid: Option<&str>) -> Map {
     pod_uid.map(|uid| (LABEL_POD_UID.to_owned(), uid.to_owned())).into_iter().collect()
@@ -87,6 +90,8 @@ pub(super) fn sandbox_config(config: &SandboxConfig) -> proto::PodSandboxConfig 
             cgroup_parent: config.cgroup_parent.clone(),
             security_context: Some(proto::LinuxSandboxSecurityContext {
                 namespace_options: Some(namespaces(config.host)),
+                run_as_user: Some(proto::Int64Value { value: config.run_as_user.unwrap_or(SANDBOX_USER_ID) }),
+                run_as_group: Some(proto::Int64Value { value: config.run_as_group.unwrap_or(SANDBOX_USER_ID) }),
                 supplemental_groups: config.supplemental_groups.clone(),
                 supplemental_groups_policy: groups_policy(config),
                 privileged: config.privileged,
@@ -414,6 +419,17 @@ mod tests {
             for options in [of_sandbox, of_container] {
                 assert_eq!(options.unwrap().userns_options, wanted);
             }
+        }
+    }
+
+    #[test]
+    fn a_sandbox_does_not_run_as_root_by_default() {
+        let context = sandbox_config(&SandboxConfig::default()).linux.unwrap().security_context.unwrap();
+        let sent = prost::Message::encode_to_vec(&context);
+        // The fields `run_as_user` and `run_as_group` of CRI, each with the value 65535.
+        for field in [3_u8, 8] {
+            let wanted = [(field << 3) | 2, 4, 8, 0xff, 0xff, 3];
+            assert!(sent.windows(wanted.len()).any(|bytes| bytes == wanted), "{context:?}");
         }
     }
 
