@@ -157,7 +157,9 @@ async fn serve(
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.timer(TokioTimer::new()).keep_alive_interval(HEADERS_MAX).max_concurrent_streams(STREAMS_MAX);
     http.initial_connection_window_size(WINDOW_BYTES).max_send_buf_size(BUFFER_BYTES_MAX);
-    let (drain, close) = (CancellationToken::new(), CancellationToken::new());
+    // The connection of another client can cancel `close`, too.
+    let close = CancellationToken::new();
+    let drain = close.child_token();
     let stream = InspectReader::new(stream, limit_buffers(unread, shares, drain.clone(), close.clone()));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
@@ -188,7 +190,7 @@ fn limit_buffers(
         }
         let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes());
         let below_drain = shares.drain.resize(table_bytes + body_bytes);
-        let below_close = shares.close.resize(table_bytes + body_bytes);
+        let below_close = shares.close.resize_or_evict(table_bytes + body_bytes, &close);
         let kept_bytes = table_bytes.max(body_bytes);
         if !below_close || kept_bytes > KEPT_BYTES_MAX {
             close.cancel();
@@ -226,6 +228,34 @@ mod tests {
         assert_eq!(connect(2).1, [false, false]);
         drop(open);
         assert_eq!(connect(1).1, [false, false]);
+    }
+
+    #[test]
+    fn the_clients_with_the_most_buffers_lose_connections_at_the_total_limit() {
+        let budgets = Budgets::new();
+        // Headers of 8 KiB, which count twice.
+        let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
+        // Returns a connection that keeps 2 MiB, and the token that closes it.
+        let connect = |client: u8| {
+            let close = CancellationToken::new();
+            let shares = budgets.shares([192, 0, 2, client].into());
+            let mut read = limit_buffers(Unread::default(), shares, close.child_token(), close.clone());
+            read(&[0; PREFACE_BYTES]);
+            for _ in 0..128 {
+                read(&request);
+            }
+            (read, close)
+        };
+        let early = connect(100);
+        let mut flood = Vec::new();
+        for client in (0..8).cycle().take(600) {
+            flood.push(connect(client));
+            flood.retain(|one| !one.1.is_cancelled());
+        }
+        assert!((480..512).contains(&flood.len()), "{}", flood.len());
+        let late: Vec<_> = (101..141).map(connect).collect();
+        assert!(!early.1.is_cancelled() && late.iter().all(|one| !one.1.is_cancelled()));
+        assert!(flood.iter().any(|one| one.1.is_cancelled()));
     }
 
     #[test]

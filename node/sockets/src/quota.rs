@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 /// A number of slots. Clones share them.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub struct Slot<K: Clone + Eq + Hash = IpAddr> {
     client: K,
     group: K,
     id: u64,
-    evicted: Arc<Notify>,
+    evicted: CancellationToken,
     used: Arc<Mutex<Used<K>>>,
 }
 
@@ -33,7 +33,7 @@ struct Used<K> {
     total: usize,
     next_id: u64,
     /// The slots of each client by their ID, each with the signal of its eviction.
-    by_client: HashMap<K, BTreeMap<u64, Arc<Notify>>>,
+    by_client: HashMap<K, BTreeMap<u64, CancellationToken>>,
 }
 
 impl Quota {
@@ -51,16 +51,21 @@ impl<K: Clone + Eq + Hash> Quota<K> {
 
     /// Returns `None` if one of the limits is reached.
     pub fn take(&self, client: K) -> Option<Slot<K>> {
-        self.take_slot(client, false)
+        self.take_slot(client, false, CancellationToken::new())
     }
 
     /// Like [`Self::take`], but if all slots are used, the client with the most loses its oldest one, unless it would then have
     /// fewer than this client. All work of such a quota must run in [`Slot::hold`].
     pub fn take_or_evict(&self, client: K) -> Option<Slot<K>> {
-        self.take_slot(client, true)
+        self.take_or_evict_with(client, CancellationToken::new())
     }
 
-    fn take_slot(&self, client: K, may_evict: bool) -> Option<Slot<K>> {
+    /// Like [`Self::take_or_evict`], for work that holds several slots. It must end when the loss of one cancels `evicted`.
+    pub fn take_or_evict_with(&self, client: K, evicted: CancellationToken) -> Option<Slot<K>> {
+        self.take_slot(client, true, evicted)
+    }
+
+    fn take_slot(&self, client: K, may_evict: bool, evicted: CancellationToken) -> Option<Slot<K>> {
         let group = (self.group)(client.clone());
         let mut used = self.used.lock();
         let own = used.by_client.get(&group).map_or(0, BTreeMap::len);
@@ -74,13 +79,13 @@ impl<K: Clone + Eq + Hash> Quota<K> {
             if most.len() <= own + 1 {
                 return None;
             }
-            most.pop_first()?.1.notify_one();
+            most.pop_first()?.1.cancel();
         } else {
             return None;
         }
-        let (id, evicted) = (used.next_id, Arc::new(Notify::new()));
+        let id = used.next_id;
         used.next_id += 1;
-        used.by_client.entry(group.clone()).or_default().insert(id, Arc::clone(&evicted));
+        used.by_client.entry(group.clone()).or_default().insert(id, evicted.clone());
         Some(Slot { client, group, id, evicted, used: Arc::clone(&self.used) })
     }
 }
@@ -93,7 +98,7 @@ impl Slot {
     /// Runs the work until it ends or another client gets the slot.
     pub async fn hold(self, work: impl Future<Output = ()>) {
         tokio::select! {
-            () = self.evicted.notified() => {}
+            () = self.evicted.cancelled() => {}
             () = work => {}
         }
     }
