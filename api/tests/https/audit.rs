@@ -103,6 +103,21 @@ async fn each_stage_of_a_request_is_logged_as_by_kube_apiserver() {
     assert!(text.contains(r"?fieldManager=a\u0026x=%3Cy%3E"), "as Go escapes it");
 }
 
+#[tokio::test]
+async fn a_repeated_compressed_list_is_logged_with_its_objects() {
+    let audited = Audited::start("[{level: RequestResponse, verbs: [list]}]", Mode::Blocking).await;
+    let mut admin = audited.server.admin().await;
+    assert_eq!(admin.ask(Method::GET, &format!("{MAPS}?resourceVersion=0"), &[], Vec::new()).await.code, 200);
+    let mut object = config_map("a");
+    object["data"]["a"] = json!("x".repeat(140_000));
+    assert_eq!(send(&mut admin, Method::POST, MAPS, &[], object).await, 201);
+    for path in [format!("{MAPS}?first"), format!("{MAPS}?second")] {
+        let response = admin.ask(Method::GET, &path, &[("accept-encoding", "gzip")], Vec::new()).await;
+        assert_eq!(response.headers["content-encoding"], "gzip");
+        assert_eq!(audited.wait_for(&path, 2).await[1]["responseObject"]["items"][0]["metadata"]["name"], "a");
+    }
+}
+
 // proves: SE-14
 #[tokio::test]
 async fn the_level_decides_whether_an_event_has_the_objects() {
