@@ -8,7 +8,6 @@ mod gzip;
 
 use crate::filters::request_info::Verb;
 use crate::http::Body;
-use crate::http::segments::SEGMENT_BYTES;
 use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap, HeaderValue, VARY};
 use ::http::{Response, StatusCode};
 pub(crate) use cache::SegmentCache;
@@ -17,8 +16,9 @@ use std::sync::Arc;
 
 /// Smaller responses are not compressed (kube-apiserver's value).
 pub const COMPRESSED_BYTES_MIN: u64 = 128 * 1024;
-/// Approximate memory of an encoder and of the segment that it compresses.
-const ENCODER_BYTES: usize = 320 * 1024 + SEGMENT_BYTES;
+/// Approximate memory of an encoder. Segments are not added: a list waits for its client only between them, when it has neither an
+/// uncompressed segment nor an encoder.
+const ENCODER_BYTES: usize = 320 * 1024;
 
 /// True if the headers of the request accept gzip.
 pub fn wanted(request: &HeaderMap) -> bool {
@@ -119,6 +119,12 @@ mod tests {
         assert!(!small.headers().contains_key(CONTENT_ENCODING));
         let written = respond(Verb::Create, Body::full(vec![b'x'; 200_000]));
         assert!(!written.headers().contains_key(CONTENT_ENCODING));
+    }
+
+    #[test]
+    fn a_connection_has_memory_for_the_compressed_responses_of_64_informers() {
+        let bytes = respond(Verb::List, Body::full(vec![b'x'; 200_000])).body().occupied_bytes();
+        assert!(64 * bytes < crate::http::connection::UNREAD_BYTES_MAX, "{bytes}");
     }
 
     #[test]
