@@ -10,7 +10,7 @@ const SLOT_BYTES: usize = 128 * 1024;
 const CLIENT_DRAIN_BYTES: usize = 128 * 1024 * 1024;
 /// A connection whose buffers grow is closed if its client keeps more than this.
 const CLIENT_CLOSE_BYTES: usize = 384 * 1024 * 1024;
-/// A connection whose buffers grow takes no new requests if all clients together keep more than this.
+/// Above this total, a connection of the client that keeps the most takes no new requests.
 const TOTAL_DRAIN_BYTES: usize = 512 * 1024 * 1024;
 /// Above this total, the client that keeps the most loses a connection.
 const TOTAL_CLOSE_BYTES: usize = 1024 * 1024 * 1024;
@@ -63,23 +63,18 @@ impl Budget {
 }
 
 impl Share {
-    /// Returns false if the budget is too small for the new size.
-    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        self.resize_with(bytes, |quota, client| quota.take(client))
-    }
-
-    /// Like [`Self::resize`], but at the total limit it takes from a client that has more. Cancels `evicted` when another client takes
-    /// from this share.
-    pub(crate) fn resize_or_evict(&mut self, bytes: usize, evicted: &CancellationToken) -> bool {
-        !evicted.is_cancelled()
-            && self.resize_with(bytes, |quota, client| quota.take_or_evict_with(client, evicted.clone()))
-    }
-
-    fn resize_with(&mut self, bytes: usize, take: impl Fn(&Quota, IpAddr) -> Option<Slot>) -> bool {
+    /// Returns false if the budget is too small for the new size. At the total limit, the share takes slots from a client that has more.
+    /// `ending` is cancelled when this share loses a slot in that way. A share that is ending takes only free slots.
+    pub(crate) fn resize(&mut self, bytes: usize, ending: &CancellationToken) -> bool {
         let wanted = bytes / SLOT_BYTES;
         self.slots.truncate(wanted);
         while self.slots.len() < wanted {
-            let Some(slot) = take(&self.quota, self.client) else { return false };
+            let slot = if ending.is_cancelled() {
+                self.quota.take(self.client)
+            } else {
+                self.quota.take_or_evict_with(self.client, ending.clone())
+            };
+            let Some(slot) = slot else { return false };
             self.slots.push(slot);
         }
         true

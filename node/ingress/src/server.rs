@@ -157,7 +157,7 @@ async fn serve(
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.timer(TokioTimer::new()).keep_alive_interval(HEADERS_MAX).max_concurrent_streams(STREAMS_MAX);
     http.initial_connection_window_size(WINDOW_BYTES).max_send_buf_size(BUFFER_BYTES_MAX);
-    // The connection of another client can cancel `close`, too.
+    // At the total limits, the connection of another client can cancel either token.
     let close = CancellationToken::new();
     let drain = close.child_token();
     let stream = InspectReader::new(stream, limit_buffers(unread, shares, drain.clone(), close.clone()));
@@ -189,8 +189,8 @@ fn limit_buffers(
             unread.count(head);
         }
         let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes());
-        let below_drain = shares.drain.resize(table_bytes + body_bytes);
-        let below_close = shares.close.resize_or_evict(table_bytes + body_bytes, &close);
+        let below_drain = shares.drain.resize(table_bytes + body_bytes, &drain);
+        let below_close = shares.close.resize(table_bytes + body_bytes, &close);
         let kept_bytes = table_bytes.max(body_bytes);
         if !below_close || kept_bytes > KEPT_BYTES_MAX {
             close.cancel();
@@ -206,22 +206,24 @@ mod tests {
     use super::*;
     use daemon::frames::{HEADERS, PREFACE_BYTES};
 
+    /// Returns a connection that keeps 512 KiB, and the states of its tokens `drain` and `close`.
+    fn half_mib_connection(budgets: &Budgets, client: u8) -> (impl FnMut(&[u8]) + use<>, [bool; 2]) {
+        // Headers of 8 KiB, which count twice.
+        let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
+        let (drain, close) = (CancellationToken::new(), CancellationToken::new());
+        let shares = budgets.shares([192, 0, 2, client].into());
+        let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
+        read(&[0; PREFACE_BYTES]);
+        for _ in 0..32 {
+            read(&request);
+        }
+        (read, [drain.is_cancelled(), close.is_cancelled()])
+    }
+
     #[test]
     fn the_connections_of_a_client_share_a_limit_for_their_buffers() {
         let budgets = Budgets::new();
-        // Headers of 8 KiB, which count twice.
-        let request = [vec![0, 0x20, 0, HEADERS, 0, 0, 0, 0, 1], vec![0; 0x2000]].concat();
-        // Returns a connection that keeps 512 KiB, and the states of its two tokens.
-        let connect = |client: u8| {
-            let (drain, close) = (CancellationToken::new(), CancellationToken::new());
-            let shares = budgets.shares([192, 0, 2, client].into());
-            let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
-            read(&[0; PREFACE_BYTES]);
-            for _ in 0..32 {
-                read(&request);
-            }
-            (read, [drain.is_cancelled(), close.is_cancelled()])
-        };
+        let connect = |client: u8| half_mib_connection(&budgets, client);
         let open: Vec<_> = (0..CONNECTIONS_PER_CLIENT_MAX).map(|_| connect(1)).collect();
         assert_eq!(open.iter().position(|one| one.1 == [true, false]), Some(256));
         assert_eq!(open.iter().position(|one| one.1 == [true, true]), Some(768));
@@ -256,6 +258,14 @@ mod tests {
         let late: Vec<_> = (101..141).map(connect).collect();
         assert!(!early.1.is_cancelled() && late.iter().all(|one| !one.1.is_cancelled()));
         assert!(flood.iter().any(|one| one.1.is_cancelled()));
+    }
+
+    #[test]
+    fn clients_with_many_buffers_cannot_make_others_reconnect() {
+        let budgets = Budgets::new();
+        let flood: Vec<_> = (0..4).cycle().take(1024).map(|client| half_mib_connection(&budgets, client)).collect();
+        assert!(flood.iter().all(|one| one.1 == [false, false]));
+        assert_eq!(half_mib_connection(&budgets, 100).1, [false, false]);
     }
 
     #[test]
