@@ -223,6 +223,7 @@ async fn recheck(
                 service_account::check(registry, kind, cx, new).await?;
             }
             if has(Plugin::PodNodeSelector) {
+                // On a copy, because only conflicts count here.
                 node_selector::create(registry, kind, cx, &mut new.clone()).await?;
             }
             if has(Plugin::RuntimeClass) {

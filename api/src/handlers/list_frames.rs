@@ -18,12 +18,12 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::vec;
 
-/// Average distance between the objects that always end a segment.
+/// Average distance between two objects that [`is_boundary`] selects.
 const BOUNDARY_DISTANCE_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
 pub(super) enum Format {
     Json(ItemForm),
-    /// Has the message of each item.
+    /// The encoded items, in the order of [`List::items`].
     Protobuf(vec::IntoIter<Bytes>),
 }
 
@@ -183,6 +183,7 @@ impl Segmented for Frames {
     }
 }
 
+/// The items of the next segment; `None` if there are no items.
 fn first_segment(items: &[Arc<Stored>]) -> Option<&[Arc<Stored>]> {
     let mut bytes = 0;
     items

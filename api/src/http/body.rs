@@ -72,7 +72,7 @@ impl Body {
         Self::of(Kind::Segmented(Box::new(body)))
     }
 
-    /// The segments of the body, if it has some and they may be skipped.
+    /// The segments of the body, if it has some. `None` while the audit log copies the response, because it would miss skipped ones.
     pub(crate) fn segments(&mut self) -> Option<&mut dyn Segmented> {
         let is_copied = self.ending.as_ref().is_some_and(|ending| ending.copies_response());
         match &mut self.kind {

@@ -1,4 +1,7 @@
-//! The compressed segments that were used last.
+//! A cache of recently used compressed segments.
+//!
+//! All users share it. A response builds its keys from the objects that it would send anyway, so it cannot get other content.
+//! Entries need no invalidation, because a changed object has a new key.
 
 use crate::http::segments::SegmentKey;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! A body in the gzip format (RFC 1952), made of newly compressed frames and of segments from the cache.
 //!
-//! The encoder is flushed to a byte boundary after each frame, and reset before and after each segment. So the result is one deflate
-//! stream; some clients would read only the first of several gzip members.
+//! The encoder is flushed to a byte boundary after each frame, and reset before and after each segment. So segments can be joined
+//! into one deflate stream. One gzip member per segment would be simpler, but some clients read only the first member.
 
 use super::cache::{Compressed, SegmentCache};
 use crate::http::segments::SegmentKey;
@@ -127,6 +127,7 @@ impl Gzip {
         (self.encoder, self.has_ended) = (None, true);
     }
 
+    /// True if the output can be sent. A segment stays in it until it is complete, because the cache gets a copy.
     fn has_frame(&self) -> bool {
         self.has_ended || (self.segment.is_none() && self.output.len() >= SENT_BYTES_MIN)
     }
