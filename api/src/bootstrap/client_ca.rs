@@ -20,9 +20,11 @@ const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "client-ca-file";
 const PROXY_KEY: &str = "requestheader-client-ca-file";
-/// Lists in JSON, each with the item that this server needs in it.
-const PROXY_LISTS: [(&str, &str); 5] = [
-    ("requestheader-allowed-names", FrontProxy::NAME),
+/// A list in JSON with the common names of front proxies.
+const PROXY_NAMES_KEY: &str = "requestheader-allowed-names";
+/// Lists in JSON, each with its only item. Other headers, such as those of an imported cluster, must not stay in them: the proxy
+/// forwards these headers, so a client could choose its identity.
+const PROXY_HEADERS: [(&str, &str); 4] = [
     ("requestheader-username-headers", proxy::USER),
     ("requestheader-uid-headers", proxy::UID),
     ("requestheader-group-headers", proxy::GROUP),
@@ -83,12 +85,13 @@ fn completed(old: &Value, client_ca: &Certificates, proxy_ca: &Certificates, now
         return new;
     }
     value::set(&mut new, &["data", PROXY_KEY], combined(published(PROXY_KEY), proxy_ca, now));
-    for (key, own) in PROXY_LISTS {
-        let mut items: Vec<String> = serde_json::from_str(published(key)).unwrap_or_default();
-        if !items.iter().any(|item| item == own) {
-            items.push(own.to_owned());
-            value::set(&mut new, &["data", key], json!(items).to_string());
-        }
+    let mut names: Vec<String> = serde_json::from_str(published(PROXY_NAMES_KEY)).unwrap_or_default();
+    if !names.iter().any(|name| name == FrontProxy::NAME) {
+        names.push(FrontProxy::NAME.to_owned());
+        value::set(&mut new, &["data", PROXY_NAMES_KEY], json!(names).to_string());
+    }
+    for (key, header) in PROXY_HEADERS {
+        value::set(&mut new, &["data", key], json!([header]).to_string());
     }
     new
 }
@@ -149,5 +152,28 @@ mod tests {
         assert_eq!(published, pem(&other) + &pem(&ours) + &pem(&new));
         client_ca.replace(vec![new.clone()]);
         assert_eq!(combined(&published), pem(&other) + &pem(&new));
+    }
+
+    #[test]
+    fn identity_headers_of_an_imported_cluster_are_no_longer_published() {
+        let old = json!({"data": {
+            "requestheader-allowed-names": r#"["aggregator"]"#,
+            "requestheader-username-headers": r#"["X-Forwarded-User","X-Remote-User"]"#,
+            "requestheader-uid-headers": r#"["X-Forwarded-Uid"]"#,
+            "requestheader-group-headers": r#"["X-Remote-Group","X-Forwarded-Groups"]"#,
+            "requestheader-extra-headers-prefix": r#"["X-Forwarded-Extra-"]"#,
+        }});
+        let own = Certificates { trusted: vec![ca(2090)], removed: Vec::new() };
+        let new = completed(&old, &own, &own, Timestamp::UNIX_EPOCH);
+        for (key, wanted) in [
+            ("requestheader-allowed-names", r#"["aggregator","front-proxy-client"]"#),
+            ("requestheader-username-headers", r#"["X-Remote-User"]"#),
+            ("requestheader-uid-headers", r#"["X-Remote-Uid"]"#),
+            ("requestheader-group-headers", r#"["X-Remote-Group"]"#),
+            ("requestheader-extra-headers-prefix", r#"["X-Remote-Extra-"]"#),
+        ] {
+            assert_eq!(new["data"][key], wanted, "{key}");
+        }
+        assert_eq!(completed(&new, &own, &own, Timestamp::UNIX_EPOCH), new);
     }
 }

@@ -43,7 +43,7 @@ const FILES: [(&str, &str); 4] = [
 
 /// Beginnings of the flags of kube-apiserver that need no warning: they are taken over, or the server behaves so anyway. A space
 /// marks the end of the value.
-const COVERED: [&str; 23] = [
+const COVERED: [&str; 28] = [
     "advertise-address=",
     "allow-privileged=true ",
     "api-audiences=",
@@ -57,7 +57,12 @@ const COVERED: [&str; 23] = [
     "kubelet-client-",
     "kubelet-preferred-address-types=",
     "proxy-client-",
-    "requestheader-",
+    "requestheader-allowed-names=",
+    "requestheader-client-ca-file=",
+    "requestheader-extra-headers-prefix=X-Remote-Extra- ",
+    "requestheader-group-headers=X-Remote-Group ",
+    "requestheader-uid-headers=X-Remote-Uid ",
+    "requestheader-username-headers=X-Remote-User ",
     "secure-port=",
     "service-account-extend-token-expiration=",
     "service-account-issuer=",
@@ -335,5 +340,19 @@ mod tests {
         let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default()).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("/pki/new-sa.key") && warnings[0].contains("uses sa.key"), "{warnings:?}");
+    }
+
+    #[test]
+    fn other_identity_headers_than_those_of_kubeadm_get_a_warning() {
+        let extra = json!({
+            "requestheader-allowed-names": "front-proxy-client",
+            "requestheader-client-ca-file": "/pki/front-proxy-ca.crt",
+            "requestheader-extra-headers-prefix": "X-Remote-Extra-",
+            "requestheader-group-headers": "X-Remote-Group,X-Forwarded-Groups",
+            "requestheader-username-headers": "X-Remote-User",
+        });
+        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default()).unwrap();
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].contains("X-Forwarded-Groups"), "{warnings:?}");
     }
 }
