@@ -3,7 +3,7 @@
 use super::create::set_scope;
 use super::kind::Kind;
 use super::strategy::Cx;
-use super::subresource::{lacks_replicas, replicas_required, scale_config, scale_of};
+use super::subresource::{lacks_replicas, replicas_required, scale_config, scale_of, with_applied_scale};
 use super::update::{Part, check_patched_uid};
 use super::{Object, Registry, Written};
 use api_machinery::meta;
@@ -77,7 +77,8 @@ impl Registry {
                 if lacks_replicas(kind, live) && lacks_replicas(kind, &config) {
                     return Err(replicas_required(kind));
                 }
-                kind.apply(cx, Some(live), &config, force)
+                let applied = kind.apply(cx, Some(live), &config, force)?;
+                Ok(with_applied_scale(kind, live, &applied))
             })
             .await?;
         let object = written.object.decode().map_err(|error| kind.status(&error, name))?;

@@ -212,6 +212,24 @@ pub(super) fn scale_config(kind: &Kind, scale: &Value) -> Result<Value, Status> 
     Ok(config)
 }
 
+/// The stored object with the replicas, preconditions and field owners of `applied`, the result of applying a [`scale_config`].
+///
+/// An apply can change more: it replaces atomic maps, and removes the fields that `managedFields` lists for its manager. The
+/// permission for `scale` does not cover that, and webhooks and policies see only the Scale.
+pub(super) fn with_applied_scale(kind: &Kind, live: &Value, applied: &Value) -> Value {
+    let mut object = live.clone();
+    let mut copy = |path: &[&str]| match value::get(applied, path) {
+        Some(found) => value::set(&mut object, path, found.clone()),
+        None => drop(value::remove(&mut object, path)),
+    };
+    let [wanted, _] = replicas_paths(kind);
+    copy(wanted.as_slice());
+    for field in ["uid", "resourceVersion", "managedFields"] {
+        copy(&["metadata", field]);
+    }
+    object
+}
+
 fn check_scale(scale: &Value) -> Result<(), Status> {
     let mut errors = ErrorList::new();
     let path = Path::of(&["spec", "replicas"]);

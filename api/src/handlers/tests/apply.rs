@@ -270,3 +270,32 @@ async fn replicas_have_no_owner_after_scaling_to_zero() {
         assert_eq!(server.apply(&path, "fieldManager=helm", &deployment("d")).await.code, code, "{steps:?}");
     }
 }
+
+#[tokio::test]
+async fn an_applied_scale_changes_only_the_replicas() {
+    let server = Server::start().await;
+    let path = format!("{DEPLOYMENTS}/d");
+    let mut object = deployment("d");
+    object["metadata"]["labels"] = json!({"required": "yes"});
+    object["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": "{}"});
+    object["spec"]["minReadySeconds"] = json!(7);
+    server.post(DEPLOYMENTS, &object).await.expect(201);
+    // An apply removes the fields that its manager no longer sends.
+    let forged = json!({"manager": "kubectl", "operation": "Apply", "subresource": "scale", "apiVersion": "apps/v1",
+        "fieldsType": "FieldsV1",
+        "fieldsV1": {"f:metadata": {"f:labels": {"f:required": {}}}, "f:spec": {"f:minReadySeconds": {}}}});
+    let patch = json!({"metadata": {"managedFields": [forged]}});
+    let mut expected = server.patch(&path, "merge-patch", &patch).await.expect(200);
+
+    let mut scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "spec": {"replicas": 5}});
+    server.apply(&format!("{path}/scale"), "fieldManager=kubectl", &scale).await.expect(200);
+    let scaled = server.get(&path).await.expect(200);
+    expected["spec"]["replicas"] = json!(5);
+    for part in ["/spec", "/metadata/labels", "/metadata/annotations"] {
+        assert_eq!(scaled.pointer(part), expected.pointer(part), "{part}");
+    }
+    for precondition in [json!({"uid": "other"}), json!({"resourceVersion": "1"})] {
+        scale["metadata"] = precondition;
+        server.apply(&format!("{path}/scale"), "fieldManager=kubectl", &scale).await.expect(409);
+    }
+}

@@ -100,6 +100,17 @@ async fn status_and_scale_change_only_their_part() {
 }
 
 #[tokio::test]
+async fn an_applied_scale_keeps_the_rest_of_an_atomic_spec() {
+    let server = Server::with_hats().await;
+    let map_type = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-map-type";
+    server.redefine(map_type, json!("atomic")).await.expect(200);
+    server.post(HATS, &hat("a", json!({"color": "red", "size": 1}))).await.expect(201);
+    let scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "spec": {"replicas": 5}});
+    server.apply(&format!("{HAT}/scale"), "fieldManager=one&force=true", &scale).await.expect(200);
+    assert_eq!(server.get(HAT).await.expect(200)["spec"], json!({"color": "red", "size": 5}));
+}
+
+#[tokio::test]
 async fn a_status_update_checks_only_the_status() {
     let server = Server::with_hats().await;
     server.post(HATS, &hat("a", json!({"open": {"m": -1}}))).await.expect(201);
