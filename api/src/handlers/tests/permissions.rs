@@ -86,6 +86,23 @@ async fn a_patch_of_the_status_of_a_claim_needs_permissions_to_patch() {
     }
 }
 
+#[tokio::test]
+async fn an_empty_allocation_or_node_selector_is_a_change_of_a_claim() {
+    let mut server = Server::start().await;
+    let (status, allocation) = device_claim(&server, false).await;
+    let rule = |resource: &str| json!({"verbs": ["patch"], "apiGroups": ["resource.k8s.io"], "resources": [resource]});
+
+    act_with(&mut server, rule("resourceclaims/status"));
+    let empty = json!({"status": {"allocation": {}}});
+    let rejected = server.patch(&status, "merge-patch", &empty).await.expect(422);
+    assert!(rejected["message"].as_str().unwrap().contains("resourceclaims/binding"), "{rejected}");
+
+    act_with(&mut server, rule("resourceclaims/binding"));
+    server.patch(&status, "merge-patch", &allocation).await.expect(200);
+    let no_nodes = json!({"status": {"allocation": {"nodeSelector": {"nodeSelectorTerms": []}}}});
+    server.patch(&status, "merge-patch", &no_nodes).await.expect(422);
+}
+
 // proves: SE-10
 #[tokio::test]
 async fn the_verb_escalate_for_one_name_does_not_apply_to_a_post() {

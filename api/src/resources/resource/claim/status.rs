@@ -28,6 +28,11 @@ fn allocated(claim: &Value) -> BTreeSet<[&str; 4]> {
     list(&claim["status"]["allocation"]["devices"], "results").iter().map(identity).collect()
 }
 
+/// As [`same`], but empty differs from absent: an empty allocation makes a claim allocated, and an empty selector matches no node.
+fn same_allocation(a: &Value, b: &Value) -> bool {
+    a.is_null() == b.is_null() && has(a, "nodeSelector") == has(b, "nodeSelector") && same(a, b)
+}
+
 /// Removes the reports about devices that are no longer allocated.
 pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
     let now = allocated(new);
@@ -55,7 +60,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
     validate_reservations(new, old, &path.child("reservedFor"), &mut errors);
     let (allocation, path) = (&status["allocation"], path.child("allocation"));
     if has(&old["status"], "allocation") && !allocation.is_null() {
-        if !same(allocation, &old["status"]["allocation"]) {
+        if !same_allocation(allocation, &old["status"]["allocation"]) {
             errors.push(Error::invalid(&path, Value::Null, "field cannot be modified once set"));
         }
     } else if !allocation.is_null() {
@@ -162,7 +167,8 @@ pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value,
         let attributes = Attributes::on_object(cx.user, verb, GROUP, "resourceclaims", name).in_namespace(namespace);
         Attributes { subresource, ..attributes }
     };
-    let is_bound = ["allocation", "reservedFor"].iter().any(|key| !same(&after[*key], &before[*key]));
+    let is_bound = !same_allocation(&after["allocation"], &before["allocation"])
+        || !same(&after["reservedFor"], &before["reservedFor"]);
     if is_bound && !authorizer.permits(&access(verb, "binding", "", "")).await {
         let text = format!(
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
