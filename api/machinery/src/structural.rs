@@ -18,7 +18,7 @@ mod validate;
 use crate::codec::append_name;
 use crate::field::Path;
 use crate::schema::ListKind;
-use crate::value::{items_at, str_or_empty};
+use crate::value::{Key, items_at, str_or_empty};
 use constraint::Constraint;
 use pattern::Patterns;
 use rules::Rules;
@@ -142,10 +142,10 @@ impl Node {
         }
         let (Some(items), Some(node)) = (value.as_array(), &self.items) else { return };
         let olds = old.and_then(Value::as_array).filter(|_| self.list == Some(ListKind::Map));
-        let olds: Option<HashMap<Value, &Value>> =
-            olds.map(|olds| olds.iter().map(|old| (self.identity(old), old)).collect());
+        let olds: Option<HashMap<Key<'_>, &Value>> =
+            olds.map(|olds| olds.iter().map(|old| (Key::owned(self.identity(old)), old)).collect());
         for (index, item) in items.iter().enumerate() {
-            let old = olds.as_ref().and_then(|olds| olds.get(&self.identity(item)).copied());
+            let old = olds.as_ref().and_then(|olds| olds.get(&Key::owned(self.identity(item))).copied());
             visit(node, &At::Index(at, index), item, old);
         }
     }

@@ -3,7 +3,11 @@
 //! A missing field, a `null` and a field of another type all read as absent, like a field that Go's decoder leaves unset.
 //! [`crate::schema`] rejects wrong types before these functions are used.
 
+mod key;
+
 use serde_json::{Map, Value};
+
+pub(crate) use key::Key;
 
 /// Larger maps are searched by their tree instead of a scan.
 const SCANNED_FIELDS_MAX: usize = 24;

@@ -466,3 +466,16 @@ fn a_strategic_patch_replaces_the_selector_of_a_disruption_budget() {
     let spec = Schema::built_in().named("io.k8s.api.policy.v1.PodDisruptionBudgetSpec").unwrap();
     assert_eq!(spec.field("selector").unwrap().patch.name(), Some("replace"));
 }
+
+/// Does not end in reasonable time if all lists have the same hash: two billion comparisons.
+#[test]
+fn lists_that_differ_only_in_the_types_of_numbers_are_patched_in_linear_time() {
+    let list =
+        |bits: u32| -> Value { (0..16).map(|at| if (bits >> at) & 1 == 0 { json!(0) } else { json!(0.0) }).collect() };
+    let original = json!({"metadata": {"finalizers": ["a"]}});
+    let mut patch = json!({"metadata": {}});
+    patch["metadata"]["$deleteFromPrimitiveList/finalizers"] = (0..65_536).map(list).collect();
+    let schema = Schema::built_in();
+    let patched = strategic_merge(schema, original.clone(), patch, schema.kind("", "v1", "Pod").unwrap());
+    assert_eq!(patched, Ok(original));
+}

@@ -8,6 +8,7 @@ use crate::field::{Error, ErrorKind, ErrorList};
 use crate::formats::Cost;
 use crate::gotext::quote;
 use crate::gvk::GroupVersion;
+use crate::value::Key;
 use crate::{meta, names};
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
@@ -169,9 +170,9 @@ impl<'a> Walk<'a> {
 
     /// Reports the second occurrence of each item of a set or key of a list.
     fn unique(&mut self, node: &Node, at: &At<'_>, items: &[Value]) {
-        let mut counts: HashMap<Value, usize> = HashMap::new();
+        let mut counts: HashMap<Key<'_>, usize> = HashMap::new();
         for (index, item) in items.iter().enumerate() {
-            let count = counts.entry(node.identity(item)).or_default();
+            let count = counts.entry(Key::owned(node.identity(item))).or_default();
             *count += 1;
             if *count == 2 && !self.duplicates.is_full() {
                 self.duplicates.push(Error::duplicate(&at.path().index(index), node.identity(item)));
@@ -212,7 +213,7 @@ impl<'a> Walk<'a> {
 fn has_duplicates(node: &Node, value: &Value) -> bool {
     let mut seen = HashSet::new();
     let mut items = value.as_array().filter(|_| node.list.is_some()).into_iter().flatten();
-    let mut found = items.any(|item| !seen.insert(node.identity(item)));
+    let mut found = items.any(|item| !seen.insert(Key::owned(node.identity(item))));
     node.children(&At::Root, value, None, &mut |node, _, value, _| found = found || has_duplicates(node, value));
     found
 }

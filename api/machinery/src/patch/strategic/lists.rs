@@ -8,6 +8,7 @@ use super::order::{Places, normalize};
 use super::{DIRECTIVE, Known, StrategicError, Work, clean, merge_map, no_merge_key};
 use crate::gotext::plain;
 use crate::schema::{Field, Shape};
+use crate::value::Key;
 
 /// Merges by the field's strategy. With `deletes`, the patch lists primitives to remove.
 pub(super) fn merge<'s>(
@@ -20,8 +21,8 @@ pub(super) fn merge<'s>(
     work.pass_over(&original)?;
     work.pass_over(&patch)?;
     if deletes {
-        let unwanted: HashSet<&Value> = patch.iter().collect();
-        return Ok(original.into_iter().filter(|item| !unwanted.contains(item)).collect());
+        let unwanted: HashSet<Key<'_>> = patch.iter().map(Key::borrowed).collect();
+        return Ok(original.into_iter().filter(|item| !unwanted.contains(&Key::borrowed(item))).collect());
     }
     if !field.is_some_and(|field| field.patch.merge) {
         return Ok(patch.into_iter().filter_map(clean).collect());
@@ -32,8 +33,9 @@ pub(super) fn merge<'s>(
     let maps = same_kind(&original, &patch)?;
     if !maps {
         let (server_order, patch_order) = (Places::new(&original, None), Places::new(&patch, None));
-        let mut present: HashSet<&Value> = original.iter().collect();
-        let added: Vec<Value> = patch.iter().filter(|item| present.insert(item)).cloned().collect();
+        let mut present: HashSet<Key<'_>> = original.iter().map(Key::borrowed).collect();
+        let added: Vec<Value> = patch.iter().filter(|&item| present.insert(Key::borrowed(item))).cloned().collect();
+        drop(present);
         let mut merged = original;
         merged.extend(added);
         return normalize(merged, &patch_order, &server_order, None);
@@ -98,7 +100,7 @@ fn apply_item_directives(
         };
         match directive.as_str() {
             Some("delete") => {
-                unwanted.insert(item.get(key).ok_or_else(|| no_merge_key(&item, key))?.clone());
+                unwanted.insert(Key::owned(item.get(key).ok_or_else(|| no_merge_key(&item, key))?.clone()));
             }
             Some("replace") => replace = true,
             Some("merge") => {
@@ -114,7 +116,7 @@ fn apply_item_directives(
         return Ok((rest.into_iter().filter_map(clean).collect(), Vec::new()));
     }
     if !unwanted.is_empty() {
-        original.retain(|one| one.get(key).is_none_or(|key| !unwanted.contains(key)));
+        original.retain(|one| one.get(key).is_none_or(|key| !unwanted.contains(&Key::borrowed(key))));
     }
     Ok((original, rest))
 }

@@ -8,11 +8,12 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::{StrategicError, no_merge_key};
+use crate::value::Key;
 
 /// Positions of items in a list, by merge key or, for primitives, by value. The first of several equal items counts.
 pub(super) struct Places<'a> {
     key: Option<&'a str>,
-    places: HashMap<Value, usize>,
+    places: HashMap<Key<'static>, usize>,
 }
 
 impl<'a> Places<'a> {
@@ -25,13 +26,13 @@ impl<'a> Places<'a> {
     /// Adds an item at the end. Items without the merge key are ignored.
     pub(super) fn add(&mut self, place: usize, item: &Value) {
         if let Some(identity) = identity(item, self.key) {
-            self.places.entry(identity.clone()).or_insert(place);
+            self.places.entry(Key::owned(identity.clone())).or_insert(place);
         }
     }
 
     /// The position of the item with the same identity.
     pub(super) fn of(&self, item: &Value) -> Option<usize> {
-        self.places.get(identity(item, self.key)?).copied()
+        self.places.get(&Key::borrowed(identity(item, self.key)?)).copied()
     }
 }
 
