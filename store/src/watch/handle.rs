@@ -243,4 +243,45 @@ mod tests {
             assert_eq!(selected.iter().map(|one| one.changes.revision()).collect::<Vec<_>>(), [revision]);
         }
     }
+
+    #[test]
+    fn other_blocking_work_does_not_wait_for_all_watches_of_old_history() {
+        use futures::FutureExt;
+        const WATCHES: usize = 48;
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        runtime.block_on(async {
+            let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+            let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+            let put = PutRequest { key: "k".into(), ..Default::default() };
+            let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
+            // Without watchers, the change does not stay in memory.
+            state.hub().announce(state.apply(LogId::new_term_index(1, 1), &[command]).unwrap().changes);
+            let request = WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() };
+            let mut watchers: Vec<Watcher> =
+                (0..WATCHES).map(|_| Watcher::open(&state, &request, 0, &Arc::default()).0).collect();
+            // Occupies the only thread until the sender is dropped. The receiver reports the start.
+            let occupy = || {
+                let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+                let (start, started) = tokio::sync::oneshot::channel::<()>();
+                drop(tokio::task::spawn_blocking(move || (start.send(()), released.recv())));
+                (release, started)
+            };
+            let (first, _) = occupy();
+            let mut steps: Vec<_> = watchers.iter_mut().map(|watcher| Box::pin(watcher.step())).collect();
+            assert!(steps.iter_mut().all(|step| step.as_mut().now_or_never().is_none()));
+            tokio::task::yield_now().await;
+            let (other, started) = occupy();
+            drop(first);
+            started.await.unwrap();
+            tokio::task::yield_now().await;
+            steps.retain_mut(|step| step.as_mut().now_or_never().is_none());
+            assert!(steps.len() > WATCHES / 2, "only {} reads are left", steps.len());
+            drop(other);
+            // Watches that are not polled do not block later ones.
+            while let Some(step) = steps.pop() {
+                assert!(step.await.is_ok());
+            }
+        });
+    }
 }

@@ -10,6 +10,7 @@ use store_types::KeyRange;
 use tokio::sync::Notify;
 
 use super::RevisionChanges;
+use crate::blocking::Queue;
 use crate::probe::{Bug, planted};
 
 /// Bytes of recent history kept in memory while there are watchers. Watchers further behind read from the backend.
@@ -18,11 +19,14 @@ const HISTORY_BYTES_MAX: usize = 16 << 20;
 const HISTORY_REVISIONS_MAX: usize = 65_536;
 /// Longest directory whose watchers are found by a lookup. Those of longer ones are compared with every changed key.
 const DIRECTORY_BYTES_MAX: usize = 512;
+/// Concurrent reads of older history per queue; further ones wait. Any user of an API server can open thousands of such watches.
+const OLDER_READS_MAX: usize = 8;
 
 /// Announces changes to watchers.
 #[derive(Default)]
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
+    older_reads: [Queue<OLDER_READS_MAX>; 2],
 }
 
 #[derive(Default)]
@@ -97,7 +101,13 @@ pub(super) enum NextChanges {
 impl Hub {
     /// A hub for a store that stands at `revision`.
     pub(crate) fn new(revision: i64) -> Self {
-        Self { inner: Mutex::new(Inner { announced: revision, ..Default::default() }) }
+        Self { inner: Mutex::new(Inner { announced: revision, ..Default::default() }), older_reads: Default::default() }
+    }
+
+    /// The queue for reads of history from the backend. Watch caches request no previous values, so they do not wait behind the
+    /// watches of the API server's clients, which do.
+    pub(super) fn older_reads(&self, with_previous: bool) -> &Queue<OLDER_READS_MAX> {
+        &self.older_reads[usize::from(with_previous)]
     }
 
     /// Announces the changes of one or more whole revisions, in order.

@@ -197,7 +197,8 @@ impl Watcher {
         let (state, from, range, filters) =
             (Arc::clone(&self.state), self.next, self.subscription.range().clone(), self.filters);
         let with_previous = self.with_previous;
-        let read = crate::blocking::run(move || match read_older(&state, from, upto, &range, filters)? {
+        let queue = self.hub().older_reads(with_previous);
+        let read = queue.run(move || match read_older(&state, from, upto, &range, filters)? {
             Older::Read { selected, next } if with_previous => load_previous(&state, selected, next),
             older => Ok(older),
         });
