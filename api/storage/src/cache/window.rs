@@ -158,7 +158,9 @@ impl Window {
         let skip = (cursor.next - topic.base) as usize;
         let (mut last, mut bytes) = (None, 0);
         for change in topic.log.range(skip..) {
-            bytes += change.object().envelope().len();
+            // An event also keeps the replaced state, which can be far larger.
+            let previous_bytes = change.previous().map_or(0, |previous| previous.envelope().len());
+            bytes += change.object().envelope().len().max(previous_bytes);
             let is_full = taken.len() >= TAKE_CHANGES_MAX || (bytes > TAKE_BYTES_MAX && !taken.is_empty());
             if is_full && last != Some(change.revision()) {
                 break;

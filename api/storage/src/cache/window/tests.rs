@@ -250,3 +250,17 @@ async fn the_window_grows_with_the_number_of_watched_nodes() {
     rig.window.trim(Instant::now());
     assert!(rig.window.bytes <= WINDOW_BYTES_MAX);
 }
+
+#[tokio::test]
+async fn large_replaced_states_count_for_the_size_of_a_batch() {
+    let mut rig = Rig::new();
+    let mut cursor = rig.window.subscribe(&TopicKey::All, 10).unwrap();
+    for (name, revision) in [("a", 11), ("b", 12)] {
+        let previous = stored(name, "", 10, TAKE_BYTES_MAX);
+        let change = ObjectChange::put(stored(name, "", revision, 0), Some(previous), false, Instant::now());
+        rig.window.push(change, &mut Vec::new());
+    }
+    let mut taken = ChangeBatch::new();
+    assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), TakeOutcome::Changes);
+    assert_eq!(taken.len(), 1);
+}
