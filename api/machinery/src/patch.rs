@@ -3,6 +3,7 @@
 //! A patch is parsed once and applied again after each write conflict. Errors are the statuses that kube-apiserver
 //! returns. [`Patch::apply`] converts the result to a valid object of the kind, or returns an error.
 
+mod cost;
 mod json;
 mod strategic;
 
@@ -14,6 +15,7 @@ use crate::gvk::GroupVersionKind;
 use crate::schema::{self, Body, FieldValidation, Reader, Schema};
 use crate::status::Status;
 
+pub use cost::PatchCost;
 pub use json::{COPIED_BYTES_MAX, JsonPatchError, OPERATIONS_MAX, apply_json};
 pub use strategic::{StrategicError, merge as strategic_merge};
 
@@ -50,6 +52,7 @@ pub struct Patch {
     content: Content,
     duplicates: Vec<String>,
     memory_bytes: usize,
+    cost: PatchCost,
 }
 
 #[derive(Clone, Debug)]
@@ -109,7 +112,12 @@ impl Patch {
             }
             _ => decoded.duplicates,
         };
-        Ok(Patch { content, duplicates, memory_bytes: decoded.memory_bytes })
+        let cost = PatchCost::of(&content, body.len());
+        Ok(Patch { content, duplicates, memory_bytes: decoded.memory_bytes, cost })
+    }
+
+    pub fn cost(&self) -> PatchCost {
+        self.cost
     }
 
     /// Applies the patch to the stored object of this kind and checks the result like a decoded body.

@@ -4,6 +4,7 @@ use super::Call;
 use super::negotiate::{self, Input};
 use crate::filters::body_limit;
 use crate::http::RequestBody;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::registry::metadata::dedup_owners;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
@@ -14,9 +15,19 @@ use serde_json::Value;
 use std::sync::Arc;
 
 impl Call<'_> {
-    /// Reads the whole body, up to the server's limit.
+    /// Reads the whole body, up to the server's limit. If its decoding can take long, also waits for a turn of the user.
     pub(super) async fn read(&self, body: RequestBody) -> Result<Bytes, Status> {
-        body_limit::read(body).await
+        let bytes = body_limit::read(body).await?;
+        // Aliases can expand a short body to the memory limit of a request.
+        let may_have_anchors = || {
+            bytes.contains(&b'&') && negotiate::media_type(&self.head.headers).to_ascii_lowercase().ends_with("yaml")
+        };
+        if bytes.len() > BRIEF_OBJECT_BYTES_MAX || may_have_anchors() {
+            // The body no longer counts for its connection.
+            let _memory = self.registry().memory().reserve(self.cx.user.owner(), bytes.len())?;
+            Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
+        }
+        Ok(bytes)
     }
 
     /// Reads an object of the kind that this path accepts.

@@ -34,6 +34,7 @@ impl Call<'_> {
         // Only the decoded patch counts as memory, and the write can wait for long without seats.
         drop(bytes);
         self.reserve_memory(patch.memory_bytes())?;
+        self.cx.patch_cost.get_or_init(|| patch.cost());
         let (expected, validation) = (self.body_kind(), options.field_validation);
         let cx = self.registry_cx(options.dry_run);
         // `form` is set if the kind is stored under another group or version.

@@ -7,6 +7,7 @@ use crate::fairness::ReleasableSeats;
 use crate::filters::request_info::RequestInfo;
 use crate::registry::{Kind, Registry};
 use crate::snapshot::Snapshot;
+use api_machinery::patch::PatchCost;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 
@@ -28,6 +29,8 @@ pub struct RequestContext {
     pub(crate) audit: Option<Arc<Record>>,
     /// The seats of a write, if priority and fairness are on and an admission webhook exists.
     pub(crate) seats: OnceLock<ReleasableSeats>,
+    /// Set for a PATCH that is not an apply.
+    pub(crate) patch_cost: OnceLock<PatchCost>,
     warnings: Mutex<Vec<String>>,
     snapshot: OnceLock<Arc<Snapshot>>,
     renewed: OnceLock<Arc<Snapshot>>,
@@ -42,6 +45,7 @@ impl RequestContext {
             connection: None,
             audit: None,
             seats: OnceLock::new(),
+            patch_cost: OnceLock::new(),
             warnings: Mutex::new(Vec::new()),
             snapshot: OnceLock::new(),
             renewed: OnceLock::new(),

@@ -85,6 +85,10 @@ impl Registry {
         let mut has_owners = true;
         loop {
             let current = self.show(kind, Arc::clone(edit.current())).await?;
+            let patch_cost = cx.request.and_then(|request| request.patch_cost.get());
+            if patch_cost.is_some_and(|cost| cost.is_high(current.json_bytes_max())) {
+                Box::pin(self.wait_for_turn(cx.user)).await;
+            }
             let (old, memory) = self.decode(cx.user, kind, &current).await?;
             let wanted = admission::touch(kind, cx, Operation::Update, &old).and_then(|()| change(&old));
             let next = match wanted {

@@ -76,8 +76,12 @@ impl Operations {
 
     /// Upper bound for the memory of the copies. Their size depends on the object, so it is not known in advance.
     pub(super) fn copied_memory_bytes(&self) -> usize {
-        let is_copy = |operation: &Map<String, Value>| operation.get("op").and_then(Value::as_str) == Some("copy");
-        if self.operations.iter().any(is_copy) { COPIED_MEMORY_BYTES_MAX } else { 0 }
+        if self.count_of("copy") > 0 { COPIED_MEMORY_BYTES_MAX } else { 0 }
+    }
+
+    /// Number of operations of one type.
+    pub(super) fn count_of(&self, op: &str) -> usize {
+        self.operations.iter().filter(|operation| operation.get("op").and_then(Value::as_str) == Some(op)).count()
     }
 
     pub(super) fn apply(&self, original: &Value) -> Result<Value, Status> {

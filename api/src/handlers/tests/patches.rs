@@ -1,6 +1,7 @@
 //! PATCH of every type.
 
-use super::{MAPS, Server, deployment, map};
+use super::{MAPS, Server, count_polls, deployment, map};
+use ::http::Method;
 use api_machinery::codec::DECODED_BYTES_MAX;
 use serde_json::{Value, json};
 
@@ -85,4 +86,30 @@ async fn the_copies_of_a_json_patch_count_toward_the_memory_of_requests() {
     server.patch(&path, "json-patch", &json!([add])).await.expect(200);
     drop(all);
     server.patch(&path, "json-patch", &patch).await.expect(200);
+}
+
+#[tokio::test]
+async fn expensive_bodies_and_patches_of_small_objects_take_turns() {
+    // The memory for copies allows at most 15.
+    const REQUESTS: usize = 14;
+    let server = Server::start().await;
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    let (create, patch) = (format!("{MAPS}?dryRun=All"), format!("{DEPLOYMENTS}/d?dryRun=All"));
+    let large = json!({"metadata": {"name": "a"}, "data": {"k": "x".repeat(40_000)}});
+    let aliased = "metadata:\n  name: &name a\ndata:\n  k: *name\n";
+    let copy = json!([{"op": "copy", "from": "/spec/replicas", "path": "/spec/minReadySeconds"}]);
+    let containers = vec![json!({"name": "c", "args": ["a"]}); 200];
+    let repeated = json!({"spec": {"template": {"spec": {"containers": containers}}}});
+    for (method, path, media_type, body) in [
+        (Method::POST, &create, "application/json", large.to_string()),
+        (Method::POST, &create, "application/yaml", aliased.to_owned()),
+        (Method::PATCH, &patch, "application/json-patch+json", copy.to_string()),
+        (Method::PATCH, &patch, "application/strategic-merge-patch+json", repeated.to_string()),
+    ] {
+        let headers = [("content-type", media_type)];
+        let requests = (0..REQUESTS).map(|_| server.send(method.clone(), path, &headers, body.clone()));
+        let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
+        assert!(replies.iter().all(|reply| reply.code < 300), "{media_type}");
+        assert!(polls >= REQUESTS, "{media_type}: {polls} polls");
+    }
 }
