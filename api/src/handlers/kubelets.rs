@@ -13,7 +13,6 @@ use api_streams::Io;
 use api_streams::client::{self, Reply};
 use api_streams::tls::Verifier;
 use daemon::resolver::{Resolver, is_dialable};
-use http_body_util::{BodyExt, Collected, Limited};
 use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
@@ -254,9 +253,9 @@ impl Kubelets {
 
 /// The message in a kubelet's error response; empty if it is too long or too slow.
 pub(super) async fn error_text(response: Response<client::Body>) -> String {
-    let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect();
+    let body = api_streams::body::read(response.into_body(), ERROR_BYTES_MAX);
     let body = tokio::time::timeout(RESPONSE_TIMEOUT, body).await.ok().and_then(Result::ok);
-    String::from_utf8_lossy(&body.map(Collected::to_bytes).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&body.unwrap_or_default()).into_owned()
 }
 
 /// The node's address, preferably its internal IP address.

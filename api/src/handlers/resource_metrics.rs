@@ -17,7 +17,6 @@ use api_machinery::time;
 use api_machinery::value::items_at;
 use api_storage::{ListOptions, ListRevision, ReadRevision, ResourceStore, Stored};
 use futures::{FutureExt, StreamExt};
-use http_body_util::{BodyExt, Limited};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::collections::{HashMap, HashSet};
@@ -144,10 +143,9 @@ async fn read(kubelets: &Kubelets, kubelet: &Endpoint) -> Result<Arc<Summary>, S
     if response.status() != StatusCode::OK {
         return Err(response.status().to_string());
     }
-    let body = Limited::new(response.into_body(), SUMMARY_BYTES_MAX)
-        .collect()
+    let body = api_streams::body::read(response.into_body(), SUMMARY_BYTES_MAX)
         .boxed()
         .await
         .map_err(|error| error.to_string())?;
-    Summary::parse(&body.to_bytes()).map(Arc::new).map_err(|error| error.to_string())
+    Summary::parse(&body).map(Arc::new).map_err(|error| error.to_string())
 }

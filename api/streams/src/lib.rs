@@ -10,6 +10,7 @@
 //! Nothing here starts a task or has a queue. A connection needs constant memory, whatever the size of its messages, and a slow
 //! receiver slows down the sender.
 
+pub mod body;
 pub mod channels;
 pub mod client;
 pub mod headers;

@@ -9,7 +9,7 @@ use crate::files;
 use crate::pki::{ENCRYPTION_FILE, Pki};
 use anyhow::{Context, Result, bail, ensure};
 use daemon::{OnError, Supervisor, TaskKind};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -223,8 +223,8 @@ impl Admission {
             return Err(Rejection(StatusCode::NOT_FOUND, "not found".to_owned()));
         }
         let invalid = |reason: String| Rejection(StatusCode::BAD_REQUEST, reason);
-        let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| invalid(error.to_string()))?.to_bytes();
+        let body = api_streams::body::read(request.into_body(), REQUEST_BYTES_MAX).await;
+        let body = body.map_err(|error| invalid(error.to_string()))?;
         let request: Request = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
         self.admit(&request).await
     }
