@@ -66,11 +66,13 @@ pub fn remove(folder: &Path) -> io::Result<()> {
 /// A mount remains.
 pub fn unmount_all(folder: &Path) -> io::Result<()> {
     let folder = &as_listed(folder);
-    // Unmount the deepest first. Several mounts can cover the same folder: repeat until none is left, but not more often
-    // than there were mounts.
+    // A mount can cover others: repeat until none is left, but not more often than there were mounts.
     let mut left = below(&fs::read(MOUNTS)?, folder);
     for _ in 0..=left.len() {
-        left.sort_by_key(|path| std::cmp::Reverse(path.components().count()));
+        // Only the outermost mounts are named; `DETACH` includes those inside them. The path of an inner one leads through a
+        // volume, in which an NFS server can replace a folder with a link to any folder of the machine.
+        left.sort();
+        left.dedup_by(|inner, outer| inner.starts_with(outer.as_path()));
         for path in &left {
             unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
         }
@@ -169,5 +171,25 @@ mod tests {
         let found = (is_mounted(&point).unwrap(), tree::remove(&point).is_err(), remove(&point).is_ok(), data.exists());
         let _ = unmount(&point, UnmountFlags::DETACH);
         assert_eq!(found, (true, true, true, true));
+    }
+
+    #[test]
+    fn a_link_in_a_volume_does_not_unmount_a_file_system_of_the_machine() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let [disk, inner, volume] = ["disk", "pod/volume/a/disk", "pod/volume"].map(|path| root.path().join(path));
+        for point in [&disk, &inner, &volume] {
+            fs::create_dir_all(point).unwrap();
+            memory(point, 0o700, None, None).unwrap();
+        }
+        // As after a change on an NFS server, the listed path of the inner mount now leads out of the volume.
+        std::os::unix::fs::symlink(root.path(), volume.join("a")).unwrap();
+        let found = (remove(&root.path().join("pod")).is_ok(), is_mounted(&disk).unwrap());
+        for point in [&volume, &inner, &disk] {
+            let _ = unmount(point, UnmountFlags::DETACH);
+        }
+        assert_eq!(found, (true, true));
     }
 }
