@@ -9,7 +9,9 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-const MOUNTS: &str = "/proc/self/mountinfo";
+/// The kernel's list of mounts. `mountinfo` also has the source folder of each bind mount, and a container can move the folder of a
+/// `subPath` to a path of any length.
+const MOUNTS: &str = "/proc/self/mounts";
 
 /// Mounts a memory file system with this mode and group on the folder, unless one is mounted there.
 ///
@@ -94,10 +96,10 @@ fn as_listed(path: &Path) -> PathBuf {
 }
 
 /// The mount points at and below a folder, from the kernel's list. The list need not be UTF-8: it contains the names of
-/// mounted folders, and a container can rename the folder of a `subPath`.
+/// folders on NFS servers.
 fn below(list: &[u8], folder: &Path) -> Vec<PathBuf> {
     let lines = list.split(|byte| *byte == b'\n');
-    let points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4)).map(unescape);
+    let points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(1)).map(unescape);
     points.filter(|point| point.starts_with(folder)).collect()
 }
 
@@ -128,14 +130,13 @@ mod tests {
 
     #[test]
     fn mount_points_are_found_by_whole_names() {
-        let list =
-            b"30 1 0:5 / /a rw - tmpfs tmpfs rw\n31 1 0:5 / /a/b\\040c rw - x x rw\n32 1 0:5 / /ab rw - x x rw\n";
+        let list = b"tmpfs /a tmpfs rw 0 0\nx /a/b\\040c x rw 0 0\nx /ab x rw 0 0\n";
         assert_eq!(below(list, Path::new("/a")), [PathBuf::from("/a"), PathBuf::from("/a/b c")]);
     }
 
     #[test]
     fn a_folder_name_that_is_not_utf8_does_not_hide_mount_points() {
-        let list = b"30 1 0:5 /volume/\xff /a rw - ext4 x rw\n31 1 0:5 / /a/b rw - x x rw\n";
+        let list = b"server:/\xff /a nfs rw 0 0\nx /a/b x rw 0 0\n";
         assert_eq!(below(list, Path::new("/a")), [PathBuf::from("/a"), PathBuf::from("/a/b")]);
     }
 
@@ -191,5 +192,21 @@ mod tests {
             let _ = unmount(point, UnmountFlags::DETACH);
         }
         assert_eq!(found, (true, true));
+    }
+
+    #[test]
+    fn a_container_cannot_enlarge_the_list_of_mounts_by_moving_its_sub_path() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let (root, name) = (tempfile::tempdir().unwrap(), "moved".repeat(50));
+        let [part, point] = ["part", "point"].map(|path| root.path().join(path));
+        fs::create_dir(&part).unwrap();
+        fs::create_dir(&point).unwrap();
+        rustix::mount::mount_bind(&part, &point).unwrap();
+        fs::rename(&part, root.path().join(&name)).unwrap();
+        let list = fs::read(MOUNTS).unwrap();
+        remove(&point).unwrap();
+        assert!(!String::from_utf8_lossy(&list).contains(name.as_str()));
     }
 }
