@@ -73,7 +73,7 @@ pub fn environment(inputs: &Inputs<'_>) -> Result<Environment, String> {
         }
     }
     for variable in inputs.container.env.iter().flatten() {
-        if let Some(value) = value(inputs, variable, &result, &service_variables)? {
+        if let Some(value) = value(inputs, variable, &mut result, &service_variables)? {
             result.set(variable.name.clone(), value)?;
         }
     }
@@ -179,7 +179,7 @@ impl Variables {
 fn value(
     inputs: &Inputs<'_>,
     variable: &EnvVar,
-    known: &Variables,
+    known: &mut Variables,
     service_variables: &BTreeMap<String, String>,
 ) -> Result<Option<String>, String> {
     let Some(from) = &variable.value_from else {
@@ -204,9 +204,12 @@ fn value(
         (None, None) => return Err(format!("environment variable {:?} has an unknown source", variable.name)),
     };
     let optional = optional.unwrap_or(false);
-    match inputs.sources.text(kind, name, key, optional)? {
+    let bytes = inputs.sources.data(kind, name, optional)?.and_then(|data| data.get(key));
+    match bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()) {
+        Some(text) => Ok(Some(text.to_owned())),
         None if !optional => Err(format!("couldn't find key {key} in {} {namespace}/{name}", kind.name())),
-        found => Ok(found.map(str::to_owned)),
+        // A value that is not text may have been read to its end.
+        None => known.count(bytes.map_or(0, Vec::len)).map(|()| None),
     }
 }
 
@@ -341,5 +344,14 @@ mod tests {
         let accepted =
             (0..200_000).take_while(|number| variables.set(number.to_string(), String::new()).is_ok()).count();
         assert!((100_000..150_000).contains(&accepted), "{accepted}");
+    }
+
+    #[test]
+    fn optional_keys_that_are_not_text_count_for_the_limit() {
+        let variable =
+            json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": "binary", "key": "k", "optional": true}}});
+        let run = |count: usize| run(json!({"env": vec![variable.clone(); count]}));
+        assert_eq!(run(1).unwrap(), "");
+        assert!(run(1000).is_err());
     }
 }

@@ -180,15 +180,6 @@ impl Sources {
             found => Ok(found),
         }
     }
-
-    /// Returns the value of one entry; `None` if it is missing or not text.
-    ///
-    /// # Errors
-    /// As [`Self::data`].
-    pub fn text(&self, kind: Kind, name: &str, key: &str, optional: bool) -> Result<Option<&str>, String> {
-        let value = self.data(kind, name, optional)?.and_then(|data| data.get(key));
-        Ok(value.and_then(|value| std::str::from_utf8(value).ok()))
-    }
 }
 
 /// The parts of a service that environment variables contain. Its annotations, for example, can be long.
