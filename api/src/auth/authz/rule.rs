@@ -87,7 +87,8 @@ impl Rule {
         (has(&self.verbs, ALL) || has_all(&self.verbs, &other.verbs))
             && (has(&self.api_groups, ALL) || has_all(&self.api_groups, &other.api_groups))
             && other.resources.iter().all(|resource| {
-                let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+                let parts = resource.split_once('/').filter(|(_, subresource)| !subresource.is_empty());
+                let (resource, subresource) = parts.unwrap_or((resource, ""));
                 has_resource(&self.resources, resource, subresource)
             })
             && other.non_resource_urls.iter().all(|url| self.non_resource_urls.iter().any(|own| url_matches(own, url)))
@@ -217,16 +218,13 @@ fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
         }
 }
 
+/// `resource` can contain slashes, for example if it is the audience of a token.
 fn resource_matches(own: &str, resource: &str, subresource: &str) -> bool {
-    match own.split_once('/') {
-        _ if own == ALL => true,
-        None => subresource.is_empty() && own == resource,
-        Some((own_resource, own_subresource)) => {
-            !subresource.is_empty()
-                && own_subresource == subresource
-                && (own_resource == ALL || own_resource == resource)
-        }
-    }
+    let own_resource = match subresource {
+        "" => Some(own),
+        _ => own.strip_suffix(subresource).and_then(|rest| rest.strip_suffix('/')),
+    };
+    own == ALL || own_resource.is_some_and(|own| own == ALL || own == resource)
 }
 
 fn url_matches(own: &str, path: &str) -> bool {

@@ -356,3 +356,17 @@ fn a_review_keeps_the_case_of_extra_keys() {
     let user = review::subject(&json!({"user": "a", "extra": {"accessKeyId": ["k"]}}));
     assert!(user.extra.contains_key("accessKeyId"), "{user:?}");
 }
+
+#[test]
+fn a_rule_matches_a_resource_with_slashes() {
+    let rule = |resource: &str| -> super::rule::Rule {
+        serde_json::from_value(json!({"verbs": ["get"], "apiGroups": [""], "resources": [resource]})).unwrap()
+    };
+    let jane = UserInfo::new("jane", ["dev"]);
+    let audience = Attributes::on_object(&jane, "get", "", "https://registry", "");
+    for (own, want) in [("https://registry", true), ("https://registry/a", false), ("*//registry", false)] {
+        assert_eq!(rule(own).allows(&audience), want, "{own}");
+    }
+    assert!(rule("registry/").covers(&rule("registry/")));
+    assert!(!rule("registry").covers(&rule("registry/")));
+}
