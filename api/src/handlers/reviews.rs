@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 
 impl Call<'_> {
     pub(super) async fn review(&self, body: RequestBody) -> Result<Response<Body>, Status> {
+        if self.kind.info.namespaced && self.namespace().is_empty() {
+            return Err(Status::unknown_resource());
+        }
         let options = WriteOptions::parse(self.query(), "CreateOptions")?;
         let mut object = self.object_body(body, options.field_validation).await?;
         let strategy = &*self.kind.strategy;

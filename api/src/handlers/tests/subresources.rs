@@ -196,3 +196,10 @@ async fn reviews_are_evaluated_and_not_stored() {
     let reply = server.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &whoami).await.expect(201);
     assert_eq!(reply["status"]["userInfo"]["username"], "tester");
 }
+
+#[tokio::test]
+async fn a_local_access_review_needs_a_namespace() {
+    let server = Server::start().await;
+    let review = json!({"spec": {"user": "jane", "resourceAttributes": {"verb": "get", "resource": "nodes"}}});
+    server.post("/apis/authorization.k8s.io/v1/localsubjectaccessreviews", &review).await.expect(404);
+}
