@@ -117,7 +117,7 @@ impl Event {
     pub(super) fn new(request: &Arrival<'_>, user: Option<&Arc<UserInfo>>, level: Level) -> Self {
         let user = user.cloned().unwrap_or_default();
         let attributes = Attributes::of_request(&user, request.info);
-        let target = attributes.is_resource().then(|| Target {
+        let target = attributes.is_resource.then(|| Target {
             resource: attributes.resource.to_owned(),
             namespace: attributes.namespace.to_owned(),
             name: attributes.name.to_owned(),

@@ -177,12 +177,12 @@ impl Selector {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
-            return request.is_resource()
+            return request.is_resource
                 && (self.namespaces.is_empty() || has(&self.namespaces, request.namespace))
                 && (self.resources.is_empty() || self.resources.iter().any(|resources| resources.matches(request)));
         }
         self.non_resource_urls.is_empty()
-            || !request.is_resource() && self.non_resource_urls.iter().any(|url| is_below(request.path, url))
+            || !request.is_resource && self.non_resource_urls.iter().any(|url| is_below(request.path, url))
     }
 
     fn level(&self, path: &Path, errors: &mut ErrorList) -> Level {

@@ -176,6 +176,7 @@ async fn decide(view: &View<'_>, access: &Access) -> Decision {
         caller: view.request.cx.user,
         subresource: &access.subresource,
         namespace: &access.namespace,
+        is_resource: access.path.is_empty(),
         path: &access.path,
         field_selector: &access.fields,
         ..Attributes::on_object(user, &access.verb, &access.group, &access.resource, &access.name)

@@ -13,6 +13,8 @@ pub struct Attributes<'a> {
     pub caller: &'a UserInfo,
     /// True for an access review. Kubelets and extension API servers send them for their clients, so they have a second queue.
     pub is_review: bool,
+    /// False if the target is `path`. In reviews, both `resource` and `path` can be empty.
+    pub is_resource: bool,
     /// The API verb, or the HTTP method in lower case if the path is not a resource.
     pub verb: &'a str,
     pub group: &'a str,
@@ -36,6 +38,7 @@ impl<'a> Attributes<'a> {
             user,
             caller: user,
             is_review: false,
+            is_resource: !info.resource().is_empty(),
             verb: info.verb().as_str(),
             group: info.group(),
             version: info.version(),
@@ -54,6 +57,7 @@ impl<'a> Attributes<'a> {
             user,
             caller: user,
             is_review: false,
+            is_resource: true,
             verb,
             group,
             version: "*",
@@ -69,11 +73,6 @@ impl<'a> Attributes<'a> {
     /// Sets the namespace.
     pub fn in_namespace(self, namespace: &'a str) -> Self {
         Self { namespace, ..self }
-    }
-
-    /// True if the request is for a resource.
-    pub fn is_resource(&self) -> bool {
-        !self.resource.is_empty()
     }
 
     /// True if the field selector matches only this value of the field.

@@ -74,7 +74,7 @@ impl Rule {
         if !(has(&self.verbs, ALL) || has(&self.verbs, attributes.verb)) {
             return false;
         }
-        if !attributes.is_resource() {
+        if !attributes.is_resource {
             return self.non_resource_urls.iter().any(|url| url_matches(url, attributes.path));
         }
         (has(&self.api_groups, ALL) || has(&self.api_groups, attributes.group))

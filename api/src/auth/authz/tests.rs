@@ -89,7 +89,7 @@ fn paths_match_exactly_or_by_a_prefix_with_a_star() {
         ("get", "/logs", false),
         ("post", "/metrics", false),
     ] {
-        let attributes = Attributes { path, ..asked(&jane, verb, "") };
+        let attributes = Attributes { is_resource: false, path, ..asked(&jane, verb, "") };
         assert_eq!(authorizer.allows(&attributes), want, "{verb} {path}");
     }
 }
@@ -118,7 +118,7 @@ fn a_decision_names_the_binding_that_allows_it_or_the_role_that_is_missing() {
 fn system_masters_may_do_everything_without_any_role() {
     let root = UserInfo::new("root", [MASTERS]);
     assert!(Authorizer::default().allows(&asked(&root, "delete", "kube-system@secrets/x")));
-    let path = Attributes { path: "/metrics", ..asked(&root, "get", "") };
+    let path = Attributes { is_resource: false, path: "/metrics", ..asked(&root, "get", "") };
     assert!(Authorizer::default().allows(&path));
 }
 
@@ -369,4 +369,15 @@ fn a_rule_matches_a_resource_with_slashes() {
     }
     assert!(rule("registry/").covers(&rule("registry/")));
     assert!(!rule("registry").covers(&rule("registry/")));
+}
+
+#[tokio::test]
+async fn a_review_of_an_empty_resource_uses_the_rules_for_resources() {
+    let (authorizer, jane) = (authorizer(), UserInfo::new("jane", ["dev"]));
+    let all = binding("ClusterRole", "all", json!([{"kind": "User", "name": "jane"}]));
+    authorizer.update(|policy| policy.set_binding("", "all", all));
+    for (attributes, want) in [("resourceAttributes", true), ("nonResourceAttributes", false)] {
+        let spec = json!({attributes: {"verb": "get"}});
+        assert_eq!(review::access(&authorizer, &jane, &jane, &spec).await["allowed"], want, "{attributes}");
+    }
 }

@@ -237,7 +237,7 @@ fn spec(attributes: &Attributes<'_>) -> Value {
     let Attributes { user, verb, group, version, resource, subresource, name, namespace, path, field_selector, .. } =
         *attributes;
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-    if !attributes.is_resource() {
+    if !attributes.is_resource {
         spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
         return spec;
     }
