@@ -89,10 +89,10 @@ fn field_selector(selector: &Value) -> String {
             "NotIn" => true,
             _ => return None,
         };
+        // The text form cannot escape keys, and no field has such a name.
+        let key = Some(text(requirement, "key")).filter(|key| !key.contains([',', '=', '!', '\\']))?;
         match texts(&requirement["values"]).as_slice() {
-            [value] => {
-                Some(FieldRequirement { field: text(requirement, "key").to_owned(), value: value.clone(), negated })
-            }
+            [value] => Some(FieldRequirement { field: key.to_owned(), value: value.clone(), negated }),
             _ => None,
         }
     });
@@ -150,4 +150,17 @@ pub fn user_info(user: &UserInfo) -> Value {
 /// True if the user is authenticated.
 pub fn is_authenticated(user: &UserInfo) -> bool {
     user.in_group(AUTHENTICATED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_of_a_requirement_cannot_add_other_requirements() {
+        let one = |key: &str| json!({"key": key, "operator": "In", "values": ["v"]});
+        for key in ["spec.nodeName=n1,x", ",spec.nodeName", "x!", "x\\"] {
+            assert_eq!(field_selector(&json!({"requirements": [one(key), one("a")]})), "a=v", "{key}");
+        }
+    }
 }
