@@ -89,7 +89,7 @@ pub async fn serve<S: Service>(
         service_fn(move |request: Request<hyper::body::Incoming>| {
             let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
-            let request = request.map(|body| RequestBody::incoming(body, Arc::clone(&peer.usage)));
+            let request = request.map(|body| RequestBody::incoming(body, is_http2, Arc::clone(&peer.usage)));
             let usage = Arc::clone(&peer.usage);
             // Boxed, because hyper keeps the memory of this future until the body ends, which for a watch takes an hour.
             let served = Box::pin(service.serve(peer, request));

@@ -4,9 +4,12 @@ use crate::http::body::{BoxError, BoxedBody};
 use crate::http::connection::STREAM_WINDOW_BYTES;
 use crate::http::usage::{HeldBytes, UnreadBody, Usage};
 use bytes::{Bytes, BytesMut};
+use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 /// Bytes that are read and discarded of a body above the limit. If more follow, the connection ends.
 pub const DRAINED_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -15,7 +18,7 @@ pub const DRAINED_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub struct RequestBody(State);
 
 enum State {
-    Incoming(hyper::body::Incoming, UnreadBody),
+    Incoming(Checked, UnreadBody),
     Boxed(BoxedBody),
     Read { outcome: Result<Bytes, ReadError>, _held: Option<HeldBytes> },
 }
@@ -36,11 +39,11 @@ pub enum ReadError {
 
 impl RequestBody {
     /// A body from a connection. It counts as memory of the connection before and while it is read.
-    pub(crate) fn incoming(body: hyper::body::Incoming, usage: Arc<Usage>) -> Self {
+    pub(crate) fn incoming(body: hyper::body::Incoming, is_http2: bool, usage: Arc<Usage>) -> Self {
         if http_body::Body::is_end_stream(&body) {
             return Self::default();
         }
-        Self(State::Incoming(body, UnreadBody::new(usage)))
+        Self(State::Incoming(Checked { body, is_http2 }, UnreadBody::new(usage)))
     }
 
     /// A body from a client in this process.
@@ -69,7 +72,7 @@ impl RequestBody {
                     let _held = &window;
                     unread.taken(frame.data_ref().map_or(0, Bytes::len));
                 });
-                Box::pin(counted.map_err(BoxError::from))
+                Box::pin(counted)
             }
         };
         body.map_err(std::io::Error::other).boxed_unsync()
@@ -111,6 +114,33 @@ impl Default for RequestBody {
 impl fmt::Debug for RequestBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RequestBody")
+    }
+}
+
+/// A body that fails if its HTTP/2 stream ends without END_STREAM. hyper reports a reset with NO_ERROR as a normal end.
+struct Checked {
+    body: hyper::body::Incoming,
+    is_http2: bool,
+}
+
+impl http_body::Body for Checked {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if frame.is_none() && self.is_http2 && !self.body.is_end_stream() {
+            return Poll::Ready(Some(Err("the stream was reset".into())));
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(BoxError::from)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
@@ -187,10 +217,9 @@ mod tests {
     use super::*;
     use crate::auth::UserInfo;
     use futures::{FutureExt, StreamExt};
-    use http_body::Frame;
     use http_body_util::{Full, StreamBody};
     use hyper::body::Incoming;
-    use hyper_util::rt::TokioIo;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::io::AsyncWriteExt;
@@ -270,7 +299,7 @@ mod tests {
         const INPUT_BYTES: usize = 100 << 20;
         let usage = Arc::new(Usage::default());
         usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
-        let waiting = RequestBody::incoming(incoming().await, Arc::clone(&usage));
+        let waiting = RequestBody::incoming(incoming().await, false, Arc::clone(&usage));
         assert!(usage.received(INPUT_BYTES));
         drop(usage.begin());
         assert!(usage.memory_bytes() >= INPUT_BYTES, "the request waits");
@@ -292,5 +321,43 @@ mod tests {
             body.taken(WINDOW_BYTES);
         }
         assert_eq!(usage.memory_bytes(), WINDOW_BYTES);
+    }
+
+    /// True if the body of an HTTP/2 request can be read or forwarded whose client sends one byte and then `last_frame`.
+    async fn is_complete(last_frame: &[u8], is_forwarded: bool) -> bool {
+        const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        const POST: &[u8] = b"\0\0\x06\x01\x04\0\0\0\x01\x83\x87\x84\x01\x01x";
+        const DATA: &[u8] = b"\0\0\x01\0\0\0\0\0\x01a";
+        let (mut client, server) = tokio::io::duplex(1024);
+        client.write_all(&[PREFACE_AND_SETTINGS, POST, DATA].concat()).await.expect("there is space");
+        let (sender, mut bodies) = tokio::sync::mpsc::channel(1);
+        let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+            sender.try_send(request.into_body()).expect("there is one request");
+            std::future::pending::<Result<hyper::Response<Full<Bytes>>, BoxError>>()
+        });
+        let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        let connection = builder.serve_connection(TokioIo::new(server), service);
+        let reading = async {
+            let body = bodies.recv().await.expect("the connection has the sender");
+            let body = RequestBody::incoming(body, true, Arc::default());
+            client.write_all(last_frame).await.expect("there is space");
+            if is_forwarded { BodyExt::collect(body.streamed()).await.is_ok() } else { body.read(10).await.is_ok() }
+        };
+        tokio::select! {
+        is_read = reading => is_read,
+        outcome = connection => panic!("the connection has ended: {outcome:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_body_whose_stream_is_reset_without_an_error_is_incomplete() {
+        const END_STREAM: &[u8] = b"\0\0\0\0\x01\0\0\0\x01";
+        const TRAILERS: &[u8] = b"\0\0\x05\x01\x05\0\0\0\x01\0\x01k\x01v";
+        const RESET: &[u8] = b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\0";
+        for is_forwarded in [false, true] {
+            assert!(is_complete(END_STREAM, is_forwarded).await);
+            assert!(is_complete(TRAILERS, is_forwarded).await);
+            assert!(!is_complete(RESET, is_forwarded).await);
+        }
     }
 }
