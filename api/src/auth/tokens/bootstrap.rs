@@ -46,7 +46,7 @@ impl Tokens {
 fn user_of(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Result<UserInfo, &'static str> {
     let data = |key: &str| {
         let bytes = BASE64.decode(value::str_or_empty(stored, &["data", key])).unwrap_or_default();
-        String::from_utf8(bytes).unwrap_or_default()
+        String::from_utf8_lossy(&bytes).into_owned()
     };
     if !stored["metadata"]["deletionTimestamp"].is_null() {
         return Err("it is being deleted");
@@ -125,6 +125,15 @@ mod tests {
             (&[("token-id", "abcdee")], Err("the Secret has another token")),
         ] {
             assert_eq!(groups(changes), wanted.map(str::to_owned), "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn a_value_that_is_not_utf8_does_not_count_as_absent() {
+        for (key, wanted) in [("expiration", "it has expired"), ("auth-extra-groups", "a group is invalid")] {
+            let mut secret = stored(&[]);
+            secret["data"][key] = BASE64.encode([0xff_u8]).into();
+            assert_eq!(user_of(&secret, "abcdef", "0123456789abcdef", Timestamp::UNIX_EPOCH).err(), Some(wanted));
         }
     }
 }
