@@ -310,4 +310,12 @@ mod tests {
         let root = UserInfo::new("root", [MASTERS]);
         assert!(impersonate(root, &[("impersonate-user", "joe"), ("impersonate-group", MASTERS)]).is_ok());
     }
+
+    #[test]
+    fn a_name_that_no_node_can_have_is_that_of_a_user() {
+        for name in ["system:node:", "system:node:Bad Name"] {
+            let user = request("/api/v1/pods", op(), &[("impersonate-user", name)]).expect("granted for users");
+            assert_eq!(user.groups, ["system:authenticated"]);
+        }
+    }
 }

@@ -9,6 +9,7 @@ use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::tokens::NODE_NAME;
 use crate::auth::user::{MASTERS, NODES};
 use crate::filters::request_info::RequestInfo;
+use api_machinery::names::is_dns1123_subdomain;
 
 impl Identity {
     /// True if a mode allows the user to send this request with the identity. A node then gets its group.
@@ -37,7 +38,7 @@ impl Identity {
     }
 
     fn node(&self) -> Option<&str> {
-        self.name.strip_prefix("system:node:")
+        self.name.strip_prefix("system:node:").filter(|name| is_dns1123_subdomain(name).is_empty())
     }
 
     /// The modes that can apply to this identity.
