@@ -22,7 +22,10 @@ pub(super) async fn check(
     }
     let forbidden = |why: &str| Err(Status::forbidden(kind.resource(), meta::name(new), why));
     let (group, resource) = kind.key();
-    let delete = Attributes::on_object(cx.user, "delete", group, resource, meta::name(new)).in_namespace(cx.namespace);
+    let delete = Attributes {
+        subresource: cx.subresource.unwrap_or_default(),
+        ..Attributes::on_object(cx.user, "delete", group, resource, meta::name(new)).in_namespace(cx.namespace)
+    };
     if old.is_some() && !registry.authorizer().permits(&delete).await {
         return forbidden("cannot set an ownerRef on a resource you can't delete");
     }

@@ -186,3 +186,21 @@ async fn finalize_needs_the_permission_to_delete_for_a_new_owner() {
         json!([{"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "1"}]);
     server.put("/api/v1/namespaces/n/finalize", &namespace).await.expect(403);
 }
+
+#[tokio::test]
+async fn a_new_owner_needs_the_permission_to_delete_the_subresource() {
+    let mut server = server_with("OwnerReferencesPermissionEnforcement", "", json!([])).await;
+    let mut namespace = server.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    namespace["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "1"}]);
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    for (resource, code) in [("namespaces", 403), ("namespaces/finalize", 200)] {
+        let role = json!({"rules": [{"verbs": ["delete"], "apiGroups": [""], "resources": [resource]}]});
+        let binding =
+            json!({"roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "Group", "name": "dev"}]});
+        server.handlers.registry.authorizer().update(|policy| {
+            policy.set_role("", "r", serde_json::from_value(role).unwrap());
+            policy.set_binding("", "r", serde_json::from_value(binding).unwrap());
+        });
+        server.put("/api/v1/namespaces/n/finalize", &namespace).await.expect(code);
+    }
+}
