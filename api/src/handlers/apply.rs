@@ -12,7 +12,6 @@ use api_machinery::status::Status;
 use api_machinery::value::type_of;
 use futures::FutureExt;
 use serde_json::{Map, Value};
-use std::borrow::Cow;
 
 /// Prefix of the error about repeated keys, which warnings omit.
 const REPEATED_KEYS: &str = "yaml: unmarshal errors:\n  ";
@@ -45,11 +44,13 @@ impl Call<'_> {
                 if self.form.is_some() {
                     self.shown.check_config(&cx, &config)?;
                 }
-                let config = |live: Option<&Value>| match self.form {
-                    Some(form) => Cow::Owned(form.configure(&config, live, kind)),
-                    None => Cow::Borrowed(&config),
+                let applied = |live: Option<&Value>| -> Result<Value, Status> {
+                    let Some(form) = self.form else { return kind.apply(&cx, live, &config, force) };
+                    let mut object = kind.apply(&cx, live, &form.configure(&config, live, kind), force)?;
+                    self.check_form(&mut object, live)?;
+                    Ok(object)
                 };
-                registry.apply(kind, &cx, name, config, force, may_create).await?
+                registry.apply(kind, &cx, name, applied, may_create).await?
             }
         };
         self.written(&written)

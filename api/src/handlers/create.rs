@@ -17,10 +17,7 @@ impl Call<'_> {
         async {
             let options = WriteOptions::parse(self.query(), "CreateOptions")?;
             let mut object = self.object_body(body, options.field_validation).await?;
-            if let Some(rules) = self.form.and_then(|form| form.rules.as_ref()) {
-                set_scope(self.kind, self.namespace(), &mut object)?;
-                self.check(&object, &(rules.create)(&object))?;
-            }
+            self.check_form(&mut object, None)?;
             let cx = self.registry_cx(options.dry_run);
             let written = self.registry().create(self.kind, &cx, object).await?;
             self.written(&written)

@@ -3,11 +3,12 @@
 use super::Call;
 use crate::auth::authz::Attributes;
 use crate::http::{Body, RequestBody};
+use crate::registry::create::set_scope;
 use crate::registry::options::WriteOptions;
 use crate::registry::update::check_uid;
 use crate::registry::{Cx, Part, Written};
 use ::http::Response;
-use api_machinery::field::{ErrorList, Path};
+use api_machinery::field::Path;
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
 use api_machinery::value;
@@ -39,6 +40,7 @@ impl Call<'_> {
         self.may_create().await?;
         let mut new = wanted.clone();
         meta::set_resource_version(&mut new, "");
+        self.check_form(&mut new, None)?;
         match registry.create(kind, cx, new).await {
             // Another client has created the object meanwhile.
             Err(status) if status.reason == reason::ALREADY_EXISTS => {}
@@ -49,15 +51,22 @@ impl Call<'_> {
 
     /// Returns the wanted object if the form's rules allow the change.
     pub(super) fn change(&self, wanted: &Value, old: &Value) -> Result<Value, Status> {
-        if let Some(rules) = self.form.and_then(|form| form.rules.as_ref()) {
-            self.check(wanted, &(rules.update)(wanted, old))?;
-        }
-        Ok(wanted.clone())
+        let mut new = wanted.clone();
+        self.check_form(&mut new, Some(old))?;
+        Ok(new)
     }
 
-    /// 422 if there are errors.
-    pub(super) fn check(&self, object: &Value, errors: &ErrorList) -> Result<(), Status> {
-        if errors.is_empty() { Ok(()) } else { Err(self.kind.invalid(meta::name(object), errors)) }
+    /// 422 if a new or changed object violates the form's rules. Those for a new object need its namespace, so it is set first.
+    pub(super) fn check_form(&self, new: &mut Value, old: Option<&Value>) -> Result<(), Status> {
+        let Some(rules) = self.form.and_then(|form| form.rules.as_ref()) else { return Ok(()) };
+        let errors = match old {
+            Some(old) => (rules.update)(new, old),
+            None => {
+                set_scope(self.kind, self.namespace(), new)?;
+                (rules.create)(new)
+            }
+        };
+        if errors.is_empty() { Ok(()) } else { Err(self.kind.invalid(meta::name(new), &errors)) }
     }
 
     /// Checks that the user may create objects, for an update that creates one.

@@ -10,14 +10,13 @@ use api_machinery::meta;
 use api_machinery::status::{Status, reason};
 use futures::future::BoxFuture;
 use serde_json::Value;
-use std::borrow::Cow;
 
 /// Attempts to apply while other clients create and delete the object.
 const ATTEMPTS_MAX: u32 = 10;
 
 impl Registry {
-    /// Applies a configuration. `config` returns it for the stored object, or for none. `may_create` checks that the user may create
-    /// the object; it is called only if there is none.
+    /// Applies a configuration. `applied` returns the result for the stored object, or for none. `may_create` checks that the user may
+    /// create the object; it is called only if there is none.
     ///
     /// # Errors
     /// The Status that kube-apiserver returns in the same case.
@@ -26,14 +25,13 @@ impl Registry {
         kind: &Kind,
         cx: &Cx<'_>,
         name: &str,
-        config: impl Fn(Option<&Value>) -> Cow<'c, Value> + Send + Sync,
-        force: bool,
+        applied: impl Fn(Option<&Value>) -> Result<Value, Status> + Send + Sync,
         may_create: impl Fn() -> BoxFuture<'c, Result<(), Status>> + Send + Sync,
     ) -> Result<Written, Status> {
         let part = if cx.subresource.is_some() { Part::Status } else { Part::Main };
         for _ in 0..ATTEMPTS_MAX {
             let change = |live: &Value| {
-                let mut object = kind.apply(cx, Some(live), &config(Some(live)), force)?;
+                let mut object = applied(Some(live))?;
                 set_scope(kind, cx.namespace, &mut object)?;
                 check_patched_uid(kind, &object, live)?;
                 Ok(object)
@@ -42,7 +40,7 @@ impl Registry {
                 Err(status) if status.reason == reason::NOT_FOUND && cx.subresource.is_none() => {}
                 outcome => return outcome,
             }
-            let mut object = kind.apply(cx, None, &config(None), force)?;
+            let mut object = applied(None)?;
             let uid = meta::uid(&object);
             if !uid.is_empty() {
                 let why =

@@ -39,7 +39,7 @@ impl Kind {
     ///
     /// # Errors
     /// 409 for fields that other managers own, unless `force` is set. 500 with kube-apiserver's message for wrong types.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &self,
         cx: &Cx<'_>,
         live: Option<&Value>,

@@ -91,3 +91,17 @@ async fn errors_name_the_reporting_controller_as_the_group_does() {
     let message = server.post(NEW, &anonymous).await.rejection().2;
     assert!(message.contains("[reportingController: Required value, reportingController: Invalid"), "{message}");
 }
+
+#[tokio::test]
+async fn the_newer_group_is_also_strict_for_apply_and_create_by_put() {
+    let server = Server::start().await;
+    let path = format!("{NEW}/a?fieldManager=test");
+    let mut odd = event("a");
+    odd["type"] = json!("Odd");
+    server.put(&path, &odd).await.expect(422);
+    server.put(&format!("{NEW}/b"), &event("b")).await.expect(201);
+    let headers = [("content-type", "application/apply-patch+yaml")];
+    for (config, code) in [(&odd, 422), (&event("a"), 201), (&event("a"), 200), (&odd, 422)] {
+        server.send(Method::PATCH, &path, &headers, config.to_string()).await.expect(code);
+    }
+}
