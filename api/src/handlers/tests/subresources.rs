@@ -203,3 +203,17 @@ async fn a_local_access_review_needs_a_namespace() {
     let review = json!({"spec": {"user": "jane", "resourceAttributes": {"verb": "get", "resource": "nodes"}}});
     server.post("/apis/authorization.k8s.io/v1/localsubjectaccessreviews", &review).await.expect(404);
 }
+
+#[tokio::test]
+async fn the_status_of_flow_control_objects_cannot_change_generate_name() {
+    let server = Server::start().await;
+    let schema = json!({"priorityLevelConfiguration": {"name": "a"}});
+    let level = json!({"type": "Limited", "limited": {"limitResponse": {"type": "Reject"}}});
+    for (resource, spec) in [("flowschemas", schema), ("prioritylevelconfigurations", level)] {
+        let path = format!("/apis/flowcontrol.apiserver.k8s.io/v1/{resource}");
+        server.post(&path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.expect(201);
+        let patch = json!({"metadata": {"generateName": "x"}});
+        let patched = server.patch(&format!("{path}/a/status"), "merge-patch", &patch).await.expect(200);
+        assert_eq!(patched["metadata"].get("generateName"), None, "{resource}");
+    }
+}

@@ -1,8 +1,8 @@
 //! FlowSchema: selects requests by user, verb and resource, and assigns them to a priority level.
 
-use super::{defaults, validate_conditions};
-use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
-use crate::resources::lifecycle::{create_with_status, keep_metadata, reset_with_metadata, update_with_status};
+use super::{change_only_status, defaults, validate_conditions};
+use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource};
+use crate::resources::lifecycle::{create_with_status, reset_with_metadata, update_with_status};
 use crate::resources::value::{
     child, default_absent, default_zero, flag, has, int, items_mut, list, name, null_if_empty, same, text, texts,
 };
@@ -55,8 +55,7 @@ impl Strategy for FlowSchema {
     }
 
     fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
-        keep_all_but_status(new, old);
-        keep_metadata(new, old);
+        change_only_status(new, old);
     }
 
     fn validate(&self, object: &Value) -> ErrorList {

@@ -1,9 +1,9 @@
 //! PriorityLevelConfiguration: the share of the server's capacity for a group of requests, and the queues in which requests
 //! wait when it is used up.
 
-use super::{defaults, validate_conditions};
-use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
-use crate::resources::lifecycle::{create_with_status, keep_metadata, reset_with_metadata, update_with_status};
+use super::{change_only_status, defaults, validate_conditions};
+use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource};
+use crate::resources::lifecycle::{create_with_status, reset_with_metadata, update_with_status};
 use crate::resources::value::{
     annotation, child, default_absent, default_zero, existing_mut, has, int, name, same, text,
 };
@@ -68,8 +68,7 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
-        keep_all_but_status(new, old);
-        keep_metadata(new, old);
+        change_only_status(new, old);
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
