@@ -4,7 +4,7 @@
 //! PersistentVolumes the name of the provisioner, and the process that runs the node creates the volume.
 
 mod class;
-mod plan;
+pub(crate) mod plan;
 
 use crate::container_setup::storage::make_folder;
 use crate::files::tree;

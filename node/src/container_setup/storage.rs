@@ -394,4 +394,26 @@ mod tests {
             setup.ensure_volumes(one, &[], &mut State::default()).await.unwrap();
         }
     }
+
+    #[tokio::test]
+    async fn a_provisioned_volume_is_mounted_only_on_the_node_with_its_name() {
+        let root = tempfile::tempdir().unwrap();
+        let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x"}}]);
+        let pod = pod(volumes, json!([{"name": "d", "mountPath": "/d"}]));
+        for (owner, wanted) in [("n2", "was provisioned by another node"), ("n1", "does not exist")] {
+            let label = "kubernetes.io/hostname";
+            let term = json!({"matchExpressions": [{"key": label, "operator": "In", "values": [owner]}]});
+            let annotations = json!({"pv.kubernetes.io/provisioned-by": "raftsman.io/local-path"});
+            let volume = json!({"metadata": {"name": "v", "annotations": annotations}, "spec": {"claimRef": {"uid": "x1"},
+                "local": {"path": root.path().join("missing")}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
+            let claim = json!({"metadata": {"name": "x", "uid": "x1", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+                "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+            let node = json!({"metadata": {"name": "n1", "labels": {label: owner}}});
+            let api = FakeApi::new([("persistentvolumes", volume), ("persistentvolumeclaims", claim), ("nodes", node)]);
+            let (options, real) = testing::options(root.path());
+            let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+            let error = setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+            assert!(error.ends_with(wanted), "{error}");
+        }
+    }
 }

@@ -70,7 +70,7 @@ pub(super) fn volume(
 }
 
 /// The node of a volume that this provisioner created.
-pub(super) fn node_of_volume(volume: &PersistentVolume) -> Option<&str> {
+pub(crate) fn node_of_volume(volume: &PersistentVolume) -> Option<&str> {
     let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let terms = affinity.node_selector_terms.first()?.match_expressions.as_ref()?;
     let hostname = terms.iter().find(|term| term.key == HOSTNAME)?;

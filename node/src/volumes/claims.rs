@@ -3,6 +3,7 @@
 use super::ownership::Ownership;
 use super::{fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
+use crate::provisioner::plan::node_of_volume;
 use api_client::key::escape;
 use api_client::selector::matches_term;
 use api_client::volumes::{PodClaim, check_owner, claim_of, is_bound, volume_name};
@@ -74,6 +75,10 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
         if !required.node_selector_terms.iter().any(|term| matches_term(term, &node)) {
             return Err(failed(format!("the node affinity of PV {name} does not match this node")));
         }
+    }
+    // A machine can choose any path for its volumes, and its name can be the hostname label of this node.
+    if node_of_volume(&volume).is_some_and(|owner| owner != node_name) {
+        return Err(failed(format!("PV {name} was provisioned by another node")));
     }
     source(volume, found).map_err(failed)
 }
