@@ -5,12 +5,11 @@ use super::retry;
 use crate::files;
 use crate::join::{hash, unhex};
 use crate::pki::Facts;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use api::auth::authority::pem as to_pem;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Uri};
-use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::client::Body;
 use kube::config::Kubeconfig;
@@ -87,8 +86,8 @@ async fn cluster_info(server: &Uri, authorities: Vec<Vec<u8>>) -> Result<ConfigM
     (config.accept_invalid_certs, config.root_cert) = (authorities.is_empty(), Some(authorities));
     let response = crate::https::client(config)?.send(Request::get(CLUSTER_INFO).body(Body::empty())?).await?;
     ensure!(response.status().is_success(), "the response is {}", response.status());
-    let body = Limited::new(response.into_body(), CLUSTER_INFO_BYTES_MAX).collect().await;
-    Ok(serde_json::from_slice(&body.map_err(|error| anyhow!(error))?.to_bytes())?)
+    let body = api_streams::body::read(response.into_body(), CLUSTER_INFO_BYTES_MAX).await?;
+    Ok(serde_json::from_slice(&body)?)
 }
 
 /// Other CAs of the ConfigMap are left out, since an attacker could have added them. So its signature needs no check.

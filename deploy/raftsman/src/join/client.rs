@@ -7,7 +7,7 @@ use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail, ensure};
 use api_streams::tls::{CertificateCheck, Verifier};
 use daemon::certificates::usable_intermediates;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
@@ -100,8 +100,8 @@ async fn request(settings: &Settings, address: &str, token: &Token) -> Result<(S
     let exchange = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| anyhow::anyhow!("reading the response: {error}"))?.to_bytes();
+        let body = api_streams::body::read(response.into_body(), RESPONSE_BYTES_MAX).await;
+        let body = body.map_err(|error| anyhow::anyhow!("reading the response: {error}"))?;
         if !status.is_success() {
             bail!("{}", String::from_utf8_lossy(&body).trim());
         }
