@@ -33,9 +33,10 @@ pub(super) fn update(kind: &Kind, cx: &Cx<'_>, new: &Value, old: &Value) -> Resu
     touch(kind, cx, new)
 }
 
-/// The node of the machine that writes a volume; `None` for other users and kinds.
+/// The node of the machine that writes a volume; `None` for other users and kinds. The role is bound to the group, so a member
+/// with another name is limited too: its node is empty, and owns no volume.
 fn node_of<'a>(kind: &Kind, cx: &Cx<'a>) -> Option<&'a str> {
-    let node = cx.user.name.strip_prefix(machines::USER_PREFIX)?;
+    let node = cx.user.name.strip_prefix(machines::USER_PREFIX).or(cx.user.in_group(machines::GROUP).then_some(""))?;
     (kind.info.group.is_empty() && kind.info.resource == "persistentvolumes").then_some(node)
 }
 
@@ -49,7 +50,8 @@ fn require(is_allowed: bool, kind: &Kind, volume: &Value, rule: &str) -> Result<
 /// Validation rejects a second source beside `local`.
 fn is_own(node: &str, volume: &Value) -> bool {
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
-    volume["spec"]["local"].is_object()
+    !node.is_empty()
+        && volume["spec"]["local"].is_object()
         && volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"] == json!([term])
         && volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
 }

@@ -8,6 +8,7 @@ use crate::auth::UserInfo;
 use crate::auth::tokens::{TokenError, Verified, common_audiences};
 use crate::outbound;
 use crate::outbound::turns::Turns;
+use api_machinery::machines;
 use daemon::addresses::network;
 use futures::future::join_all;
 use serde::Deserialize;
@@ -118,7 +119,11 @@ impl Authentication {
         if let (Err(_), Some(webhook)) = (&outcome, &self.webhook) {
             outcome = webhook.review(client, token, wanted).await.map_err(TokenError::Invalid)?.map_or(outcome, Ok);
         }
-        let Verified { user, audiences } = outcome?;
+        let Verified { mut user, audiences } = outcome?;
+        // Rules and webhooks that were written for Kubernetes reserve only the prefix `system:`. Machines have certificates.
+        if user.in_group(machines::GROUP) {
+            Arc::make_mut(&mut user).groups.retain(|group| group != machines::GROUP);
+        }
         let actual = if audiences.is_empty() { own } else { &audiences };
         let audiences = common_audiences(wanted, actual);
         if audiences.is_empty() {

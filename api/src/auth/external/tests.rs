@@ -357,3 +357,18 @@ async fn impersonation_without_credentials_causes_no_calls_of_the_authorization_
     assert!(server.take().is_empty());
     assert_eq!(outcome.unwrap_err().code, 403);
 }
+
+#[tokio::test]
+async fn an_identity_provider_cannot_put_a_user_into_the_group_of_machines() {
+    let server = Server::start(|_, _| {
+        json!({"status": {"authenticated": true, "user": {"username": "jane", "groups": ["raftsman:machines", "dev"]}}})
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    // The second result is cached.
+    for _ in 0..2 {
+        assert_eq!(*tokens.verify("good", &[]).await.unwrap().user, UserInfo::new("jane", ["dev"]));
+    }
+}

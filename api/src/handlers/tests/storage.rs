@@ -66,3 +66,15 @@ async fn a_machine_cannot_remove_the_provisioner_from_its_volume() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_member_of_the_group_of_machines_without_a_node_cannot_write_volumes() {
+    let mut server = Server::start().await;
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/etc"}});
+    let [old, new] = ["old", "new"].map(|name| json!({"metadata": {"name": name}, "spec": spec}));
+    server.post("/api/v1/persistentvolumes", &old).await.expect(201);
+    server.user = std::sync::Arc::new(crate::auth::UserInfo::new("jane", ["raftsman:machines"]));
+    server.post("/api/v1/persistentvolumes", &new).await.expect(403);
+    let patch = json!({"spec": {"claimRef": {"namespace": "default", "name": "own"}}});
+    server.patch("/api/v1/persistentvolumes/old", "merge-patch", &patch).await.expect(403);
+}
