@@ -126,6 +126,8 @@ impl Registry {
             let written = edit.write_with(change, kind.ttl(), charges.companions()).await;
             drop(charges);
             let outcome = match &written {
+                // The new state is not stored. `after_delete` releases the claims of the old one.
+                Ok(Some(_)) if delete => WriteOutcome::Failed,
                 Ok(Some(_)) => WriteOutcome::Done,
                 Ok(None) => WriteOutcome::Failed,
                 Err(error) => WriteOutcome::of(error),

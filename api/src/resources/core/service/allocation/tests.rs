@@ -546,3 +546,23 @@ async fn a_dry_run_gets_each_free_node_port_only_once() {
     let status = services.try_create("a", with_ports(3), true).await.expect_err("no third port is free");
     assert!(status.message.ends_with("range is full"), "{}", status.message);
 }
+
+#[tokio::test]
+async fn an_update_that_deletes_a_service_keeps_none_of_its_node_ports() {
+    let services = Services::start("10.96.0.0/24").await;
+    let kind = services.registry.kinds().find("", "v1", "services").expect("services are served");
+    let object = json!({"kind": "Service", "apiVersion": "v1", "spec": with_port("10.96.0.7", 30_000),
+        "metadata": {"name": "a", "finalizers": ["example.com/a"]}});
+    services.registry.create(kind, &services.cx(false), object).await.expect("created");
+    services.delete("a").await;
+    let change = |old: &Value| {
+        let mut new = old.clone();
+        new["metadata"]["finalizers"] = json!([]);
+        new["spec"]["ports"][0]["nodePort"] = json!(30_001);
+        Ok(new)
+    };
+    services.registry.update(kind, &services.cx(false), "a", Part::Main, change).await.expect("updated");
+
+    services.create("b", with_port("10.96.0.7", 30_000)).await;
+    services.create("c", with_port("10.96.0.8", 30_001)).await;
+}
