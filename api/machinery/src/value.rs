@@ -143,7 +143,7 @@ pub fn encoded_bytes(value: &Value) -> usize {
 }
 
 /// Compares values like Go's `Semantic.DeepEqual`: absent fields, nulls, and empty lists and maps are equal. An empty label selector
-/// differs from an absent one, because it selects everything.
+/// differs from an absent one, because it selects everything. So do empty SELinux options, which override those of the pod.
 pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a.filter(|value| !is_unset(value)), b.filter(|value| !is_unset(value))) {
         (None, None) => true,
@@ -162,8 +162,9 @@ pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
 }
 
 fn field_eq(key: &str, a: &Value, b: Option<&Value>) -> bool {
-    let is_selector = matches!(key, "labelSelector" | "namespaceSelector" | "podSelector" | "selector");
-    (!is_selector || a.is_null() == b.is_none_or(Value::is_null)) && semantic_eq(Some(a), b)
+    let presence_matters =
+        matches!(key, "labelSelector" | "namespaceSelector" | "podSelector" | "selector" | "seLinuxOptions");
+    (!presence_matters || a.is_null() == b.is_none_or(Value::is_null)) && semantic_eq(Some(a), b)
 }
 
 fn is_unset(value: &Value) -> bool {

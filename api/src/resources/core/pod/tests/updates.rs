@@ -123,3 +123,17 @@ fn a_gated_pod_cannot_lose_its_pod_affinity_with_its_node_affinity() {
     crate::resources::value::remove(&mut pod["spec"]["affinity"], "podAntiAffinity");
     assert!(is_valid(pod));
 }
+
+#[test]
+fn an_update_cannot_override_the_se_linux_options_of_the_pod_with_empty_ones() {
+    let confined = with("securityContext", json!({"seLinuxOptions": {"type": "confined_t"}}));
+    let mut overridden = confined.clone();
+    overridden["spec"]["containers"][0]["securityContext"] = json!({"seLinuxOptions": {}});
+    let is_valid = |new: &Value, old: &Value| {
+        let old = created(&Pod, old.clone());
+        Pod.validate_update(&updated(&Pod, new.clone(), &old), &old).is_empty()
+    };
+    assert!(is_valid(&overridden, &overridden));
+    assert!(!is_valid(&overridden, &confined));
+    assert!(!is_valid(&confined, &overridden));
+}
