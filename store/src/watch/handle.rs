@@ -244,6 +244,34 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn previous_values_also_end_a_step_through_recent_history() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let request = WatchCreateRequest {
+            key: "a".into(),
+            range_end: "d".into(),
+            start_revision: 5,
+            prev_kv: true,
+            ..Default::default()
+        };
+        // With an open watcher, the changes stay in memory.
+        let (mut watcher, _) = Watcher::open(&state, &request, 0, &Arc::default());
+        let keys = ["a", "b", "c"];
+        let puts = keys.map(|key| PutRequest { key: key.into(), value: vec![0; 1 << 20].into(), ..Default::default() });
+        let deletes = keys.map(|key| DeleteRangeRequest { key: key.into(), ..Default::default() });
+        let operations = puts.map(Operation::Put).into_iter().chain(deletes.map(Operation::DeleteRange));
+        for (index, operation) in (1..).zip(operations) {
+            let applied = state.apply(LogId::new_term_index(1, index), &[Command { time_unix_ms: 0, operation }]);
+            state.hub().announce(applied.unwrap().changes);
+        }
+        for revision in 5..8 {
+            let Ok(Step::Selected(selected)) = watcher.step().await else { panic!("no changes at {revision}") };
+            assert_eq!(selected.iter().map(|one| one.changes.revision()).collect::<Vec<_>>(), [revision]);
+        }
+    }
+
     #[test]
     fn other_blocking_work_does_not_wait_for_all_watches_of_old_history() {
         use futures::FutureExt;

@@ -149,8 +149,9 @@ impl Watcher {
                 Ok(Step::AtEnd)
             }
             NextChanges::Recent { changes, next } => {
-                self.next = next;
-                Ok(Step::Selected(changes.into_iter().filter_map(|changes| self.select(changes)).collect()))
+                let mut selected: Vec<_> = changes.into_iter().filter_map(|changes| self.select(changes)).collect();
+                self.next = if self.with_previous { load_previous(&self.state, &mut selected, next)? } else { next };
+                Ok(Step::Selected(selected))
             }
             NextChanges::Older { upto } => self.step_in_backend(upto).await,
         }
@@ -199,7 +200,9 @@ impl Watcher {
         let with_previous = self.with_previous;
         let queue = self.hub().older_reads(with_previous);
         let read = queue.run(move || match read_older(&state, from, upto, &range, filters)? {
-            Older::Read { selected, next } if with_previous => load_previous(&state, selected, next),
+            Older::Read { mut selected, next } if with_previous => {
+                load_previous(&state, &mut selected, next).map(|next| Older::Read { selected, next })
+            }
             older => Ok(older),
         });
         let (selected, next) = match read.await.map_err(|_| io::Error::other("shutting down"))?? {
@@ -226,10 +229,11 @@ enum Older {
 }
 
 /// Loads previous values, and ends the step when they reach its limit. The row of a deletion is small, but its previous value can be large.
-fn load_previous(state: &State, mut selected: Vec<Selected>, mut next: i64) -> io::Result<Older> {
+/// Returns the first revision of the next step.
+fn load_previous(state: &State, selected: &mut Vec<Selected>, mut next: i64) -> io::Result<i64> {
     let generation = state.generation();
     let (mut count, mut bytes) = (0, 0);
-    for Selected { changes, .. } in &selected {
+    for Selected { changes, .. } in &*selected {
         if bytes >= STEP_BYTES_MAX {
             next = changes.revision();
             break;
@@ -239,7 +243,7 @@ fn load_previous(state: &State, mut selected: Vec<Selected>, mut next: i64) -> i
         count += 1;
     }
     selected.truncate(count);
-    Ok(Older::Read { selected, next })
+    Ok(next)
 }
 
 /// Reads whole revisions from `from` up to `upto` from the backend, as many as make one step.
