@@ -37,6 +37,7 @@ mod update;
 mod watch;
 mod watch_body;
 mod watch_custom;
+mod watch_memory;
 mod watch_table;
 mod websocket;
 

@@ -4,6 +4,7 @@
 
 use super::negotiate::Encoding;
 use super::watch_custom::CustomEvents;
+use super::watch_memory::WatchMemory;
 use super::watch_table::TableFrames;
 use super::{partial, protobuf, table};
 use crate::http::BoxError;
@@ -20,7 +21,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -80,28 +80,18 @@ pub(super) struct WatchBody {
     /// Events of one wake-up that did not fit into the previous frames; empty while the watch is idle. They are encoded
     /// when their frame is sent, so that a slow client does not keep encoded events in memory.
     rest: std::vec::IntoIter<Arc<WatchItem>>,
-    unshared: Arc<Unshared>,
+    memory: Arc<WatchMemory>,
     done: bool,
-}
-
-/// The latest [`Watch::unshared_bytes`]. It is 0 while the watch waits for events, so it counts for clients that do not read.
-#[derive(Default)]
-struct Unshared(AtomicUsize);
-
-impl Kept for Unshared {
-    fn kept_bytes(&self) -> usize {
-        self.0.load(Relaxed)
-    }
 }
 
 impl WatchBody {
     pub(super) fn new(watch: Watch, encoder: Option<Encoder>, closing: CancellationToken) -> Self {
         let (rest, closing) = (Vec::new().into_iter(), Box::pin(closing.cancelled_owned()));
-        Self { watch, custom: None, encoder, tables: None, closing, rest, unshared: Arc::default(), done: false }
+        Self { watch, custom: None, encoder, tables: None, closing, rest, memory: Arc::default(), done: false }
     }
 
     pub(super) fn kept(&self) -> Weak<dyn Kept> {
-        Arc::<Unshared>::downgrade(&self.unshared)
+        Arc::<WatchMemory>::downgrade(&self.memory)
     }
 
     pub(super) fn of_custom(self, custom: Option<Box<CustomEvents>>) -> Self {
@@ -122,10 +112,9 @@ impl WatchBody {
         }
         let mut items = Vec::new();
         let polled = match &mut self.custom {
-            Some(custom) => custom.poll_batch(&mut self.watch, cx, &mut items),
-            None => self.watch.poll_batch(cx, &mut items),
+            Some(custom) => custom.poll_batch(&mut self.watch, &self.memory, cx, &mut items),
+            None => self.memory.poll_batch(&mut self.watch, cx, &mut items),
         };
-        self.unshared.0.store(self.watch.unshared_bytes(), Relaxed);
         match polled {
             Poll::Ready(more) => {
                 self.done = !more;
@@ -147,6 +136,21 @@ impl WatchBody {
         })
     }
 
+    /// A frame with this event and as many of the next ones as fit.
+    fn join(&mut self, first: &Arc<WatchItem>) -> Bytes {
+        let first = self.encode(first);
+        let Some(mut next) = self.next_within(first.len()) else { return first };
+        let mut joined = BytesMut::with_capacity(JOINED_BYTES_MAX.min(first.len() * (self.rest.len() + 2)));
+        joined.put_slice(&first);
+        loop {
+            joined.put_slice(&self.encode(&next));
+            next = match self.next_within(joined.len()) {
+                Some(next) => next,
+                None => return joined.freeze(),
+            };
+        }
+    }
+
     /// Takes the next event if it fits into a frame that already has `frame_bytes`.
     fn next_within(&mut self, frame_bytes: usize) -> Option<Arc<WatchItem>> {
         let bytes_max = self.rest.as_slice().first()?.wire_bytes_max();
@@ -166,6 +170,7 @@ impl http_body::Body for WatchBody {
             if let Some(tables) = &mut this.tables
                 && let Some(frame) = ready!(tables.poll(cx))
             {
+                this.memory.set_events(this.rest.as_slice());
                 return Poll::Ready(Some(frame.map(Frame::data).map_err(BoxError::from)));
             }
             if !ready!(this.poll_events(cx)) {
@@ -182,17 +187,9 @@ impl http_body::Body for WatchBody {
             }
         }
         let Some(first) = this.rest.next() else { return Poll::Ready(None) };
-        let first = this.encode(&first);
-        let Some(mut next) = this.next_within(first.len()) else { return Poll::Ready(Some(Ok(Frame::data(first)))) };
-        let mut joined = BytesMut::with_capacity(JOINED_BYTES_MAX.min(first.len() * (this.rest.len() + 2)));
-        joined.put_slice(&first);
-        loop {
-            joined.put_slice(&this.encode(&next));
-            next = match this.next_within(joined.len()) {
-                Some(next) => next,
-                None => return Poll::Ready(Some(Ok(Frame::data(joined.freeze())))),
-            };
-        }
+        let frame = this.join(&first);
+        this.memory.set_events(this.rest.as_slice());
+        Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,5 +1,6 @@
 //! The events of a watch of a custom kind: converted to its version, then filtered by the selectable fields of that version.
 
+use super::watch_memory::WatchMemory;
 use crate::auth::UserInfo;
 use crate::registry::{Kind, Registry};
 use api_machinery::status::Status;
@@ -51,11 +52,17 @@ impl CustomEvents {
     }
 
     /// As [`Watch::poll_batch`], for an empty `items`.
-    pub(super) fn poll_batch(&mut self, watch: &mut Watch, cx: &mut Context<'_>, items: &mut Items) -> Poll<bool> {
+    pub(super) fn poll_batch(
+        &mut self,
+        watch: &mut Watch,
+        memory: &WatchMemory,
+        cx: &mut Context<'_>,
+        items: &mut Items,
+    ) -> Poll<bool> {
         let running = match &mut self.running {
             _ if self.has_failed => return Poll::Ready(false),
             Some(running) => running,
-            idle => match (watch.poll_batch(cx, items), &self.conversion) {
+            idle => match (memory.poll_batch(watch, cx, items), &self.conversion) {
                 (Poll::Pending, _) => return self.retired.poll_unpin(cx).map(|()| false),
                 (Poll::Ready(true), Some(conversion)) => {
                     idle.insert(Arc::clone(conversion).apply(std::mem::take(items)).boxed())
@@ -66,6 +73,7 @@ impl CustomEvents {
         let outcome = ready!(running.poll_unpin(cx));
         (self.running, self.has_failed) = (None, outcome.is_err());
         *items = outcome.unwrap_or_else(|status| vec![WatchItem::failure(status)]);
+        memory.set_events(items);
         if items.is_empty() {
             cx.waker().wake_by_ref();
             return Poll::Pending;

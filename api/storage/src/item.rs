@@ -141,6 +141,12 @@ impl WatchItem {
             }
     }
 
+    /// Memory of the encodings, and the [`Stored::kept_bytes`] of both states.
+    pub fn kept_bytes(&self) -> usize {
+        let states: usize = self.object().into_iter().chain(self.previous()).map(Stored::kept_bytes).sum();
+        states + self.wire.get().map_or(0, Bytes::len) + self.encodings.bytes()
+    }
+
     /// A derived encoding, such as a Table event. Made on the first call and then shared.
     pub fn encoded(&self, key: EncodingKey, make: impl FnOnce(&Self) -> Bytes) -> Bytes {
         self.encodings.get_or_make(key, || make(self))

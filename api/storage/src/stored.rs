@@ -288,8 +288,9 @@ impl Encodings {
         bytes
     }
 
-    fn bytes(&self) -> usize {
-        self.0.lock().iter().map(|(_, bytes)| bytes.len()).sum()
+    /// Total length; 0 while an encoding is being made, which can take too long to wait for.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.try_lock().map_or(0, |made| made.iter().map(|(_, bytes)| bytes.len()).sum())
     }
 }
 

@@ -446,3 +446,31 @@ async fn a_watch_converts_large_events_of_its_own_to_protobuf_in_the_slow_lane()
         assert!(events.body.frame().await.is_some());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_object_counts_as_memory_while_its_event_waits() {
+    // The first watch is not read any further, and the second waits for the slow lane.
+    for (accept, is_read) in [("*/*", false), ("application/json;as=Table;v=v1;g=meta.k8s.io", true)] {
+        let server = Server::start().await;
+        server.post(MAPS, &map("a")).await.expect(201);
+        server.post(MAPS, &json!({"metadata": {"name": "b"}, "data": {"k": "x".repeat(900_000)}})).await.expect(201);
+        let mut events = Events::open(&server, &format!("{MAPS}?watch=1"), accept).await;
+        let kept = events.body.kept().and_then(|kept| kept.upgrade()).expect("a counter");
+        events.next().await.expect("the small object");
+        assert_eq!(kept.kept_bytes(), 0, "the cache has the same version");
+        server.delete(&format!("{MAPS}/b")).await.expect(200);
+        // Waits until the cache has the deletion.
+        server.get(MAPS).await.expect(200);
+        let slots = server.handlers.registry().lane().fill();
+        if is_read {
+            assert!(tokio::time::timeout(Duration::from_secs(1), events.next()).await.is_err());
+        }
+        assert!(kept.kept_bytes() > 200_000, "{accept}: {}", kept.kept_bytes());
+        drop(slots);
+        for kind in ["ADDED", "DELETED"] {
+            assert_eq!(events.next().await.expect("an event")["type"], kind);
+        }
+        assert!(futures::poll!(events.body.frame()).is_pending());
+        assert_eq!(kept.kept_bytes(), 0);
+    }
+}
