@@ -154,6 +154,9 @@ impl Watch {
             }
         }
         self.turn_conditions = 0;
+        if let State::History(history) = &mut self.state {
+            self.unshared_bytes = history.end_turn();
+        }
         context.waker().wake_by_ref();
         Poll::Pending
     }

@@ -36,7 +36,7 @@ impl Opening {
             loop {
                 match store.watch(watch_request(range.clone(), revision.saturating_add(1), true)).await {
                     Ok(handle) => {
-                        let history = History { handle, marks: progress.is_trusted(&*store).await };
+                        let history = History { handle, marks: progress.is_trusted(&*store).await, is_shared: false };
                         // The progress mark arrives after the history and shows that the watch has caught up.
                         history.request_progress();
                         return Ok(history);
@@ -59,6 +59,8 @@ pub(crate) struct History {
     handle: WatchHandle,
     /// True if progress can be requested.
     marks: bool,
+    /// True if events since the last [`Self::end_turn`] came from the recent history that the store keeps for all watches.
+    is_shared: bool,
 }
 
 /// Result of [`History::poll`].
@@ -76,6 +78,11 @@ impl History {
         if self.marks {
             self.handle.request_progress();
         }
+    }
+
+    /// Called when the watch yields. Returns the memory of the events that the store has read ahead only for this watch.
+    pub(crate) fn end_turn(&mut self) -> usize {
+        if std::mem::take(&mut self.is_shared) { 0 } else { self.handle.buffered_bytes() }
     }
 
     /// Appends the next items. `delivered` is the revision up to which the watch has delivered its events.
@@ -98,6 +105,7 @@ impl History {
             }
             Some(WatchEvent::Canceled { .. }) => Step::Broken,
             Some(WatchEvent::Events { events, .. }) => {
+                self.is_shared |= Arc::strong_count(&events) > 1;
                 let now = Instant::now();
                 let mut last = delivered;
                 let reader = source.hub.encryption.reader(&source.resource);
@@ -134,4 +142,32 @@ fn change(reader: &Reader<'_>, event: &Event, now: Instant) -> Result<Option<Obj
     }
     let object = reader.read(kv)?;
     Ok(Some(ObjectChange::put(object, previous.filter(|_| !created), created, now)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::watch::State;
+    use crate::{ContinueKey, Resource, Storage, WatchOptions};
+    use std::sync::atomic::AtomicUsize;
+    use store_client::MemoryStore;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_that_yields_reports_the_events_that_were_read_ahead_only_for_it() {
+        const BUFFERED_BYTES: usize = 1 << 20;
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let pods = storage.resource(Resource::new("", "v1", "pods", "Pod", true).uncached());
+        let mut watch = pods.watch(WatchOptions::default()).await.unwrap();
+        assert!(tokio::time::timeout(Duration::from_secs(1), watch.next()).await.is_err());
+        // Like events that the selector does not match, these produce no items.
+        let response = || WatchEvent::Events { revision: 1, events: Vec::<Event>::new().into() };
+        let shared = futures::stream::repeat(response()).boxed();
+        let own = futures::stream::repeat_with(response).boxed();
+        for (responses, expected) in [(shared, 0), (own, BUFFERED_BYTES)] {
+            let State::History(history) = &mut watch.state else { panic!("the resource has no cache") };
+            history.handle = WatchHandle::new(responses, || {}).reporting(Arc::new(AtomicUsize::new(BUFFERED_BYTES)));
+            assert!(watch.next().now_or_never().is_none());
+            assert_eq!(watch.unshared_bytes(), expected);
+        }
+    }
 }
