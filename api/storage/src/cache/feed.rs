@@ -12,10 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use store_client::{Store, WatchEvent, WatchHandle};
 use store_types::{Event, KeyRange};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// After this time without events the feed requests a progress mark, so that bookmarks of quiet resources advance.
 const QUIET: Duration = Duration::from_secs(10);
+/// Minimum time between two calls of [`Cache::tick`].
+const TICK_INTERVAL: Duration = QUIET;
 /// First pause before reconnecting to the store; doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -95,12 +97,16 @@ async fn follow(cache: &Cache, store: &dyn Store, progress: &Progress) -> Result
     if trusted {
         cache.set_progress_requester(handle.progress_requester());
     }
+    let mut ticked = Instant::now();
     loop {
+        if ticked.elapsed() >= TICK_INTERVAL {
+            ticked = Instant::now();
+            cache.tick();
+        }
         let event = match timeout(QUIET, handle.next()).await {
             Ok(Some(event)) => event,
             Ok(None) => return Ok(End::Broken),
             Err(_) => {
-                cache.tick();
                 cache.request_progress();
                 continue;
             }
@@ -146,4 +152,26 @@ fn apply_ready(cache: &Cache, handle: &mut WatchHandle, first: WatchEvent) -> Re
     }
     cache.advance(progress);
     Ok(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::topics::TopicKey;
+    use crate::resource::Resource;
+    use store_client::MemoryStore;
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_marks_do_not_postpone_the_release_of_snapshots() {
+        let cache = Cache::new(Arc::new(Resource::new("", "v1", "pods", "Pod", true)), Arc::default());
+        let mut feed = Box::pin(run(Arc::clone(&cache), Arc::new(MemoryStore::new()), Arc::default()));
+        let second = Duration::from_secs(1);
+        assert!(timeout(second, &mut feed).await.is_err());
+        let (snapshot, _, _subscription) = cache.snapshot_and_subscribe(&TopicKey::All).unwrap();
+        for _ in 0..120 {
+            cache.request_progress();
+            assert!(timeout(second, &mut feed).await.is_err());
+        }
+        assert!(snapshot.objects().is_none());
+    }
 }
