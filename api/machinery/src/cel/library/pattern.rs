@@ -21,6 +21,11 @@ const LARGE_CLASSES_MAX: usize = 64;
 const LARGE_CLASS_COST: usize = 5000;
 /// To ignore case, each character of a class is looked up.
 const FOLDED_CLASS_COST: usize = 20_000;
+/// Approximate number of ranges in a large class, and in the union of any number of them.
+const LARGE_CLASS_RANGES: usize = 750;
+const LARGE_UNION_RANGES: usize = 3000;
+/// Ranges of a class that a union passes over for one unit of cost.
+const UNION_RANGES_PER_UNIT: usize = 8;
 /// Steps of the worst case that cost as much as a byte. Usual searches take far fewer steps, and rarely read beyond a match.
 const SEARCH_STEPS_PER_BYTE: usize = 16;
 const OVERRUN_STEPS_PER_BYTE: usize = 64;
@@ -116,8 +121,9 @@ fn pattern<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Compiled>> {
 /// Calls `charge` with the cost of each attempt, before it is made.
 fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outcome<Compiled> {
     let classes = large_classes(pattern) * if has_flags(pattern) { FOLDED_CLASS_COST } else { LARGE_CLASS_COST };
+    let unions = unions_cost(pattern);
     for bytes_max in COMPILED_BYTES_MAX {
-        charge(pattern.len() * 10 + classes + bytes_max / COMPILED_UNIT_BYTES)?;
+        charge(pattern.len() * 10 + classes + unions + bytes_max / COMPILED_UNIT_BYTES)?;
         match Compiled::new(pattern, bytes_max) {
             Ok(compiled) => return Ok(compiled),
             Err(regex::Error::CompiledTooBig(_)) => {}
@@ -125,6 +131,15 @@ fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outco
         }
     }
     Err(failed("error parsing regexp: expression too large"))
+}
+
+/// The cost of joining classes, as in `[\pL\d]` or `\pL|\d`. The crate `regex` sorts all ranges again for each class that it adds.
+/// Only characters beyond ASCII can form many ranges.
+fn unions_cost(pattern: &str) -> usize {
+    let unions = count(pattern, &["|", "[:", r"\d", r"\D", r"\s", r"\S", r"\w", r"\W", r"\p", r"\P"]);
+    let characters = pattern.chars().filter(|character| !character.is_ascii()).count() + count(pattern, &[r"\x{"]);
+    let ranges = characters + (large_classes(pattern) * LARGE_CLASS_RANGES).min(LARGE_UNION_RANGES);
+    unions.saturating_mul(ranges) / UNION_RANGES_PER_UNIT
 }
 
 /// Counts Unicode classes and, if a flag can make the expression ignore case, ranges that reach beyond ASCII.
@@ -183,6 +198,25 @@ mod tests {
             ["a{1001}", "a{1,1001}", "a{1001,}", "(a{11}|b){100}", "((a{40})*){40}", "a{99999999999999999999}"];
         for pattern in counts.into_iter().chain(["a{2}{2}", "a**", "(?x)a", r"\u0061", r"[A-\d]", "a)(b"]) {
             assert!(!is_valid(pattern), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn each_union_with_a_large_class_is_charged() {
+        let cost = |pattern: String| {
+            let mut first = 0;
+            let compiled = compile(&pattern, |cost| {
+                first = cost;
+                Err(EvalError::Budget)
+            });
+            assert!(compiled.is_err());
+            first
+        };
+        let scattered: String = ('\u{4e00}'..='\u{9fff}').step_by(2).take(1000).collect();
+        for large in [scattered.as_str(), r"\pL"] {
+            let plain = cost(format!("[{large}{}]", "aa".repeat(5000)));
+            assert!(cost(format!("[{large}{}]", r"\d".repeat(5000))) > 3 * plain);
+            assert!(cost(format!("(?i)[{large}]{}", "|a".repeat(5000))) > 3 * plain);
         }
     }
 
