@@ -19,8 +19,10 @@ const REPEATED_KEYS: &str = "yaml: unmarshal errors:\n  ";
 impl Call<'_> {
     pub(super) async fn apply(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let (options, force) = WriteOptions::parse_apply(self.query())?;
-        let decoded = decode(&self.read(body).await?)?;
-        self.reserve_memory(decoded.memory_bytes)?;
+        let bytes = self.read(body).await?;
+        let decoded = decode(&bytes)?;
+        self.accept_decoded(bytes.len(), decoded.memory_bytes).await?;
+        drop(bytes);
         let config = decoded.value;
         self.cx.audit.iter().try_for_each(|audit| audit.patch(|| codec::encode(&config)))?;
         self.check_config(&config)?;

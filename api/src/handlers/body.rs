@@ -11,18 +11,23 @@ use api_machinery::meta;
 use api_machinery::schema::{self, FieldValidation, Schema};
 use api_machinery::status::Status;
 use bytes::Bytes;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::sync::Arc;
+
+/// A body that needs more memory when decoded, as with 800 maps, is processed in a turn of its user.
+const BRIEF_DECODED_BYTES_MAX: usize = 512 * 1024;
 
 impl Call<'_> {
     /// Reads the whole body, up to the server's limit. If its decoding can take long, also waits for a turn of the user.
     pub(super) async fn read(&self, body: RequestBody) -> Result<Bytes, Status> {
         let bytes = body_limit::read(body).await?;
-        // Aliases can expand a short body to the memory limit of a request.
-        let may_have_anchors = || {
-            bytes.contains(&b'&') && negotiate::media_type(&self.head.headers).to_ascii_lowercase().ends_with("yaml")
+        // Aliases and the buffers of the parser can expand short YAML to tens of megabytes. Most clients apply JSON, which has neither.
+        let is_yaml = || {
+            let suffix = negotiate::media_type(&self.head.headers).rsplit(['/', '+']).next().unwrap_or_default();
+            suffix.eq_ignore_ascii_case("yaml") && serde_json::from_slice::<IgnoredAny>(&bytes).is_err()
         };
-        if bytes.len() > BRIEF_OBJECT_BYTES_MAX || may_have_anchors() {
+        if bytes.len() > BRIEF_OBJECT_BYTES_MAX || is_yaml() {
             // The body no longer counts for its connection.
             let _memory = self.registry().memory().reserve(self.cx.user.owner(), bytes.len())?;
             Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
@@ -35,7 +40,7 @@ impl Call<'_> {
         let input = negotiate::input(&self.head.headers)?;
         let bytes = self.read(body).await?;
         let expected = self.body_kind();
-        let mut object = self.decode(input, &bytes, &expected, validation)?;
+        let mut object = self.decode(input, &bytes, &expected, validation).await?;
         if let Some(audit) = &self.cx.audit {
             // kube-apiserver sets the defaults when it decodes the object.
             audit.request_object(&object, || {
@@ -67,7 +72,7 @@ impl Call<'_> {
     }
 
     /// Decodes an object of kind `expected`, which is also assumed if the object names none.
-    pub(super) fn decode(
+    async fn decode(
         &self,
         input: Input,
         bytes: &[u8],
@@ -82,9 +87,19 @@ impl Call<'_> {
             }
             Input::Protobuf => schema::decode_protobuf(&body_schema, bytes, expected, validation)?,
         };
-        self.reserve_memory(decoded.memory_bytes)?;
+        self.accept_decoded(bytes.len(), decoded.memory_bytes).await?;
         decoded.warnings.into_iter().for_each(|text| self.cx.warn(text));
         Ok(decoded.object)
+    }
+
+    /// Reserves the memory of a decoded body. A short one with many values also waits for a turn, as a long one has in [`Self::read`]:
+    /// two bytes can be a container that gets defaults and is validated.
+    pub(super) async fn accept_decoded(&self, body_bytes: usize, memory_bytes: usize) -> Result<(), Status> {
+        self.reserve_memory(memory_bytes)?;
+        if body_bytes <= BRIEF_OBJECT_BYTES_MAX && memory_bytes > BRIEF_DECODED_BYTES_MAX {
+            Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
+        }
+        Ok(())
     }
 
     /// Reserves the memory of the decoded body until the request is done.

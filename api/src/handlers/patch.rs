@@ -31,9 +31,9 @@ impl Call<'_> {
         let bytes = self.read(body).await?;
         let patch = Patch::parse(patch_type, &bytes)?;
         self.cx.audit.iter().try_for_each(|audit| audit.patch(|| bytes.clone()))?;
+        self.accept_decoded(bytes.len(), patch.memory_bytes()).await?;
         // Only the decoded patch counts as memory, and the write can wait for long without seats.
         drop(bytes);
-        self.reserve_memory(patch.memory_bytes())?;
         self.cx.patch_cost.get_or_init(|| patch.cost());
         let (expected, validation) = (self.body_kind(), options.field_validation);
         let cx = self.registry_cx(options.dry_run);

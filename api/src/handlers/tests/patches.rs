@@ -113,3 +113,29 @@ async fn expensive_bodies_and_patches_of_small_objects_take_turns() {
         assert!(polls >= REQUESTS, "{media_type}: {polls} polls");
     }
 }
+
+#[tokio::test]
+async fn short_bodies_with_many_maps_or_in_yaml_take_turns() {
+    const REQUESTS: usize = 14;
+    let server = Server::start().await;
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    let dense = |name: &str| {
+        let mut object = deployment(name);
+        object["spec"]["template"]["spec"]["tolerations"] = vec![json!({"operator": "Exists"}); 1000].into();
+        object.to_string()
+    };
+    let (maps, create) = (format!("{MAPS}?dryRun=All"), format!("{DEPLOYMENTS}?dryRun=All"));
+    let patch = format!("{DEPLOYMENTS}/d?dryRun=All&fieldManager=m");
+    for (method, path, media_type, body) in [
+        (Method::POST, &create, "application/json", dense("e")),
+        (Method::PATCH, &patch, "application/merge-patch+json", dense("d")),
+        (Method::PATCH, &patch, "application/apply-patch+yaml", dense("d")),
+        (Method::POST, &maps, "application/yaml", "{metadata: {name: a}, data: {1: v}}".to_owned()),
+    ] {
+        let headers = [("content-type", media_type)];
+        let requests = (0..REQUESTS).map(|_| server.send(method.clone(), path, &headers, body.clone()));
+        let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
+        assert!(replies.iter().all(|reply| reply.code < 300), "{media_type}");
+        assert!(polls >= REQUESTS, "{media_type}: {polls} polls");
+    }
+}
