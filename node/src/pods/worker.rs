@@ -30,7 +30,6 @@ use crate::options::Options;
 use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
 use crate::static_pods::is_static;
-use crate::tasks::blocking;
 use crate::user_namespaces;
 use crate::volumes::{SUB_PATHS, mounts, pod_folder};
 use jiff::Timestamp;
@@ -90,10 +89,10 @@ impl Shared {
         user_namespaces::release(&real.root, uid)?;
         // These mounts would keep the devices of the volumes busy.
         let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
-        blocking(move || mounts::remove(&parts)).await?;
+        mounts::remove_async(parts).await?;
         // Drivers and thousands of image volumes can take minutes. Further pods would be evicted for this space meanwhile.
         let empty_dirs = storage::empty_dir_folder(&real.root, uid, "");
-        let freeing = blocking(move || mounts::remove(&empty_dirs));
+        let freeing = mounts::remove_async(empty_dirs);
         // The removal of the remaining folders tries again after a failure, and logs it.
         let (_, released) = tokio::join!(freeing, self.release_drivers_and_images(&real.root, uid));
         released

@@ -8,10 +8,15 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use tokio::sync::{Semaphore, oneshot};
 
 /// The kernel's list of mounts. `mountinfo` also has the source folder of each bind mount, and a container can move the folder of a
 /// `subPath` to a path of any length.
 const MOUNTS: &str = "/proc/self/mounts";
+/// Maximum number of threads that unmount volumes. Further pods wait for their removal.
+const UNMOUNT_THREADS_MAX: usize = 8192;
+
+static UNMOUNT_THREADS: Semaphore = Semaphore::const_new(UNMOUNT_THREADS_MAX);
 
 /// Mounts a memory file system with this mode and group on the folder, unless one is mounted there.
 ///
@@ -60,6 +65,23 @@ pub fn remove(folder: &Path) -> io::Result<()> {
     let folder = &as_listed(folder);
     unmount_all(folder)?;
     tree::remove(folder)
+}
+
+/// As [`remove`], with a separate thread for the unmounts. Even with `DETACH`, the last unmount of an NFS volume can wait for its
+/// server for any time, and other pods need the threads for blocking work.
+pub(crate) async fn remove_async(folder: PathBuf) -> io::Result<()> {
+    let (listed, mounted) = (folder.clone(), folder.clone());
+    let points = blocking(move || Ok(below(&fs::read(MOUNTS)?, &as_listed(&listed)).len())).await?;
+    if points > 0 {
+        let slot = UNMOUNT_THREADS.acquire().await.map_err(io::Error::other)?;
+        let (sender, outcome) = oneshot::channel();
+        std::thread::Builder::new().name("unmount".to_owned()).spawn(move || {
+            let _slot = slot;
+            sender.send(unmount_all(&mounted)).is_ok()
+        })?;
+        outcome.await.map_err(io::Error::other)??;
+    }
+    blocking(move || tree::remove(&as_listed(&folder))).await
 }
 
 /// Unmounts everything at and below the path.

@@ -38,11 +38,10 @@ impl ContainerSetup {
     /// As [`Self::remove`], for one folder.
     pub(crate) async fn remove_folder(&self, folder: Folder) -> io::Result<()> {
         let settings = self.settings().clone();
-        let remove = move || match folder {
-            Folder::Pod(uid) => mounts::remove(&pod_folder(&settings.root, &uid)),
-            Folder::Logs(name) => settings.logs().remove(&name),
-        };
-        blocking(remove).await
+        match folder {
+            Folder::Pod(uid) => mounts::remove_async(pod_folder(&settings.root, &uid)).await,
+            Folder::Logs(name) => blocking(move || settings.logs().remove(&name)).await,
+        }
     }
 
     /// Unmounts and removes the volumes of a pod that has ended. Its logs and termination messages stay.
@@ -51,12 +50,9 @@ impl ContainerSetup {
     /// As [`Self::remove`].
     pub async fn remove_volumes(&self, pod: &Pod) -> io::Result<()> {
         let folder = pod_folder(&self.settings().root, uid(pod));
-        let removed = tokio::task::spawn_blocking(move || {
-            // These are mounts of parts of the volumes.
-            mounts::remove(&folder.join(SUB_PATHS))?;
-            mounts::remove(&folder.join(VOLUMES))
-        });
-        removed.await.map_err(io::Error::other)?
+        // These are mounts of parts of the volumes.
+        mounts::remove_async(folder.join(SUB_PATHS)).await?;
+        mounts::remove_async(folder.join(VOLUMES)).await
     }
 
     /// Lists the folders of all pods of this node.
@@ -86,5 +82,28 @@ mod tests {
         let found = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real).folders().await;
         assert_eq!(found, [Folder::Pod("u1".to_owned()), Folder::Logs("n_p_u2".to_owned())]);
         assert_eq!(Vec::from_iter(found.iter().map(Folder::pod_uid)), ["u1", "u2"]);
+    }
+
+    /// The threads for blocking work lack the privilege to unmount here.
+    #[test]
+    fn unmounts_do_not_occupy_threads_for_blocking_work() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let point = root.path().join("pods/u1/volume");
+        fs::create_dir_all(&point).unwrap();
+        mounts::memory(&point, 0o700, None, None).unwrap();
+        let unprivileged = || rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65_534)).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().on_thread_start(unprivileged).build();
+        runtime.unwrap().block_on(async {
+            let (options, real) = testing::options(root.path());
+            let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+            // They cannot remove the folders either.
+            let _ = setup.remove_folder(Folder::Pod("u1".to_owned())).await;
+        });
+        let is_mounted = mounts::is_mounted(&point).unwrap();
+        mounts::unmount_all(&point).unwrap();
+        assert!(!is_mounted);
     }
 }
