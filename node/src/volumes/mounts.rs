@@ -2,7 +2,8 @@
 
 use crate::files::tree;
 use crate::tasks::blocking;
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
+use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
 use std::io;
@@ -91,13 +92,22 @@ pub(crate) async fn remove_async(folder: PathBuf) -> io::Result<()> {
 pub fn unmount_all(folder: &Path) -> io::Result<()> {
     let folder = &as_listed(folder);
     // A mount can cover others: repeat until none is left, but not more often than there were mounts.
-    let mut left = below(&fs::read(MOUNTS)?, folder);
+    let list = fs::read(MOUNTS)?;
+    let (mut left, on_nfs) = (below(&list, folder), BTreeSet::from_iter(below_with_type(&list, folder, b"nfs")));
+    drop(list);
     for _ in 0..=left.len() {
         // Only the outermost mounts are named; `DETACH` includes those inside them. The path of an inner one leads through a
         // volume, in which an NFS server can replace a folder with a link to any folder of the machine.
         left.sort();
-        left.dedup_by(|inner, outer| inner.starts_with(outer.as_path()));
-        for path in &left {
+        let mut rest = left.as_slice();
+        while let Some(path) = rest.first() {
+            let count = rest.iter().take_while(|other| other.starts_with(path)).count();
+            rest = &rest[count..];
+            // A bind mount gets copies of later mounts in its source, and their unmount would propagate back to the originals.
+            // On NFS, this change would wait for the server.
+            if count > 1 && !on_nfs.contains(path) {
+                mount_change(path, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+            }
             unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
         }
         left = below(&fs::read(MOUNTS)?, folder);
@@ -120,8 +130,16 @@ fn as_listed(path: &Path) -> PathBuf {
 /// The mount points at and below a folder, from the kernel's list. The list need not be UTF-8: it contains the names of
 /// folders on NFS servers.
 fn below(list: &[u8], folder: &Path) -> Vec<PathBuf> {
-    let lines = list.split(|byte| *byte == b'\n');
-    let points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(1)).map(unescape);
+    below_with_type(list, folder, b"")
+}
+
+/// As [`below`], for the file systems whose type begins with `prefix`.
+fn below_with_type(list: &[u8], folder: &Path, prefix: &[u8]) -> Vec<PathBuf> {
+    let points = list.split(|byte| *byte == b'\n').filter_map(|line| {
+        let mut fields = line.split(|byte| *byte == b' ');
+        let point = fields.nth(1)?;
+        fields.next()?.starts_with(prefix).then(|| unescape(point))
+    });
     points.filter(|point| point.starts_with(folder)).collect()
 }
 
@@ -230,5 +248,23 @@ mod tests {
         let list = fs::read(MOUNTS).unwrap();
         remove(&point).unwrap();
         assert!(!String::from_utf8_lossy(&list).contains(name.as_str()));
+    }
+
+    #[test]
+    fn a_file_system_in_the_source_of_a_volume_stays_mounted() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        memory(root.path(), 0o700, None, None).unwrap();
+        mount_change(root.path(), MountPropagationFlags::SHARED).unwrap();
+        let [source, disk, volume] = ["source", "source/disk", "volume"].map(|path| root.path().join(path));
+        fs::create_dir_all(&disk).unwrap();
+        fs::create_dir(&volume).unwrap();
+        rustix::mount::mount_bind(&source, &volume).unwrap();
+        memory(&disk, 0o700, None, None).unwrap();
+        let found = (remove(&volume).is_ok(), is_mounted(&disk).unwrap());
+        unmount(root.path(), UnmountFlags::DETACH).unwrap();
+        assert_eq!(found, (true, true));
     }
 }
