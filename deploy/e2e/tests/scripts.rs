@@ -83,6 +83,26 @@ fn down_does_not_delete_files_of_mounted_directories() -> Result<()> {
 }
 
 #[test]
+fn down_continues_after_a_failed_unmount_and_keeps_the_mounts_of_the_machine() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let programs = Programs::new()?;
+    programs.add("ip", "exit 1")?;
+    programs.add("umount", r#"case "$*" in */node/a) exit 1 ;; esac; exec /bin/umount "$@""#)?;
+    let shell = |lines: &str| Command::new("sh").current_dir(programs.path("")).args(["-ec", lines]).status();
+    let set_up = "mkdir -p source data/node/containerd data/node/a data/node/b
+        mount -t tmpfs none data/node/a; mount -t tmpfs none source; mount --make-shared source
+        mount --bind source data/node/b; mkdir source/disk; mount -t tmpfs none source/disk";
+    ensure!(shell(set_up)?.success(), "mount");
+    let output = programs.script("down").output()?;
+    let found = shell("mountpoint -q source/disk && ! mountpoint -q data/node/b")?;
+    shell("umount -lq data/node/a data/node/b source")?;
+    ensure!(found.success(), "wrong mounts are left: {}", text(&output));
+    Ok(())
+}
+
+#[test]
 fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Result<()> {
     if containers_are_skipped() {
         return Ok(());
