@@ -37,7 +37,7 @@ use api_storage::{Reencrypted, StorageError};
 use daemon::{OnError, Supervisor, TaskKind};
 use dispatch::App;
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use local::LocalService;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -313,6 +313,14 @@ impl Handle {
         self.client_ca.replace(client_ca);
         self.connections.close_peers(|peer| self.app.authenticator.certificates.has_lost_trust(peer));
         Ok(())
+    }
+
+    /// Removes the client CAs that this server does not trust from the ConfigMap of extension API servers.
+    ///
+    /// # Errors
+    /// The ConfigMap cannot be updated.
+    pub fn withdraw_other_client_cas(&self) -> BoxFuture<'_, Result<(), Status>> {
+        self.client_ca.publish_alone(&self.app.registry).boxed()
     }
 
     /// Replaces [`Config::front_proxy`].

@@ -4,7 +4,7 @@
 use super::Bootstrap;
 use crate::aggregation::proxy;
 use crate::config::FrontProxy;
-use crate::registry::Part;
+use crate::registry::{Part, Registry};
 use api_machinery::status::Status;
 use api_machinery::value;
 use base64::Engine;
@@ -55,6 +55,19 @@ impl ClientCa {
         let Certificates { trusted, removed } = &mut *current;
         removed.extend(before);
         removed.retain(|certificate| !trusted.contains(certificate));
+    }
+
+    /// Replaces all published client CAs with the trusted ones.
+    pub(crate) async fn publish_alone(&self, registry: &Registry) -> Result<(), Status> {
+        let bootstrap = Bootstrap { registry, user: super::server() };
+        let (kind, cx) = (bootstrap.kind("", "configmaps")?, bootstrap.cx(NAMESPACE));
+        let own = combined("", &self.0.read(), cx.now);
+        let wanted = |old: &Value| {
+            let mut new = old.clone();
+            value::set(&mut new, &["data", KEY], own.clone());
+            new
+        };
+        registry.update(kind, &cx, NAME, Part::Main, |old| Ok(wanted(old))).await.map(drop)
     }
 }
 

@@ -5,7 +5,7 @@ use e2e::Servers;
 use e2e::server::client_of;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use kube::api::PostParams;
+use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,6 +56,21 @@ async fn until_published(kubeconfig: &Path, count: usize) -> Result<String> {
         ensure!(Instant::now() < deadline, "not {count} certificates: {published}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Ends a rotation. Extension API servers must also lose a CA that no server remembers, like the old one after a restart.
+async fn remove_old(servers: &Servers, index: usize) -> Result<()> {
+    let (name, key) = ("extension-apiserver-authentication", "client-ca-file");
+    let maps: Api<ConfigMap> = Api::namespaced(client_of(&kubeconfig(servers, index)).await?, "kube-system");
+    let forgotten = std::fs::read_to_string(servers.data_dir(index).join("pki/store-ca.crt"))?;
+    maps.patch(name, &PatchParams::default(), &Patch::Merge(json!({"data": {key: forgotten}}))).await?;
+    servers.run(index, &["certificate", "rotate-ca", "--remove-old"])?;
+    let deadline = Instant::now() + TIMEOUT;
+    while maps.get(name).await?.data.context("no data")?[key].matches(CERTIFICATE).count() != 1 {
+        ensure!(Instant::now() < deadline, "extension API servers still trust an old CA");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 // proves: DI-15
@@ -109,7 +124,7 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
     let count = old_clients.join_next().await.context("it runs")??.context("a client with the old authority")?;
     ensure!(count > 0, "the old client sent no request");
 
-    servers.run(leader, &["certificate", "rotate-ca", "--remove-old"])?;
+    remove_old(&servers, leader).await?;
     let after = until_published(&current[0], 1).await?;
     ensure!(before != after, "the old authority is still published");
     let later = servers.run(other, &["token", "create"])?;

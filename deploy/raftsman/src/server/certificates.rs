@@ -1,12 +1,12 @@
 //! Keeps the certificates of a running server up to date: renews them before they expire, follows a change of the authorities, and
 //! uses files that have changed for new connections, also if an operator replaced them.
 
-use super::authorities::Authorities;
+use super::authorities::{Authorities, State};
 use super::expiry::Expiry;
 use crate::config::Config;
-use crate::pki::exchange::Exchange;
+use crate::pki::exchange::{Exchange, Phase};
 use crate::pki::{Pair, Pki};
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use api::config::KubeletClient;
 use api::http::TlsMaterial;
 use api::server::Handle;
@@ -136,9 +136,9 @@ impl Certificates {
                     continue;
                 }
                 refreshed_at = Instant::now();
-                let (exchange, running) = (state.as_ref().map(|state| state.exchange.clone()), running.clone());
+                let (exchange, parts) = (state.as_ref().map(|state| state.exchange.clone()), running.clone());
                 let refresh = move || {
-                    let refreshed = certificates.refresh(exchange.as_ref(), &running);
+                    let refreshed = certificates.refresh(exchange.as_ref(), &parts);
                     let listed = certificates.pki.certificates();
                     (certificates, refreshed, listed)
                 };
@@ -151,7 +151,7 @@ impl Certificates {
                             tracing::info!("new connections use the replaced certificates");
                         }
                         match authorities.as_ref().zip(state) {
-                            Some((authorities, state)) => authorities.confirm(state).await,
+                            Some((authorities, state)) => complete_phase(&running.api, authorities, state).await,
                             None => Ok(()),
                         }
                     }
@@ -163,6 +163,16 @@ impl Certificates {
             Ok::<(), tokio::task::JoinError>(())
         });
     }
+}
+
+/// Confirms a phase. The last one first removes the old CA for extension API servers: after a restart, the API server could not
+/// distinguish it from the CA of another server.
+async fn complete_phase(api: &Handle, authorities: &Authorities, state: State) -> Result<()> {
+    if state.exchange.phase == Phase::Remove {
+        let withdrawn = api.withdraw_other_client_cas().await;
+        withdrawn.map_err(|status| anyhow!("failed to remove the old CA for extension API servers: {status}"))?;
+    }
+    authorities.confirm(state).await
 }
 
 /// The chain ends with the CA, because a new agent has only its hash. Agents follow a rotation by this chain: they add its last
