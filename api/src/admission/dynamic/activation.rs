@@ -4,6 +4,7 @@ use super::environment::{Expression, Needs};
 use super::view::View;
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
+use crate::auth::user::AUTHENTICATED;
 use api_machinery::cel::{self, Access, Budget, Decision, EvalError, Host, Val};
 use api_machinery::status::Status;
 use serde_json::Value;
@@ -169,8 +170,12 @@ fn own_access(view: &View<'_>) -> Access {
 }
 
 async fn decide(view: &View<'_>, access: &Access) -> Decision {
-    let account =
-        access.service_account.as_ref().map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
+    let account = access.service_account.as_ref().map(|(namespace, name)| {
+        let mut account = UserInfo::service_account(namespace, name, "");
+        // In kube-apiserver, only authentication adds this group.
+        account.groups.retain(|group| group != AUTHENTICATED);
+        account
+    });
     let user = account.as_ref().unwrap_or(view.request.cx.user);
     let attributes = Attributes {
         caller: view.request.cx.user,

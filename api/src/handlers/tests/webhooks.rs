@@ -531,3 +531,21 @@ async fn plugins_check_the_changes_of_a_reinvoked_webhook() {
     let added = &created["spec"]["containers"][1];
     assert!(added["name"] == "late" && added["volumeMounts"].is_null(), "{added}");
 }
+
+#[tokio::test]
+async fn checks_of_a_service_account_use_only_the_groups_of_service_accounts() {
+    let (server, backend) = (Server::start().await, backend().await);
+    let expression = "authorizer.serviceAccount('a', 'b').path('/x').check('get').allowed()";
+    let conditions = json!({"matchConditions": [{"name": "c", "expression": expression}]});
+    server.hooks("validating", &[with(hook(&backend, "deny", "configmaps"), conditions)]).await;
+    for (group, code) in [("system:serviceaccounts:a", 403), ("system:authenticated", 201)] {
+        let role = json!({"rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"]}]});
+        let binding =
+            json!({"roleRef": {"kind": "ClusterRole", "name": "r"}, "subjects": [{"kind": "Group", "name": group}]});
+        server.handlers.registry().authorizer().update(|policy| {
+            policy.set_role("", "r", serde_json::from_value(role).unwrap());
+            policy.set_binding("", "r", serde_json::from_value(binding).unwrap());
+        });
+        server.post(MAPS, &map("m")).await.expect(code);
+    }
+}
