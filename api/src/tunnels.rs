@@ -66,7 +66,8 @@ type Order = (String, oneshot::Sender<io::Result<Io>>);
 impl Tunnels {
     /// Takes over the connection of an authorized request for [`PATH`].
     pub(crate) fn accept(&self, user: &UserInfo, request: &Parts) -> Result<Response<Body>, Status> {
-        let node = user.name.strip_prefix(machines::USER_PREFIX);
+        // OpenID Connect and the token webhook can grant the name, but not the group.
+        let node = user.name.strip_prefix(machines::USER_PREFIX).filter(|_| user.in_group(machines::GROUP));
         let node = node.filter(|_| request.headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL));
         let node = node.ok_or_else(|| Status::bad_request(format!("only for machines, with Upgrade: {PROTOCOL}")))?;
         let agent = self.register(node);
@@ -195,5 +196,16 @@ mod tests {
         assert_eq!(dial("b", "\nhello\n").await, None);
         assert_eq!(dial("a", "").await, None);
         assert_eq!(dial("a", &("x".repeat(LINE_BYTES_MAX) + "\n")).await, None);
+    }
+
+    #[test]
+    fn a_tunnel_needs_the_group_of_machines() {
+        let request = ::http::Request::get(PATH).header(UPGRADE, PROTOCOL).body(()).unwrap().into_parts().0;
+        for (group, is_registered) in [("dev", false), (machines::GROUP, true)] {
+            let tunnels = Tunnels::default();
+            // The upgrade itself fails, because the request has no connection.
+            drop(tunnels.accept(&UserInfo::new("raftsman:machine:a", [group]), &request));
+            assert_eq!(tunnels.0.lock().contains_key("a"), is_registered, "{group}");
+        }
     }
 }
