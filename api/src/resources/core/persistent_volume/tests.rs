@@ -45,6 +45,11 @@ fn invalid_volumes_get_the_messages_of_kube_apiserver() {
         ),
         (json!({"csi": null}), "spec: Required value: must specify a volume type"),
         (json!({"hostPath": {"path": "/x"}}), "spec.csi: Forbidden: may not specify more than 1 volume type"),
+        // The admission of machines relies on this, although `flexVolume` can be added to some other sources.
+        (
+            json!({"csi": null, "local": {"path": "/x"}, "flexVolume": {"driver": "a/b"}}),
+            "spec.local: Forbidden: may not specify more than 1 volume type",
+        ),
         (
             json!({"csi": null, "local": {"path": "/x"}}),
             "spec.nodeAffinity: Required value: Local volume requires node affinity",
