@@ -5,7 +5,7 @@ use crate::registry::strategy::Claim;
 use api_storage::{Resource, Storage, StorageError};
 use rand::Rng;
 use serde_json::Value;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::ops::RangeInclusive;
 
 /// Random attempts before the claimed ports are listed.
@@ -73,6 +73,7 @@ impl NodePorts {
     }
 
     /// Claims any free port that is not in `held`, the ports that this write has already claimed. A dry run does not store its claims.
+    /// `free` keeps the untried ports of the last list for the next call, because a service can have thousands of ports.
     ///
     /// # Errors
     /// See [`PortError`].
@@ -80,8 +81,13 @@ impl NodePorts {
         &self,
         owner: &str,
         held: &BTreeSet<u16>,
+        free: &mut VecDeque<u16>,
         dry_run: bool,
     ) -> Result<(u16, Option<Box<dyn Claim>>), PortError> {
+        match self.claim_first(owner, held, free, dry_run).await {
+            Err(PortError::Full) => {}
+            outcome => return outcome,
+        }
         let (first, last) = (*self.range.start(), *self.range.end());
         let size = last.saturating_sub(first);
         let dynamic = first + (size / 32).clamp(STATIC_BAND.0, STATIC_BAND.1).min(size);
@@ -97,8 +103,19 @@ impl NodePorts {
             }
         }
         let taken: HashSet<String> = self.claims.all().await?.into_iter().map(|taken| taken.name).collect();
-        for port in (dynamic..=last).chain(first..dynamic) {
-            if held.contains(&port) || taken.contains(&port.to_string()) {
+        free.extend((dynamic..=last).chain(first..dynamic).filter(|port| !taken.contains(&port.to_string())));
+        self.claim_first(owner, held, free, dry_run).await
+    }
+
+    async fn claim_first(
+        &self,
+        owner: &str,
+        held: &BTreeSet<u16>,
+        free: &mut VecDeque<u16>,
+        dry_run: bool,
+    ) -> Result<(u16, Option<Box<dyn Claim>>), PortError> {
+        while let Some(port) = free.pop_front() {
+            if held.contains(&port) {
                 continue;
             }
             match self.claim(port, owner, dry_run).await {
@@ -125,5 +142,27 @@ impl NodePorts {
 
     pub(super) fn claims(&self) -> &Claims {
         &self.claims
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::ContinueKey;
+    use std::sync::Arc;
+    use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn a_write_lists_the_claims_again_only_after_it_has_tried_all_free_ports() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let ports = NodePorts::new(&storage, 1..=4);
+        // Only port 4 is picked at random.
+        let (held, mut free) = (BTreeSet::from([4]), VecDeque::new());
+        ports.claim(1, "a/other", false).await.unwrap();
+        for wanted in [Some(2), Some(3), Some(1), None] {
+            let claimed = ports.claim_any("a/own", &held, &mut free, false).await;
+            assert_eq!(claimed.ok().map(|(port, _)| port), wanted);
+            ports.release(1, "a/other", i64::MAX).await.unwrap();
+        }
     }
 }

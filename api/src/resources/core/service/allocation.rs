@@ -16,7 +16,7 @@ use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::status::{Status, reason};
 use async_trait::async_trait;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 
 /// Maximum number of addresses that are allocated for one service. Validation rejects services with more, but only after the
@@ -87,7 +87,15 @@ async fn allocate(cx: &Cx<'_>, registry: &Registry, new: &mut Value, old: &Value
     // Each claim stores the name, which has not been validated yet. A truncated name still matches no valid service.
     let own = format!("{}/{}", cx.namespace, &service[..service.floor_char_boundary(SUBDOMAIN_BYTES_MAX)]);
     let Some(spec) = existing_mut(new, "spec") else { return Ok(Reservation::new()) };
-    let mut write = Write { cx, registry, own, service, claims: Reservation::new(), ports: BTreeSet::new() };
+    let mut write = Write {
+        cx,
+        registry,
+        own,
+        service,
+        claims: Reservation::new(),
+        ports: BTreeSet::new(),
+        free_ports: VecDeque::new(),
+    };
     match write.run(spec, &old["spec"]).await {
         Ok(()) => Ok(write.claims),
         Err(status) => {
@@ -107,6 +115,8 @@ struct Write<'a> {
     claims: Reservation,
     /// The node ports that this write has claimed.
     ports: BTreeSet<u16>,
+    /// Node ports that were free when this write listed the claims.
+    free_ports: VecDeque<u16>,
 }
 
 impl Write<'_> {
@@ -247,7 +257,8 @@ impl Write<'_> {
     }
 
     async fn claim_any_port(&mut self) -> Result<u16, Status> {
-        match self.registry.node_ports().claim_any(&self.own, &self.ports, self.cx.dry_run).await {
+        match self.registry.node_ports().claim_any(&self.own, &self.ports, &mut self.free_ports, self.cx.dry_run).await
+        {
             Ok((number, claim)) => {
                 self.ports.insert(number);
                 self.claims.extend(claim);
