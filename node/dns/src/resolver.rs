@@ -2,7 +2,9 @@
 
 use crate::forward::Forwarder;
 use crate::transport::Transport;
+use crate::turns::Turns;
 use crate::zone::{Lookup, Record, Zone};
+use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{CNAME, OPT, PTR, RData, SOA, SRV, TXT};
 use simple_dns::{
@@ -25,11 +27,16 @@ const RECORD_BYTES_MIN: usize = 16;
 pub(crate) struct Resolver {
     pub(crate) zone: Zone,
     pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) turns: Mutex<Turns>,
 }
 
 impl Resolver {
+    pub(crate) fn new(zone: Zone, forwarder: Arc<Forwarder>) -> Self {
+        Self { zone, forwarder, turns: Mutex::default() }
+    }
+
     /// Returns `None` for a message that is no query.
-    pub(crate) async fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    pub(crate) async fn respond(&self, message: &[u8], transport: Transport, client: IpAddr) -> Option<Vec<u8>> {
         if message.len() < HEADER_BYTES || header_buffer::has_flags(message, PacketFlag::RESPONSE).ok()? {
             return None;
         }
@@ -62,7 +69,7 @@ impl Resolver {
                 Some(forwarded) => return Some(forwarded),
                 None => RCODE::ServerFailure,
             },
-            Some(lookup) => self.answer(question, lookup, transport, records_max, &mut response).await,
+            Some(lookup) => self.answer(question, lookup, transport, client, records_max, &mut response).await,
         };
         encode(response, bytes_max.into())
     }
@@ -77,6 +84,7 @@ impl Resolver {
         question: &Question<'a>,
         mut lookup: Lookup,
         transport: Transport,
+        client: IpAddr,
         records_max: usize,
         response: &mut Packet<'a>,
     ) -> RCODE {
@@ -88,7 +96,7 @@ impl Resolver {
                 Lookup::Missing => (Vec::new(), RCODE::NameError),
                 Lookup::Unavailable => break,
                 Lookup::Foreign => {
-                    self.add_foreign(owner, kind, transport, response).await;
+                    self.add_foreign(owner, kind, transport, client, response).await;
                     return RCODE::NoError;
                 }
             };
@@ -139,6 +147,7 @@ impl Resolver {
         target: Name<'_>,
         kind: QTYPE,
         transport: Transport,
+        client: IpAddr,
         response: &mut Packet<'_>,
     ) -> Option<()> {
         let (name, mut query) = (target.to_string(), Packet::new_query(rand::random()));
@@ -146,6 +155,11 @@ impl Resolver {
         query.questions.push(Question::new(target, kind, CLASS::IN.into(), false));
         *query.opt_mut() = Some(edns());
         let message = self.forwarder.forward(&name, &query.build_bytes_vec().ok()?, transport).await?;
+        // Each record is decoded and encoded again, and the target's server can release many responses at once.
+        if message.len() > usize::from(PLAIN_BYTES_MAX) {
+            let queue = self.turns.lock().queue_of(client);
+            queue.wait_for_turn().await;
+        }
         let foreign = Packet::parse(&message).ok()?;
         if foreign.has_flags(PacketFlag::TRUNCATION) {
             response.set_flags(PacketFlag::TRUNCATION);

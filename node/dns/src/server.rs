@@ -4,13 +4,13 @@ use crate::backlog::Backlog;
 use crate::forward::Forwarder;
 use crate::resolver::Resolver;
 use crate::transport::{Transport, read_message, write_message};
-use crate::turns::{Queue, Turns};
+use crate::turns::Queue;
 use crate::zone::Zone;
 use crate::{Informers, Options};
 use daemon::Supervisor;
 use node_sockets::{ERROR_PAUSE, Quota, accept, spawn};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -41,7 +41,7 @@ pub async fn start(informers: Informers, options: Options, supervisor: &Supervis
     let (udp, tcp) = (UdpSocket::bind(options.listen).await?, TcpListener::bind(options.listen).await?);
     let forwarder = Forwarder::follow(&informers);
     forwarder.reload(&options).await;
-    let resolver = Arc::new(Resolver { zone: Zone::new(informers, &options), forwarder: Arc::clone(&forwarder) });
+    let resolver = Arc::new(Resolver::new(Zone::new(informers, &options), Arc::clone(&forwarder)));
     spawn(supervisor, "DNS over UDP", serve_udp(Arc::new(udp), Arc::clone(&resolver), supervisor.clone()));
     spawn(supervisor, "DNS over TCP", serve_tcp(tcp, resolver, supervisor.clone()));
     spawn(supervisor, "name servers", async move {
@@ -58,7 +58,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, supervisor: 
     let serve = |client: SocketAddr, query: Vec<u8>| {
         let (began, socket, resolver) = (Instant::now(), Arc::clone(&socket), Arc::clone(&resolver));
         let mut work = Box::pin(async move {
-            if let Some(response) = resolver.respond(&query, Transport::Udp).await {
+            if let Some(response) = resolver.respond(&query, Transport::Udp, client.ip()).await {
                 // The client repeats its query if the response gets lost.
                 let _ = socket.send_to(&response, client).await;
             }
@@ -108,20 +108,20 @@ async fn serve_batch(
 
 async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, supervisor: Supervisor) {
     let quota = Quota::new(QUERIES_MAX, QUERIES_PER_CLIENT_MAX);
-    let mut turns = Turns::default();
     loop {
         let (mut stream, slot) = accept(&listener, &quota).await;
-        let (resolver, queue) = (Arc::clone(&resolver), turns.queue_of(slot.client()));
+        let (resolver, client) = (Arc::clone(&resolver), slot.client());
+        let queue = resolver.turns.lock().queue_of(client);
         let work = async move {
-            while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver, &queue)).await {}
+            while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver, client, &queue)).await {}
         };
         spawn(&supervisor, "DNS connection", slot.hold(work));
     }
 }
 
-async fn exchange(stream: &mut TcpStream, resolver: &Resolver, queue: &Queue) -> io::Result<()> {
+async fn exchange(stream: &mut TcpStream, resolver: &Resolver, client: IpAddr, queue: &Queue) -> io::Result<()> {
     let query = read_message(stream, QUERY_BYTES_MAX).await?;
     queue.wait_for_turn().await;
-    let response = resolver.respond(&query, Transport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
+    let response = resolver.respond(&query, Transport::Tcp, client).await.ok_or(io::ErrorKind::InvalidData)?;
     write_message(stream, &response).await
 }

@@ -8,7 +8,9 @@ use daemon::Supervisor;
 use serde_json::{Value, from_value, json};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 fn cluster() -> (Informers, Resolver) {
     let informers =
@@ -31,7 +33,7 @@ fn cluster() -> (Informers, Resolver) {
     set_endpoints(&informers, endpoints);
     let zone = Zone::new(informers.clone(), &options("169.254.53.53:53".parse().unwrap(), "cluster.local"));
     let forwarder = Forwarder::follow(&informers);
-    (informers, Resolver { zone, forwarder })
+    (informers, Resolver::new(zone, forwarder))
 }
 
 fn options(listen: SocketAddr, domain: &str) -> Options {
@@ -54,7 +56,7 @@ fn query(name: &str, kind: TYPE) -> Vec<u8> {
 
 /// The sorted records of the response, or its code if it has none.
 async fn ask(resolver: &Resolver, name: &str, kind: TYPE, transport: Transport) -> String {
-    let message = resolver.respond(&query(name, kind), transport).await.unwrap();
+    let message = resolver.respond(&query(name, kind), transport, CLIENT).await.unwrap();
     let response = Packet::parse(&message).unwrap();
     let show = |record: &ResourceRecord| match &record.rdata {
         RData::A(data) => Ipv4Addr::from(data.address).to_string(),
@@ -152,7 +154,7 @@ async fn stub_domains_are_forwarded_to_a_server_that_responds() {
 async fn a_long_response_is_truncated_over_udp_only() {
     let (informers, resolver) = cluster();
     set_endpoints(&informers, (0..200).map(|host| json!({"addresses": [format!("10.42.0.{host}")]})).collect());
-    let message = resolver.respond(&query("db@", TYPE::A), Udp).await.unwrap();
+    let message = resolver.respond(&query("db@", TYPE::A), Udp, CLIENT).await.unwrap();
     assert!((400..=512).contains(&message.len()) && Packet::parse(&message).unwrap().has_flags(PacketFlag::TRUNCATION));
     assert_eq!(ask(&resolver, "db@", TYPE::A, Tcp).await.split(' ').count(), 200);
 }
@@ -171,7 +173,7 @@ async fn a_query_builds_few_more_records_than_fit_into_its_response() {
         "addressType": "IPv4", "ports": ports, "endpoints": [{"addresses": ["10.42.0.2"]}]});
     informers.slices.apply(from_value(slice).unwrap());
     for name in ["web@", "db@"] {
-        let message = resolver.respond(&query(name, TYPE::SRV), Udp).await.unwrap();
+        let message = resolver.respond(&query(name, TYPE::SRV), Udp, CLIENT).await.unwrap();
         let response = Packet::parse(&message).unwrap();
         assert!(response.has_flags(PacketFlag::TRUNCATION) && !response.answers.is_empty(), "{name}");
         let is_low = |record: &ResourceRecord| matches!(&record.rdata, RData::SRV(data) if data.port < 50);
@@ -187,9 +189,9 @@ async fn damaged_queries_get_a_valid_response_or_none() {
     for position in 0..valid.len() {
         for damage in [&[][..], &[0], &[1], &[0xff], b".", &[0xc0, 12], &[0xc0, 0]] {
             let rest = valid.get(position + damage.len()..).filter(|_| !damage.is_empty()).unwrap_or_default();
-            if let Some(response) = resolver.respond(&[&valid[..position], damage, rest].concat(), Udp).await {
+            if let Some(response) = resolver.respond(&[&valid[..position], damage, rest].concat(), Udp, CLIENT).await {
                 assert!(Packet::parse(&response).is_ok());
-                assert_eq!(resolver.respond(&response, Udp).await, None);
+                assert_eq!(resolver.respond(&response, Udp, CLIENT).await, None);
             }
         }
     }
@@ -203,7 +205,7 @@ async fn other_tasks_run_between_queries_over_tcp() {
     let [_, a, b, c] = std::process::id().to_be_bytes();
     let (listen, supervisor) = (SocketAddr::from(([127, a | 128, b, c], 15354)), Supervisor::new());
     let message = query("web@", TYPE::A);
-    let response_bytes = 2 + resolver.respond(&message, Tcp).await.unwrap().len();
+    let response_bytes = 2 + resolver.respond(&message, Tcp, CLIENT).await.unwrap().len();
     let queries = [&(message.len() as u16).to_be_bytes()[..], &message[..]].concat().repeat(CONNECTIONS);
     start(informers, options(listen, "cluster.local"), &supervisor).await.unwrap();
     let clients = [(); CONNECTIONS].map(|()| {
@@ -278,4 +280,41 @@ async fn a_query_examines_a_limited_number_of_ports_and_unready_endpoints() {
         }
         assert_eq!(ask(&resolver, "empty@", TYPE::A, Tcp).await.split(' ').count(), 65);
     }
+}
+
+#[tokio::test]
+async fn other_tasks_run_between_long_responses_for_an_external_name() {
+    const CLIENTS: usize = 16;
+    let informers = cluster().0;
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    let (listen, supervisor) = (SocketAddr::from(([127, a | 128, b, c], 15359)), Supervisor::new());
+    start(informers.clone(), options(listen, "cluster.local"), &supervisor).await.unwrap();
+    let upstream = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let stubs = json!({"corp": [upstream.local_addr().unwrap()]}).to_string();
+    informers.settings.apply(from_value(json!({"data": {"stubDomains": stubs}})).unwrap());
+    let clients = [(); CLIENTS].map(|()| {
+        let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        client.send_to(&query("far@", TYPE::A), listen).unwrap();
+        client.set_nonblocking(true).unwrap();
+        client
+    });
+    let (mut responses, mut buffer) = (Vec::new(), [0_u8; 512]);
+    for _ in 0..CLIENTS {
+        let sender = upstream.recv_from(&mut buffer).await.unwrap().1;
+        let mut response = Packet::new_reply(u16::from_be_bytes([buffer[0], buffer[1]]));
+        let address = RData::A(Ipv4Addr::LOCALHOST.into());
+        response.answers = vec![ResourceRecord::new(Name::new_unchecked("web.ns.svc.corp"), CLASS::IN, 5, address); 50];
+        responses.push((response.build_bytes_vec().unwrap(), sender));
+    }
+    // All responses arrive before the server runs again.
+    let upstream = upstream.into_std().unwrap();
+    for (response, sender) in responses {
+        upstream.send_to(&response, sender).unwrap();
+    }
+    let mut served = 0;
+    while served == 0 {
+        tokio::task::yield_now().await;
+        served = clients.iter().filter(|client| client.peek_from(&mut [0; 512]).is_ok()).count();
+    }
+    assert!(served < CLIENTS, "{served}");
 }

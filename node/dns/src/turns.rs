@@ -1,4 +1,4 @@
-//! Round-robin scheduling of TCP queries among clients.
+//! Round-robin scheduling among clients, for TCP queries and for long responses about the targets of external names.
 //!
 //! A response of 64 KB takes milliseconds to build, and each of 2,048 connections can always have a query ready. The node agent and
 //! the controllers run on the same threads.
