@@ -38,14 +38,14 @@ pub fn container_resources(spec: &Value, key: &str) -> Amounts {
     peak(spec, key, |_, wanted| wanted)
 }
 
-/// `resized` returns the resources of a container that can be resized, given those in its spec.
+/// `resized` returns the resources of a container during a resize, given those in its spec.
 fn peak(spec: &Value, key: &str, resized: impl Fn(&Value, Amounts) -> Amounts) -> Amounts {
     let wanted = |container| read(container, &["resources", key]);
     let (mut running, mut starting) = (Amounts::new(), Amounts::new());
     for container in items_at(spec, &["initContainers"]) {
-        let mut own = wanted(container);
+        let mut own = resized(container, wanted(container));
         if str_or_empty(container, &["restartPolicy"]) == "Always" {
-            add(&mut running, &resized(container, own));
+            add(&mut running, &own);
             continue;
         }
         // The sidecars' other resources are part of `running`. Adding them here would take quadratic time.
@@ -151,5 +151,16 @@ mod tests {
         pod["spec"]["resources"] = json!({"requests": {"cpu": "5", "example.com/x": "1"}});
         assert_eq!(of(&pod, "requests"), "cpu=5100m,memory=1Mi");
         assert!(is_whole_pod_limited(&pod));
+    }
+
+    #[test]
+    fn an_init_container_is_charged_until_it_has_shrunk() {
+        let status = json!({"name": "c2", "resources": {"requests": {"cpu": "8"}, "limits": {"cpu": "8"}}});
+        let pod = json!({"spec": {"containers": [container("1")], "initContainers": [container("2")]},
+            "status": {"initContainerStatuses": [status]}});
+        for key in ["requests", "limits"] {
+            assert_eq!(text(&resources(&pod, key, Basis::Charged)), "cpu=8");
+            assert_eq!(text(&resources(&pod, key, Basis::Spec)), "cpu=2");
+        }
     }
 }
