@@ -6,9 +6,10 @@ use crate::config::{Config, Settings};
 use crate::pki::ENCRYPTION_FILE;
 use crate::restore::Staging;
 use anyhow::{Context, Result, ensure};
-use api_machinery::codec;
+use api_machinery::{codec, machines};
 use api_storage::{EncryptionConfig, offline};
 use clap::Args;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use store::backup::{Archive, AttachedFile, Origin};
@@ -108,10 +109,21 @@ fn convert(pair: &KeyValue, encryption: &EncryptionConfig) -> Result<Option<KeyV
     if STORED_AS_BETA.contains(&prefix.as_str()) {
         object["apiVersion"] = format!("{group}/v1beta1").into();
     }
+    if matches!(prefix.as_str(), "clusterrolebindings" | "rolebindings") {
+        unbind_machines(&mut object);
+    }
     let json = ESCAPED.into_iter().fold(object.to_string(), |json, (from, to)| json.replace(from, to));
     let key = format!("{ROOT}{prefix}/{path}");
     let value = encryption.seal(group, resource, key.as_bytes(), &json.into());
     Ok(Some(KeyValue { key: key.into(), value, ..*pair }))
+}
+
+/// Removes the group of machines from a binding. kube-apiserver neither limits machines to their own volumes, nor keeps identity
+/// providers from granting the group. After an import, the server adds it to the default bindings again.
+fn unbind_machines(binding: &mut Value) {
+    if let Some(Value::Array(subjects)) = binding.get_mut("subjects") {
+        subjects.retain(|subject| subject["kind"] != "Group" || subject["name"] != machines::GROUP);
+    }
 }
 
 impl Files {

@@ -340,6 +340,29 @@ fn kubelets_cannot_get_the_rights_of_agents() {
 }
 
 #[test]
+fn an_export_grants_no_role_to_machines() {
+    let mut old = Old::small();
+    let group = |name: &str| json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": name});
+    let bindings = [
+        ("clusterrolebindings", "ClusterRoleBinding", "raftsman:machine"),
+        ("rolebindings", "RoleBinding", "kube-system/raftsman:node-network"),
+    ];
+    for (prefix, kind, path) in bindings {
+        let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "r"});
+        let fields = json!({"roleRef": role, "subjects": [group("raftsman:machines"), group("others")]});
+        old.put(prefix, "rbac.authorization.k8s.io/v1", kind, path, fields);
+    }
+    old.import(WITH_KEYS).unwrap();
+    old.run("export @out --data-dir @data").unwrap();
+    let exported = Archive::open(&old.path("out/snapshot.db")).unwrap().contents().unwrap();
+    for (prefix, _, path) in bindings {
+        let pair = find(&exported, &format!("/registry/{prefix}/{path}"));
+        let binding: Value = serde_json::from_slice(&pair.value).unwrap();
+        assert_eq!(binding["subjects"], json!([group("others")]), "{path}");
+    }
+}
+
+#[test]
 fn disabling_one_component_does_not_enable_the_others() {
     let old = Old::small();
     old.import(&format!("{WITH_KEYS} --disable scheduler")).unwrap();
