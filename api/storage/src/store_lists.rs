@@ -2,18 +2,27 @@
 //! from the watch cache.
 
 use crate::error::StorageError;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::time::Duration;
+use store_client::Store;
+use store_types::etcdserverpb::{RangeRequest, RangeResponse};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
 
 /// Concurrent reads of the store. Each returns one page, whose length is known only afterwards.
 const READS_MAX: usize = 2;
+/// Time after which the read of a cancelled list loses its turn, even if the store has not responded.
+const CANCELLED_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Memory for unfinished lists. Above this, clients get a 429 and retry, unless there is only one list.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The unfinished lists of all resources.
 #[derive(Debug)]
 pub(crate) struct StoreLists {
-    reads: Semaphore,
+    reads: Arc<Semaphore>,
+    tasks: Mutex<JoinSet<()>>,
     bytes: AtomicUsize,
 }
 
@@ -26,7 +35,7 @@ pub(crate) struct StoreList<'a> {
 
 impl Default for StoreLists {
     fn default() -> Self {
-        Self { reads: Semaphore::new(READS_MAX), bytes: AtomicUsize::new(0) }
+        Self { reads: Arc::new(Semaphore::new(READS_MAX)), tasks: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
 }
 
@@ -34,12 +43,28 @@ impl StoreLists {
     pub(crate) fn begin(&self) -> StoreList<'_> {
         StoreList { lists: self, bytes: 0 }
     }
+
+    fn spawn(&self, read: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(read);
+    }
 }
 
 impl StoreList<'_> {
-    /// Waits until a page may be read.
-    pub(crate) async fn turn(&self) -> SemaphorePermit<'_> {
-        self.lists.reads.acquire().await.expect("the semaphore is never closed")
+    /// Waits for a turn and reads a page. A task keeps the turn if the list is cancelled, because the store continues to read.
+    pub(crate) async fn read(&self, store: Arc<dyn Store>, range: RangeRequest) -> store_client::Result<RangeResponse> {
+        let turn = Arc::clone(&self.lists.reads).acquire_owned().await.expect("the semaphore is never closed");
+        let (mut sender, receiver) = oneshot::channel::<store_client::Result<RangeResponse>>();
+        self.lists.spawn(async move {
+            let _turn = turn;
+            let mut read = store.range(range);
+            tokio::select! {
+                page = &mut read => drop(sender.send(page)),
+                () = sender.closed() => drop(tokio::time::timeout(CANCELLED_READ_TIMEOUT, read).await),
+            }
+        });
+        receiver.await.map_err(|_| store_client::Error::STOPPED)?
     }
 
     /// Counts a page that has been read.

@@ -8,6 +8,7 @@ use crate::options::{ListOptions, ListPage, ListRevision};
 use crate::scope::Scope;
 use crate::store_ops::{after, bounds, header_revision, range_request, starting_at, successor};
 use bytes::Bytes;
+use std::sync::Arc;
 use store_types::KeyRange;
 
 /// First page size of store reads for a list without a limit.
@@ -131,7 +132,7 @@ impl ResourceStore {
             if !everything && !query.scope.predicate.matches(object) {
                 continue;
             }
-            page.items.push(std::sync::Arc::clone(object));
+            page.items.push(Arc::clone(object));
             if query.limit > 0 && page.items.len() == query.limit {
                 let remaining = if everything { objects.count() } else { usize::from(objects.next().is_some()) };
                 if remaining > 0 {
@@ -160,10 +161,7 @@ impl ResourceStore {
         loop {
             let range = range_request(rest.clone(), chunk, revision);
             let read = match &reading {
-                Some(reading) => {
-                    let _turn = reading.turn().await;
-                    self.hub.store.range(range).await
-                }
+                Some(reading) => reading.read(Arc::clone(&self.hub.store), range).await,
                 None => self.hub.store.range(range).await,
             };
             let response = match read {

@@ -1,8 +1,8 @@
-//! Watchers that stop reading.
+//! Watchers that stop reading, and lists that are cancelled.
 
 use crate::support::{Fixture, NAMESPACE, assert_silent, next, next_text};
-use api_storage::{EventKind, ReadRevision, WatchStart};
-use futures::StreamExt;
+use api_storage::{EventKind, ListOptions, ListRevision, ReadRevision, WatchStart};
+use futures::{FutureExt, StreamExt};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,4 +132,21 @@ async fn a_watch_that_reads_its_initial_events_slowly_ends_when_many_objects_are
         }
     };
     assert_eq!(last.status().map(|status| status.code), Some(410));
+}
+
+#[tokio::test]
+async fn a_cancelled_list_keeps_its_turn_until_the_store_responds() {
+    let fixture = Fixture::cached();
+    let revision = fixture.create("a").await.resource_version();
+    fixture.create("b").await;
+    // Fills the cache.
+    fixture.list(ListOptions::default()).await.unwrap();
+    fixture.flaky.slow_down();
+    let old = || ListOptions { revision: ListRevision::Exact(revision), ..Default::default() };
+    let before = fixture.flaky.ranges();
+    for _ in 0..10 {
+        assert!(fixture.list(old()).now_or_never().is_none());
+    }
+    assert_eq!(fixture.list(old()).await.unwrap().names, ["a"]);
+    assert_eq!(fixture.flaky.ranges() - before, 3, "two cancelled lists and the last one");
 }
