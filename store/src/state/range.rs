@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 use store_client::{Error, Result};
-use store_mvcc::RangePlan;
 use store_mvcc::range::FetchError;
+use store_mvcc::{RangePlan, Revision, Values};
+use store_types::KeyValue;
 use store_types::etcdserverpb as pb;
 
 use super::{State, backend_error};
@@ -12,13 +13,21 @@ use super::{State, backend_error};
 const CHOOSE_KEYS_MAX: usize = 2_000;
 /// Ranges that may be larger than this are read on a thread for blocking work, so that requests behind them do not wait.
 const INLINE_KEYS_MAX: usize = 64;
+/// A range of few keys is also read on such a thread once its values exceed this length.
+const INLINE_BYTES_MAX: usize = 1 << 20;
+/// Values that are fetched between two checks of [`INLINE_BYTES_MAX`]. The index does not have their lengths.
+const INLINE_STEP_KEYS: usize = 4;
 
 impl State {
     /// Reads the local state. For a linearizable read, the caller has waited until it is current.
     pub(crate) async fn range(self: &Arc<Self>, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
         let small = request.range_end.is_empty() || (1..=INLINE_KEYS_MAX as i64).contains(&request.limit);
         if small && !request.count_only {
-            return self.range_now(&request);
+            let plan = self.choose_now(&request)?;
+            // Any failed fetch is repeated below.
+            if let Ok(response) = plan.fetch(&Inline(&*self.generation())) {
+                return Ok(response);
+            }
         }
         let state = Arc::clone(self);
         crate::blocking::run(move || state.range_now(&request)).await.map_err(|_| Error::STOPPED)?
@@ -68,5 +77,33 @@ impl State {
             Err(FetchError::Missing(_)) if self.mvcc().check_revision(at).is_err() => Err(Error::COMPACTED),
             Err(error) => Err(backend_error(&error)),
         }
+    }
+}
+
+/// Fails instead of reading much more than [`INLINE_BYTES_MAX`].
+struct Inline<V>(V);
+
+impl<V: Values> Values for Inline<V> {
+    type Error = ();
+
+    fn get(&self, revision: Revision) -> std::result::Result<Option<KeyValue>, ()> {
+        self.0.get(revision).map_err(drop)
+    }
+
+    fn get_many(&self, revisions: &[Revision], values: &mut Vec<KeyValue>) -> std::result::Result<(), ()> {
+        values.reserve(revisions.len());
+        let mut bytes = 0;
+        for step in revisions.chunks(INLINE_STEP_KEYS) {
+            if bytes > INLINE_BYTES_MAX {
+                return Err(());
+            }
+            let start = values.len();
+            self.0.get_many(step, values).map_err(drop)?;
+            if values.len() - start < step.len() {
+                break;
+            }
+            bytes += values[start..].iter().map(|kv| kv.value.len()).sum::<usize>();
+        }
+        Ok(())
     }
 }

@@ -1,7 +1,9 @@
 use super::State;
 use super::recorded_bugs::{apply, open};
 use crate::raft::types::LogId;
-use store_types::etcdserverpb::{CompactionRequest, PutRequest};
+use futures::FutureExt;
+use std::sync::Arc;
+use store_types::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use store_types::{Command, Operation};
 
 /// Puts these keys one by one, and compacts the whole history.
@@ -55,4 +57,33 @@ fn a_flush_does_not_count_for_a_snapshot_that_replaced_the_state() {
     state.install(snapshot).unwrap();
     state.note_flushed(&generation, position);
     assert_eq!(state.flushed().last_log_id.map(|id| id.index), Some(1));
+}
+
+#[test]
+fn a_few_large_values_are_read_on_a_thread_for_blocking_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = Arc::new(open(folder.path()));
+    let put = |key: String, bytes: usize| {
+        let put = PutRequest { key: key.into(), value: vec![7_u8; bytes].into(), ..Default::default() };
+        Command { time_unix_ms: 0, operation: Operation::Put(put) }
+    };
+    let commands: Vec<_> = (0..10).flat_map(|at| [put(format!("a{at}"), 1), put(format!("b{at}"), 300_000)]).collect();
+    state.apply(LogId::new_term_index(1, 1), &commands).unwrap();
+    let range = |key: &'static str| RangeRequest {
+        key: key.into(),
+        range_end: format!("{key}z").into(),
+        limit: 10,
+        ..Default::default()
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+    runtime.block_on(async {
+        // Occupies the only thread until the sender is dropped.
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+        drop(tokio::task::spawn_blocking(move || released.recv()));
+        assert_eq!(state.range(range("a")).now_or_never().unwrap().unwrap().kvs.len(), 10);
+        let mut large = Box::pin(state.range(range("b")));
+        assert!(large.as_mut().now_or_never().is_none());
+        drop(release);
+        assert_eq!(large.await.unwrap().kvs.len(), 10);
+    });
 }
