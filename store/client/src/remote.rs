@@ -10,7 +10,9 @@ use crate::Store;
 use crate::error::{Code, Error, Result};
 use crate::watch::WatchHandle;
 use async_trait::async_trait;
+use bytes::Bytes;
 use std::time::Duration;
+use store_types::KeyValue;
 use store_types::etcdserverpb as pb;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code as Grpc, Status};
@@ -131,7 +133,12 @@ fn endpoint(url: &str, options: &RemoteOptions) -> std::result::Result<Endpoint,
 #[async_trait]
 impl Store for RemoteStore {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
-        into_result(self.kv().range(request).await)
+        let mut response = into_result(self.kv().range(request).await)?;
+        for kv in &mut response.kvs {
+            copy_out_of_buffer(kv);
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(response)
     }
 
     async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse> {
@@ -189,6 +196,12 @@ impl Store for RemoteStore {
     async fn status(&self, request: pb::StatusRequest) -> Result<pb::StatusResponse> {
         into_result(MaintenanceClient::new(self.channel.clone()).status(request).await)
     }
+}
+
+/// Copies key and value. They are slices of gRPC's buffer, so a small one could keep many large ones in memory.
+fn copy_out_of_buffer(kv: &mut KeyValue) {
+    kv.key = Bytes::copy_from_slice(&kv.key);
+    kv.value = Bytes::copy_from_slice(&kv.value);
 }
 
 fn into_result<T>(response: std::result::Result<tonic::Response<T>, Status>) -> Result<T> {

@@ -37,3 +37,21 @@ async fn a_follower_passes_the_conformance_suite() {
     let follower = cluster.follower().await;
     run_all(|| async { cluster.client(follower) }).await;
 }
+
+#[tokio::test]
+async fn the_values_of_a_remote_range_share_no_buffer() {
+    use store_types::etcdserverpb::{PutRequest, RangeRequest};
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = single(directory.path());
+    config.listen_client_urls = vec!["http://127.0.0.1:0".into()];
+    let member = start(config, &daemon::Supervisor::new()).await.unwrap();
+    let endpoints = vec![format!("http://{}", member.client_addresses()[0])];
+    let remote = RemoteStore::new(&RemoteOptions { endpoints, tls: None }).unwrap();
+    for key in ["a", "b"] {
+        remote.put(PutRequest { key: key.into(), value: "1".into(), ..Default::default() }).await.unwrap();
+    }
+    let page =
+        remote.range(RangeRequest { key: "a".into(), range_end: "c".into(), ..Default::default() }).await.unwrap();
+    assert_eq!(page.kvs.iter().filter(|kv| kv.key.is_unique() && kv.value.is_unique()).count(), 2);
+    member.shut_down().await;
+}

@@ -4,7 +4,7 @@
 //! revisions of each fragment before it reads the next one.
 
 use super::services::watch_client::WatchClient;
-use super::{error, into_result};
+use super::{copy_out_of_buffer, error, into_result};
 use crate::error::{Code, Error, Result};
 use crate::watch::{WatchEvent, WatchHandle};
 use bytes::Bytes;
@@ -98,10 +98,13 @@ impl Reader {
 fn take_complete(events: &mut Vec<Event>, is_fragment: bool) -> Option<Arc<[Event]>> {
     let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
     let last = revision(events.last()?);
+    let complete = if is_fragment { events.partition_point(|event| revision(event) < last) } else { events.len() };
+    for event in &mut events[..complete] {
+        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(copy_out_of_buffer);
+    }
     if !is_fragment {
         return Some(std::mem::take(events).into());
     }
-    let complete = events.partition_point(|event| revision(event) < last);
     (complete > 0).then(|| events.drain(..complete).collect())
 }
 
@@ -113,6 +116,18 @@ mod tests {
     fn events(revisions: &[i64]) -> Vec<Event> {
         let kv = |mod_revision| Some(KeyValue { mod_revision, ..Default::default() });
         revisions.iter().map(|revision| Event { kv: kv(*revision), ..Default::default() }).collect()
+    }
+
+    #[test]
+    fn a_delivered_event_does_not_keep_the_buffer_of_its_response() {
+        let buffer: Arc<[u8]> = vec![7; 1024].into();
+        let response = Bytes::from_owner(Arc::clone(&buffer));
+        let kv = Some(KeyValue { key: response.slice(..1), value: response.slice(1..3), ..Default::default() });
+        drop(response);
+        let mut received = vec![Event { kv: kv.clone(), prev_kv: kv, ..Default::default() }];
+        let delivered = take_complete(&mut received, false).unwrap();
+        assert_eq!(Arc::strong_count(&buffer), 1);
+        assert_eq!(delivered[0].kv.as_ref().unwrap().value.len(), 2);
     }
 
     #[test]
