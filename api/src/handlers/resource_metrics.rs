@@ -16,6 +16,7 @@ use api_machinery::status::Status;
 use api_machinery::time;
 use api_machinery::value::items_at;
 use api_storage::{ListOptions, ListRevision, ReadRevision, ResourceStore, Stored};
+use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
@@ -23,7 +24,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use summary::Summary;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Time for which the result of a node is used, also a failure. The kubelet measures at this interval.
@@ -38,12 +40,14 @@ const READS_MAX: usize = 32;
 const SUMMARY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The result of a node, which concurrent requests share.
-type Shared = Arc<OnceCell<Option<Arc<Summary>>>>;
+type Reading = Shared<BoxFuture<'static, Option<Arc<Summary>>>>;
+/// Set when the read of a node starts; to `None` if the node is not reachable.
+type Started = Arc<OnceCell<Option<Reading>>>;
 
 /// The recent summaries of nodes.
 pub(super) struct Summaries {
-    recent: Mutex<HashMap<String, (Instant, Shared)>>,
-    reads: Semaphore,
+    recent: Mutex<HashMap<String, (Instant, Started)>>,
+    reads: Arc<Semaphore>,
 }
 
 impl Call<'_> {
@@ -98,7 +102,7 @@ fn node_of(object: &Stored) -> &str {
 
 impl Summaries {
     pub(super) fn new() -> Self {
-        Self { recent: Mutex::default(), reads: Semaphore::new(READS_MAX) }
+        Self { recent: Mutex::default(), reads: Arc::new(Semaphore::new(READS_MAX)) }
     }
 
     async fn of(
@@ -117,15 +121,27 @@ impl Summaries {
         let node = nodes.get(None, &name, ReadRevision::Any).await.ok()?;
         let shared =
             Arc::clone(&self.recent.lock().entry(name.clone()).or_insert_with(|| (Instant::now(), Arc::default())).1);
-        let summary = shared.get_or_init(|| async {
+        let started = shared.get_or_init(|| async {
             let kubelet = reachable_kubelet(&node)?;
-            let _reading = self.reads.acquire().await;
-            let outcome = tokio::time::timeout(NODE_TIMEOUT, read(kubelets, &kubelet)).await;
-            let outcome = outcome.unwrap_or_else(|late| Err(late.to_string()));
-            outcome.inspect_err(|error| tracing::debug!(node = node.name(), error, "failed to read statistics")).ok()
+            let slot = Arc::clone(&self.reads).acquire_owned().await.ok()?;
+            Some(start_read(kubelets.clone(), kubelet, slot))
         });
-        Some((name, summary.await.clone()?))
+        let reading = started.await.clone()?;
+        Some((name, reading.await?))
     }
+}
+
+/// Reads a summary in a task. Otherwise a client could cancel the read that others wait for, and start it again at any rate.
+fn start_read(kubelets: Kubelets, kubelet: Endpoint, slot: OwnedSemaphorePermit) -> Reading {
+    let mut task = JoinSet::<Option<Arc<Summary>>>::new();
+    task.spawn(async move {
+        let _slot = slot;
+        let outcome = tokio::time::timeout(NODE_TIMEOUT, read(&kubelets, &kubelet)).await;
+        let outcome = outcome.unwrap_or_else(|late| Err(late.to_string()));
+        let node = kubelet.node.as_str();
+        outcome.inspect_err(|error| tracing::debug!(node, error, "failed to read statistics")).ok()
+    });
+    async move { task.join_next().await.and_then(Result::ok).flatten() }.boxed().shared()
 }
 
 /// `None` for a node that has stopped reporting, so that requests do not wait for it.

@@ -262,3 +262,25 @@ async fn the_metrics_of_large_pods_are_computed_in_turns() {
         assert!(polls >= REQUESTS, "{pointer}: {polls} polls");
     }
 }
+
+#[tokio::test]
+async fn a_cancelled_request_for_metrics_does_not_cancel_the_read_of_the_node() {
+    const METRICS: &str = "/apis/metrics.k8s.io/v1/nodes/n";
+    let ca = Ca::new();
+    let (replies, received) = mpsc::channel(1);
+    let (port, _served) = agent(&ca, received).await;
+    let server = with_pod(ca.client(), port).await;
+    // Waits until the cache has the address.
+    server.get("/api/v1/nodes").await.expect(200);
+    replies.send("HTTP/1.1 200 OK\r\n").await.expect("open");
+    // The channel has capacity again when the kubelet has received its only request.
+    tokio::select! {
+        _ = Box::pin(server.get(METRICS)) => panic!("the response of the kubelet is incomplete"),
+        _ = replies.reserve() => {}
+    }
+    let cpu = json!({"time": "2026-01-01T00:00:00Z", "usageNanoCores": 7});
+    let summary = json!({"node": {"cpu": cpu, "memory": {"workingSetBytes": 2048}}}).to_string();
+    let rest: &'static str = format!("content-length: {}\r\n\r\n{summary}", summary.len()).leak();
+    replies.send(rest).await.expect("open");
+    assert_eq!(server.get(METRICS).await.expect(200)["usage"]["cpu"], "7n");
+}
