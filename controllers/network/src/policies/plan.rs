@@ -25,6 +25,8 @@ const RULE_BYTES_MIN: usize = 2000;
 const STEPS_MAX: usize = 2_000_000;
 /// Number of containers and ports that are searched for a name in the time of one comparison.
 const SEARCHES_PER_STEP: usize = 16;
+/// Number of `matchLabels` that the step for an object includes. Each further one is a step of its own.
+const INCLUDED_LABELS: usize = 4;
 /// Maximum number of rules, peers and ports of a policy that are read for a change of a pod.
 const READ_ITEMS_MAX: usize = 200;
 
@@ -165,7 +167,10 @@ impl Resolver<'_> {
     fn count_matching(&mut self, selector: Option<&LabelSelector>, objects: usize) -> Option<()> {
         let expressions = selector.and_then(|selector| selector.match_expressions.as_deref()).unwrap_or_default();
         let size: usize = expressions.iter().map(|one| 1 + one.values.as_ref().map_or(0, Vec::len)).sum();
-        self.steps_left = self.steps_left.checked_sub(objects * (1 + size) + 1)?;
+        let labels = selector.and_then(|selector| selector.match_labels.as_ref()).map_or(0, BTreeMap::len);
+        let steps = 1 + size + labels.saturating_sub(INCLUDED_LABELS);
+        // The sum above reads the expressions even if there is no object.
+        self.steps_left = self.steps_left.checked_sub(objects.max(1) * steps + 1)?;
         Some(())
     }
 

@@ -127,3 +127,14 @@ fn a_long_policy_is_not_read_for_each_change_of_a_pod() {
     let pod = Pod::default();
     assert!((0..20_000).all(|_| may_depend_on(&policy, &pod)));
 }
+
+#[test]
+fn the_labels_of_a_selector_count_for_the_limit() {
+    let is_cut = |count: usize| {
+        let labels: Value = (0..count).map(|number| (format!("k{number}"), "")).collect();
+        let ports = vec![json!({"port": "web"}); 1000];
+        let rule = json!({"to": [{"podSelector": {"matchLabels": labels}}], "ports": ports});
+        resolve(json!({"policyTypes": ["Egress"], "egress": [rule]})).1
+    };
+    assert_eq!((is_cut(10), is_cut(1000)), (false, true));
+}
