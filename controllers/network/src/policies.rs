@@ -95,8 +95,11 @@ impl Controller {
             }
             return Ok(Next::Wait);
         };
-        let (wanted, is_cut) =
-            Cluster { pods: self.pods.index(), namespaces: self.namespaces.index() }.resolve(&policy);
+        // A policy at the limit can take seconds. Each worker occupies at most one thread.
+        let (own, object) = (Arc::clone(&self), Arc::clone(&policy));
+        let resolve = move || Cluster { pods: own.pods.index(), namespaces: own.namespaces.index() }.resolve(&object);
+        let resolved = tokio::task::spawn_blocking(resolve).await;
+        let (wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
         if existing.is_some_and(|existing| Policy::read(&existing).is_ok_and(|existing| existing == wanted)) {
             return Ok(Next::Wait);
         }

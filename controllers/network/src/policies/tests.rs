@@ -1,9 +1,12 @@
+use super::Controller;
 use super::plan::{Cluster, may_depend_on};
 use api_client::isolation::Policy;
-use api_client::{Informer, Key};
+use api_client::testing::Server;
+use api_client::{Informer, Key, Recorder};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule};
 use serde_json::{Value, from_value, json};
+use std::sync::Arc;
 
 /// Resolves a policy for the pods `db` of the namespace `shop`, and checks that `may_depend_on` misses no pod.
 fn resolve(mut spec: Value) -> (Policy, bool) {
@@ -137,4 +140,29 @@ fn the_labels_of_a_selector_count_for_the_limit() {
         resolve(json!({"policyTypes": ["Egress"], "egress": [rule]})).1
     };
     assert_eq!((is_cut(10), is_cut(1000)), (false, true));
+}
+
+#[test]
+fn policies_are_resolved_on_a_thread_for_blocking_work() {
+    let (started, has_started) = tokio::sync::watch::channel(false);
+    // This runtime starts threads only for blocking work.
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().on_thread_start(move || started.send_modify(|value| *value = true));
+    let (runtime, server) = (builder.build().unwrap(), Server::default());
+    runtime.block_on(async {
+        let controller = Arc::new(Controller {
+            api: kube::Api::default_namespaced(server.client()),
+            recorder: Recorder::disconnected("test"),
+            policies: Informer::detached(),
+            pods: Informer::detached(),
+            namespaces: Informer::detached(),
+            resolved: Informer::detached(),
+        });
+        let policy = json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": {"podSelector": {}}});
+        controller.policies.apply(from_value(policy).unwrap());
+        // The write fails, because this server does not create objects by a patch.
+        let _ = controller.reconcile(Key::new("shop", "p")).await;
+    });
+    assert_eq!(server.requests().len(), 1);
+    assert!(*has_started.borrow());
 }
