@@ -21,6 +21,8 @@ const BYTES_MAX: usize = 1_000_000;
 const NODE_ADDRESSES_MAX: usize = 5000;
 /// A rule counts as at least this size, which limits the rules in the kernel.
 const RULE_BYTES_MIN: usize = 2000;
+/// Ports of one pod that a name stands for; further ones are not allowed. Each container can repeat the name.
+const PORTS_PER_NAME_MAX: usize = 16;
 /// Maximum number of comparisons for one policy.
 const STEPS_MAX: usize = 2_000_000;
 /// Number of containers and ports that are searched for a name in the time of one comparison.
@@ -87,7 +89,8 @@ impl Resolver<'_> {
     fn add(&mut self, source: &Source, rules: &mut Vec<Rule>) -> Option<()> {
         let peers = if source.peers.is_empty() { None } else { Some(self.peers(source.peers)?) };
         let mut numbered: BTreeMap<&str, Vec<(u16, u16)>> = BTreeMap::new();
-        let mut named: BTreeMap<(&str, u16), BTreeSet<IpAddr>> = BTreeMap::new();
+        // All numbers of a name in a pod share one rule, since the pod can belong to another tenant.
+        let mut named: BTreeMap<(&str, BTreeSet<u16>), BTreeSet<IpAddr>> = BTreeMap::new();
         for port in source.ports {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             match &port.port {
@@ -100,8 +103,10 @@ impl Resolver<'_> {
                     for pod in self.destinations(source)?.into_iter().filter(|pod| addresses(pod).next().is_some()) {
                         let size: usize = containers(&pod).map(|one| 1 + one.ports.as_ref().map_or(0, Vec::len)).sum();
                         self.steps_left = self.steps_left.checked_sub(size / SEARCHES_PER_STEP)?;
-                        for number in port_numbers(&pod, name, protocol) {
-                            named.entry((protocol, number)).or_default().extend(addresses(&pod));
+                        let numbers: BTreeSet<u16> =
+                            port_numbers(&pod, name, protocol).take(PORTS_PER_NAME_MAX).collect();
+                        if !numbers.is_empty() {
+                            named.entry((protocol, numbers)).or_default().extend(addresses(&pod));
                         }
                     }
                 }
@@ -118,8 +123,9 @@ impl Resolver<'_> {
             return push(None, None);
         }
         numbered.into_iter().try_for_each(|ports| push(Some(ports), None))?;
-        named.into_iter().try_for_each(|((protocol, port), pods)| {
-            push(Some((protocol, vec![(port, port)])), Some(Vec::from_iter(pods)))
+        named.into_iter().try_for_each(|((protocol, numbers), pods)| {
+            let ranges: Vec<(u16, u16)> = numbers.into_iter().map(|port| (port, port)).collect();
+            push(Some((protocol, ranges)), Some(Vec::from_iter(pods)))
         })
     }
 

@@ -166,3 +166,23 @@ fn policies_are_resolved_on_a_thread_for_blocking_work() {
     assert_eq!(server.requests().len(), 1);
     assert!(*has_started.borrow());
 }
+
+#[test]
+fn a_pod_of_another_namespace_adds_one_short_rule_for_a_named_port() {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    for (namespace, ip, numbers) in [("hostile", "10.0.0.1", 1..600), ("ops", "10.0.0.2", 8000..8002)] {
+        let container =
+            |port: u16| json!({"name": format!("c{port}"), "ports": [{"name": "web", "containerPort": port}]});
+        let containers: Value = numbers.map(container).collect();
+        let pod = json!({"metadata": {"namespace": namespace, "name": "p"}, "spec": {"containers": containers},
+            "status": {"podIPs": [{"ip": ip}]}});
+        pods.apply(from_value(pod).unwrap());
+    }
+    let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"ports": [{"port": "web"}]}]});
+    let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+    let (resolved, is_cut) = Cluster { pods: pods.index(), namespaces: namespaces.index() }.resolve(&policy);
+    assert!(!is_cut);
+    let lengths: Vec<usize> =
+        resolved.egress.unwrap().into_iter().map(|rule| rule.ports.unwrap().ranges.len()).collect();
+    assert_eq!(lengths, [16, 2]);
+}
