@@ -6,6 +6,8 @@ const NAME_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
 /// Minimum number of digits of a digest.
 const DIGEST_DIGITS_MIN: usize = 32;
+/// Longest digest: `sha512:` and 128 digits.
+const DIGEST_BYTES_MAX: usize = 135;
 const INVALID: &str = "invalid reference format";
 
 /// Checks that `image` has the form `[REGISTRY/]REPOSITORY[:TAG][@DIGEST]`.
@@ -75,7 +77,8 @@ fn is_tag(text: &str) -> bool {
 
 fn is_digest(text: &str) -> bool {
     let Some((algorithm, digits)) = text.split_once(':') else { return false };
-    algorithm.starts_with(|c: char| c.is_ascii_alphabetic())
+    text.len() <= DIGEST_BYTES_MAX
+        && algorithm.starts_with(|c: char| c.is_ascii_alphabetic())
         && algorithm.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+._-".contains(&byte))
         && digits.len() >= DIGEST_DIGITS_MIN
         && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -99,5 +102,13 @@ mod tests {
         assert_eq!(check(&format!("{}:{}", "a".repeat(255), "1".repeat(128))), Ok(()));
         let upper = "invalid reference format: repository name (library/Web) must be lowercase";
         assert_eq!(check("Web:1"), Err(upper.to_owned()));
+    }
+
+    #[test]
+    fn the_length_of_a_digest_is_limited() {
+        let digits = "a".repeat(128);
+        assert_eq!(check(&format!("web@sha512:{digits}")), Ok(()));
+        assert!(check(&format!("web@sha512:{digits}a")).is_err());
+        assert!(check(&format!("web@{digits}:{digits}")).is_err());
     }
 }

@@ -190,6 +190,7 @@ impl Worker {
             let pod = self.written.apply(pod);
             if let Some(old) = previous.replace(Arc::clone(&pod)) {
                 self.backoff.reset_changed(&old, &pod);
+                self.pulls.forget_replaced(&pod);
             }
             // Boxed, so that a waiting worker does not keep the memory of a whole sync.
             let outcome = Box::pin(self.step(&pod)).await;

@@ -3,12 +3,13 @@
 
 use super::{Failure, Worker};
 use crate::container_setup::API_MAX;
-use crate::pods::image_name;
+use crate::pods::observed::containers;
 use crate::pods::status::{WAITING_BYTES_MAX, cut};
+use crate::pods::{ephemeral, image_name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::{Error, Image};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// Delay after the first failed pull, as in the kubelet.
@@ -35,6 +36,19 @@ struct Failed {
 }
 
 impl Pulls {
+    /// Forgets the images that the pod no longer names. Its owner can change them any number of times.
+    pub(super) fn forget_replaced(&mut self, pod: &Pod) {
+        if self.failed.is_empty() && self.verified.is_empty() {
+            return;
+        }
+        let mut named: HashSet<&str> = containers(pod).filter_map(|one| one.image.as_deref()).collect();
+        named.extend(ephemeral::all(pod).filter_map(|one| one.image.as_deref()));
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        named.extend(volumes.filter_map(|one| one.image.as_ref()?.reference.as_deref()));
+        self.failed.retain(|image, _| named.contains(image.as_str()));
+        self.verified.retain(|image, _| named.contains(image.as_str()));
+    }
+
     /// Returns the error of the last pull while it is too early for another one.
     fn backing_off(&self, image: &str, now: Timestamp) -> Option<&str> {
         let failed = self.failed.get(image)?;
@@ -287,5 +301,20 @@ mod tests {
         }
         assert_eq!(errors.concat().len(), WAITING_BYTES_MAX);
         assert!(errors[0].ends_with('0') && errors[1].ends_with('1'));
+    }
+
+    #[test]
+    fn the_pulls_of_replaced_images_are_forgotten() {
+        let mut pulls = Pulls::default();
+        for image in ["old", "app", "debug", "data"] {
+            pulls.failed(image, "gone".into(), Timestamp::UNIX_EPOCH);
+            pulls.verified.insert(image.to_owned(), "id".to_owned());
+        }
+        let pod = serde_json::json!({"metadata": {}, "spec": {"containers": [{"name": "c", "image": "app"}],
+            "ephemeralContainers": [{"name": "d", "image": "debug"}],
+            "volumes": [{"name": "v", "image": {"reference": "data"}}]}});
+        pulls.forget_replaced(&serde_json::from_value::<Pod>(pod).unwrap());
+        assert_eq!((pulls.failed.len(), pulls.verified.len()), (3, 3));
+        assert!(!pulls.failed.contains_key("old") && !pulls.verified.contains_key("old"));
     }
 }
