@@ -77,6 +77,11 @@ impl Counts {
         &self.query.nodes
     }
 
+    #[cfg(test)]
+    pub(crate) fn pods(&self) -> &Pods {
+        &self.query.pods
+    }
+
     /// Number of the node's domain, which is less than the number of nodes.
     pub fn domain(&self, position: usize) -> Option<usize> {
         self.domains[position]

@@ -96,9 +96,10 @@ impl Plugin for InterPodAffinity {
         if weighted.is_empty() && self.args.ignore_preferred_terms_of_existing_pods {
             return false;
         }
+        let mut shared: Option<Arc<Subject>> = None;
         for key in snapshot.term_keys() {
-            let pods =
-                Pods::Weighting { subject: self.subject(pod), required_weight: self.args.hard_pod_affinity_weight };
+            let subject = Arc::clone(shared.get_or_insert_with(|| self.subject(pod)));
+            let pods = Pods::Weighting { subject, required_weight: self.args.hard_pod_affinity_weight };
             weighted.push((snapshot.counts(Query::new(key, pods)), 1));
         }
         weighted.retain(|(counts, _)| !counts.is_zero());
@@ -166,7 +167,7 @@ impl InterPodAffinity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::pod;
+    use crate::testing::{cluster, pod};
     use serde_json::json;
 
     #[test]
@@ -177,5 +178,21 @@ mod tests {
         let mut state = CycleState::default();
         plugin.pre_filter(&mut state, &pod(&format!("p spec={spec}")), &Snapshot::default()).unwrap();
         assert_eq!(state.affinity.required.len(), 2);
+    }
+
+    #[test]
+    fn the_scores_of_all_topologies_share_one_copy_of_the_labels() {
+        let terms = ["zone", "host"].map(|key| json!({"topologyKey": key, "labelSelector": {}}));
+        let spec = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}});
+        let (running, mut snapshot) = (format!("r node=n spec={spec}"), Snapshot::default());
+        cluster(&["n label=zone:z label=host:n"], &[running.as_str()]).refresh(&mut snapshot);
+        let plugin = InterPodAffinity { listers: Arc::new(Listers::detached()), args: Args::default() };
+        let mut state = CycleState::default();
+        assert!(plugin.pre_score(&mut state, &pod("p label=app:web"), &snapshot, &[0]));
+        let subject = |index: usize| match state.affinity.weighted[index].0.pods() {
+            Pods::Weighting { subject, .. } => Arc::clone(subject),
+            other => panic!("unexpected query {other:?}"),
+        };
+        assert!(Arc::ptr_eq(&subject(0), &subject(1)));
     }
 }
