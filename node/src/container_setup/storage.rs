@@ -400,7 +400,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x"}}]);
         let pod = pod(volumes, json!([{"name": "d", "mountPath": "/d"}]));
-        for (owner, wanted) in [("n2", "was provisioned by another node"), ("n1", "does not exist")] {
+        for (owner, wanted) in [("n2", "was provisioned by node n2, not by n1"), ("n1", "does not exist")] {
             let label = "kubernetes.io/hostname";
             let term = json!({"matchExpressions": [{"key": label, "operator": "In", "values": [owner]}]});
             let annotations = json!({"pv.kubernetes.io/provisioned-by": "raftsman.io/local-path"});

@@ -76,9 +76,10 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
             return Err(failed(format!("the node affinity of PV {name} does not match this node")));
         }
     }
-    // A machine can choose any path for its volumes, and its name can be the hostname label of this node.
-    if node_of_volume(&volume).is_some_and(|owner| owner != node_name) {
-        return Err(failed(format!("PV {name} was provisioned by another node")));
+    // The affinity is not enough. Another machine could join with the hostname label of this node as its name, and then create
+    // volumes with any path of this node.
+    if let Some(owner) = node_of_volume(&volume).filter(|owner| *owner != node_name) {
+        return Err(failed(format!("PV {name} was provisioned by node {owner}, not by {node_name}")));
     }
     source(volume, found).map_err(failed)
 }
