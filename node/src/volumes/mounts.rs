@@ -91,10 +91,10 @@ pub(crate) async fn remove_async(folder: PathBuf) -> io::Result<()> {
 /// A mount remains.
 pub fn unmount_all(folder: &Path) -> io::Result<()> {
     let folder = &as_listed(folder);
-    // A mount can cover others: repeat until none is left, but not more often than there were mounts.
     let list = fs::read(MOUNTS)?;
     let (mut left, on_nfs) = (below(&list, folder), BTreeSet::from_iter(below_with_type(&list, folder, b"nfs")));
     drop(list);
+    // A mount can cover others: repeat until none is left, but not more often than there were mounts.
     for _ in 0..=left.len() {
         // Only the outermost mounts are named; `DETACH` includes those inside them. The path of an inner one leads through a
         // volume, in which an NFS server can replace a folder with a link to any folder of the machine.
@@ -104,7 +104,7 @@ pub fn unmount_all(folder: &Path) -> io::Result<()> {
             let count = rest.iter().take_while(|other| other.starts_with(path)).count();
             rest = &rest[count..];
             // A bind mount gets copies of later mounts in its source, and their unmount would propagate back to the originals.
-            // On NFS, this change would wait for the server.
+            // `DOWNSTREAM` (`MS_SLAVE`) prevents that. It is skipped on NFS, where the call would wait for the server.
             if count > 1 && !on_nfs.contains(path) {
                 mount_change(path, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
             }
