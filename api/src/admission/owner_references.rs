@@ -22,6 +22,7 @@ pub(super) async fn check(
     }
     let forbidden = |why: &str| Err(Status::forbidden(kind.resource(), meta::name(new), why));
     let (group, resource) = kind.key();
+    // As in kube-apiserver, a change through `status` needs `delete` on that subresource.
     let delete = Attributes {
         subresource: cx.subresource.unwrap_or_default(),
         ..Attributes::on_object(cx.user, "delete", group, resource, meta::name(new)).in_namespace(cx.namespace)

@@ -15,7 +15,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A body that needs more memory when decoded, as with 800 maps, is processed in a turn of its user.
+/// A body that needs more memory than this when decoded (about 800 maps) waits for a turn of its user.
 const BRIEF_DECODED_BYTES_MAX: usize = 512 * 1024;
 
 impl Call<'_> {
@@ -92,8 +92,8 @@ impl Call<'_> {
         Ok(decoded.object)
     }
 
-    /// Reserves the memory of a decoded body. A short one with many values also waits for a turn, as a long one has in [`Self::read`]:
-    /// two bytes can be a container that gets defaults and is validated.
+    /// Reserves the memory of a decoded body. A short body with many values also waits for a turn, because each `{}` can be a
+    /// container that gets defaults and is validated. A long body has already waited in [`Self::read`].
     pub(super) async fn accept_decoded(&self, body_bytes: usize, memory_bytes: usize) -> Result<(), Status> {
         self.reserve_memory(memory_bytes)?;
         if body_bytes <= BRIEF_OBJECT_BYTES_MAX && memory_bytes > BRIEF_DECODED_BYTES_MAX {

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-/// Events from the cache count only if they have an object of this length. A batch has about 64 KiB of smaller ones at most.
+/// Events from the cache count only if they have an object of at least this length. The others add up to about 64 KiB per batch.
 const COUNTED_BYTES_MIN: usize = 16 * 1024;
 
 /// Counts as memory of the connection. It is 0 while the watch waits for events.
@@ -17,7 +17,7 @@ pub(super) struct WatchMemory(Mutex<Batch>);
 struct Batch {
     /// See [`Watch::unshared_bytes`].
     unshared_bytes: usize,
-    /// Large events from the cache, which can drop them and their objects at any time.
+    /// Large events. They are measured on demand, because the share of this watch grows when the cache or other watches drop them.
     large: Vec<Weak<WatchItem>>,
 }
 
@@ -47,7 +47,7 @@ impl Kept for WatchMemory {
             item.upgrade().map_or(0, |item| item.kept_bytes() / owners)
         };
         let batch = self.0.lock();
-        // Events from the store's history are part of both.
+        // The maximum, not the sum: both numbers include the events from the store's history.
         batch.large.iter().map(share).sum::<usize>().max(batch.unshared_bytes)
     }
 }

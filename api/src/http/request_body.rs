@@ -120,6 +120,7 @@ impl fmt::Debug for RequestBody {
 /// A body that fails if its HTTP/2 stream ends without END_STREAM. hyper reports a reset with NO_ERROR as a normal end.
 struct Checked {
     body: hyper::body::Incoming,
+    /// With HTTP/1, hyper detects truncation itself, and `is_end_stream` stays false after a complete chunked body.
     is_http2: bool,
 }
 
@@ -323,7 +324,7 @@ mod tests {
         assert_eq!(usage.memory_bytes(), WINDOW_BYTES);
     }
 
-    /// True if the body of an HTTP/2 request can be read or forwarded whose client sends one byte and then `last_frame`.
+    /// Sends an HTTP/2 request with one byte of body and then `last_frame`. True if the body is read or forwarded without an error.
     async fn is_complete(last_frame: &[u8], is_forwarded: bool) -> bool {
         const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
         const POST: &[u8] = b"\0\0\x06\x01\x04\0\0\0\x01\x83\x87\x84\x01\x01x";
@@ -344,8 +345,8 @@ mod tests {
             if is_forwarded { BodyExt::collect(body.streamed()).await.is_ok() } else { body.read(10).await.is_ok() }
         };
         tokio::select! {
-        is_read = reading => is_read,
-        outcome = connection => panic!("the connection has ended: {outcome:?}"),
+            is_read = reading => is_read,
+            outcome = connection => panic!("the connection has ended: {outcome:?}"),
         }
     }
 

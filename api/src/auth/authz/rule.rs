@@ -87,6 +87,7 @@ impl Rule {
         (has(&self.verbs, ALL) || has_all(&self.verbs, &other.verbs))
             && (has(&self.api_groups, ALL) || has_all(&self.api_groups, &other.api_groups))
             && other.resources.iter().all(|resource| {
+                // A trailing slash is part of the name: `a` does not cover `a/`.
                 let parts = resource.split_once('/').filter(|(_, subresource)| !subresource.is_empty());
                 let (resource, subresource) = parts.unwrap_or((resource, ""));
                 has_resource(&self.resources, resource, subresource)

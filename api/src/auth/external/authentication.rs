@@ -120,7 +120,8 @@ impl Authentication {
             outcome = webhook.review(client, token, wanted).await.map_err(TokenError::Invalid)?.map_or(outcome, Ok);
         }
         let Verified { mut user, audiences } = outcome?;
-        // Rules and webhooks that were written for Kubernetes reserve only the prefix `system:`. Machines have certificates.
+        // Identity providers that are set up for Kubernetes reserve only groups with the prefix `system:`, so a user could choose this
+        // one. Real machines authenticate with certificates.
         if user.in_group(machines::GROUP) {
             Arc::make_mut(&mut user).groups.retain(|group| group != machines::GROUP);
         }
