@@ -320,7 +320,7 @@ impl Handle {
     /// # Errors
     /// The ConfigMap cannot be updated.
     pub fn withdraw_other_client_cas(&self) -> BoxFuture<'_, Result<(), Status>> {
-        self.client_ca.publish_alone(&self.app.registry).boxed()
+        self.client_ca.publish_only_trusted(&self.app.registry).boxed()
     }
 
     /// Replaces [`Config::front_proxy`].

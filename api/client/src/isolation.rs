@@ -36,7 +36,7 @@ pub struct Rule {
     /// First and last addresses of the other side.
     pub peers: Option<Vec<(IpAddr, IpAddr)>>,
     pub ports: Option<Ports>,
-    /// The pods in which a named port has the number in `ports`.
+    /// The pods in which a named port has the numbers in `ports`.
     pub destinations: Option<Vec<IpAddr>>,
 }
 

@@ -58,7 +58,7 @@ impl ClientCa {
     }
 
     /// Replaces all published client CAs with the trusted ones.
-    pub(crate) async fn publish_alone(&self, registry: &Registry) -> Result<(), Status> {
+    pub(crate) async fn publish_only_trusted(&self, registry: &Registry) -> Result<(), Status> {
         let bootstrap = Bootstrap { registry, user: super::server() };
         let (kind, cx) = (bootstrap.kind("", "configmaps")?, bootstrap.cx(NAMESPACE));
         let own = combined("", &self.0.read(), cx.now);

@@ -41,7 +41,7 @@ const SUMMARY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The result of a node, which concurrent requests share.
 type Reading = Shared<BoxFuture<'static, Option<Arc<Summary>>>>;
-/// Set when the read of a node starts; to `None` if the node is not reachable.
+/// The read of a node. The cell is empty until the read starts, and holds `None` if the node is not reachable.
 type Started = Arc<OnceCell<Option<Reading>>>;
 
 /// The recent summaries of nodes.

@@ -24,7 +24,7 @@ impl State {
         let small = request.range_end.is_empty() || (1..=INLINE_KEYS_MAX as i64).contains(&request.limit);
         if small && !request.count_only {
             let plan = self.choose_now(&request)?;
-            // Any failed fetch is repeated below.
+            // If the values are too large, compacted or unreadable, `range_now` below reads again and reports any error.
             if let Ok(response) = plan.fetch(&Inline(&*self.generation())) {
                 return Ok(response);
             }
@@ -80,7 +80,7 @@ impl State {
     }
 }
 
-/// Fails instead of reading much more than [`INLINE_BYTES_MAX`].
+/// A reader of values for async threads. It fails instead of reading much more than [`INLINE_BYTES_MAX`].
 struct Inline<V>(V);
 
 impl<V: Values> Values for Inline<V> {
@@ -99,6 +99,7 @@ impl<V: Values> Values for Inline<V> {
             }
             let start = values.len();
             self.0.get_many(step, values).map_err(drop)?;
+            // A row is missing. The caller finds it by the number of values.
             if values.len() - start < step.len() {
                 break;
             }

@@ -73,7 +73,8 @@ impl NodePorts {
     }
 
     /// Claims any free port that is not in `held`, the ports that this write has already claimed. A dry run does not store its claims.
-    /// `free` keeps the untried ports of the last list for the next call, because a service can have thousands of ports.
+    /// `free` is empty for the first call of a write. It keeps the ports that were found free, so that further calls need not list all
+    /// claims again.
     ///
     /// # Errors
     /// See [`PortError`].

@@ -21,13 +21,13 @@ const BYTES_MAX: usize = 1_000_000;
 const NODE_ADDRESSES_MAX: usize = 5000;
 /// A rule counts as at least this size, which limits the rules in the kernel.
 const RULE_BYTES_MIN: usize = 2000;
-/// Ports of one pod that a name stands for; further ones are not allowed. Each container can repeat the name.
+/// Maximum number of ports of one pod that a named port allows. Each container can give the name another number.
 const PORTS_PER_NAME_MAX: usize = 16;
 /// Maximum number of comparisons for one policy.
 const STEPS_MAX: usize = 2_000_000;
 /// Number of containers and ports that are searched for a name in the time of one comparison.
 const SEARCHES_PER_STEP: usize = 16;
-/// Number of `matchLabels` that the step for an object includes. Each further one is a step of its own.
+/// Number of `matchLabels` that count as one comparison together. Each further label counts as another one.
 const INCLUDED_LABELS: usize = 4;
 /// Maximum number of rules, peers and ports of a policy that are read for a change of a pod.
 const READ_ITEMS_MAX: usize = 200;
@@ -89,7 +89,7 @@ impl Resolver<'_> {
     fn add(&mut self, source: &Source, rules: &mut Vec<Rule>) -> Option<()> {
         let peers = if source.peers.is_empty() { None } else { Some(self.peers(source.peers)?) };
         let mut numbered: BTreeMap<&str, Vec<(u16, u16)>> = BTreeMap::new();
-        // All numbers of a name in a pod share one rule, since the pod can belong to another tenant.
+        // All numbers of a name in a pod share one rule. Otherwise one pod of another tenant could use up `BYTES_MAX`.
         let mut named: BTreeMap<(&str, BTreeSet<u16>), BTreeSet<IpAddr>> = BTreeMap::new();
         for port in source.ports {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");

@@ -165,8 +165,8 @@ impl Certificates {
     }
 }
 
-/// Confirms a phase. The last one first removes the old CA for extension API servers: after a restart, the API server could not
-/// distinguish it from the CA of another server.
+/// Confirms a phase. In the last phase, first removes the old CA from the ConfigMap of extension API servers. The periodic sync is not
+/// enough: after a restart, it cannot distinguish the old CA from that of another server.
 async fn complete_phase(api: &Handle, authorities: &Authorities, state: State) -> Result<()> {
     if state.exchange.phase == Phase::Remove {
         let withdrawn = api.withdraw_other_client_cas().await;
