@@ -84,7 +84,11 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
                     member.name,
                     member.rss_bytes()? >> 20
                 );
-                member.kill().await?;
+                match kind {
+                    // A program that `deploy/build-pgo` trains writes its counts when it exits.
+                    Kind::Raftsman(_) => member.stop().await?,
+                    Kind::Etcd(_) => member.kill().await?,
+                }
             }
         }
     }
