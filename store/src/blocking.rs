@@ -37,7 +37,8 @@ impl<const THREADS: usize> Queue<THREADS> {
         if cfg!(simulation) {
             return run(work).await;
         }
-        // A task of its own waits. The caller would keep its slot while it is not polled because its client does not read.
+        // A separate task waits for the slot. The caller is not polled while its client does not read, so it could receive a slot
+        // and never use or release it.
         let (slots, mut task) = (Arc::clone(&self.0), JoinSet::new());
         task.spawn(async move {
             let slot = slots.acquire_owned().await;

@@ -22,8 +22,8 @@ const KEY: &str = "client-ca-file";
 const PROXY_KEY: &str = "requestheader-client-ca-file";
 /// A list in JSON with the common names of front proxies.
 const PROXY_NAMES_KEY: &str = "requestheader-allowed-names";
-/// Lists in JSON, each with its only item. Other headers, such as those of an imported cluster, must not stay in them: the proxy
-/// forwards these headers, so a client could choose its identity.
+/// Keys of JSON lists, each with the only header that it may name. The proxy forwards other headers, such as those of an imported
+/// cluster, so a client could choose its identity with them.
 const PROXY_HEADERS: [(&str, &str); 4] = [
     ("requestheader-username-headers", proxy::USER),
     ("requestheader-uid-headers", proxy::UID),

@@ -22,7 +22,7 @@ const MEASURED_ITEMS_MAX: usize = 64;
 
 /// The list as a body.
 pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
-    let bytes = items_bytes_max(&page);
+    let bytes = items_bytes_max(&page.items);
     let spliced = page.items.len() * ITEM_DIFFERENCE_BYTES_MAX;
     let bytes_min = if kind.strategy.form().is_some() { bytes / 2 } else { bytes.saturating_sub(spliced) };
     let mut size_hint = SizeHint::default();
@@ -34,7 +34,7 @@ pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
 /// The list in one piece, without a final line feed.
 pub(super) async fn whole(kind: &Kind, page: &ListPage, pace: &mut Pace) -> BytesMut {
     let mut out = head(kind, page);
-    out.reserve(items_bytes_max(page));
+    out.reserve(items_bytes_max(&page.items));
     for (at, item) in page.items.iter().enumerate() {
         pace.before(item, out.len()).await;
         ItemForm::of(kind).write(at == 0, item, &mut out);
@@ -43,8 +43,9 @@ pub(super) async fn whole(kind: &Kind, page: &ListPage, pace: &mut Pace) -> Byte
     out
 }
 
-fn items_bytes_max(page: &ListPage) -> usize {
-    page.items.iter().map(|item| item.json_bytes_max() + 1).sum()
+/// Length of the items as stored JSON, with their separators.
+pub(super) fn items_bytes_max(items: &[Arc<Stored>]) -> usize {
+    items.iter().map(|item| item.json_bytes_max() + 1).sum()
 }
 
 fn head(kind: &Kind, page: &ListPage) -> BytesMut {

@@ -1,7 +1,7 @@
 //! The frames of a list in JSON or protobuf. They are generated while they are sent, so that a large list is never in memory twice.
 
 use super::frame_size::{FRAME_BYTES, FrameSize};
-use super::list_body::{ItemForm, kept_bytes};
+use super::list_body::{ItemForm, items_bytes_max, kept_bytes};
 use crate::http::body::Kept;
 use crate::http::segments::{SEGMENT_BYTES, SegmentKey, Segmented};
 use crate::http::{Body, BoxError};
@@ -116,7 +116,7 @@ impl Frames {
         let mut out = std::mem::take(&mut self.head);
         let mut items = self.items.0.lock();
         if let Some(count) = self.segment_items.take() {
-            out.reserve(items.as_slice()[..count].iter().map(|item| item.json_bytes_max() + 1).sum());
+            out.reserve(items_bytes_max(&items.as_slice()[..count]));
             for item in items.by_ref().take(count) {
                 self.format.write_item(std::mem::take(&mut self.is_first), &item, &mut out);
             }

@@ -18,7 +18,7 @@ pub const DRAINED_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub struct RequestBody(State);
 
 enum State {
-    Incoming(Checked, UnreadBody),
+    Incoming(ResetCheckedBody, UnreadBody),
     Boxed(BoxedBody),
     Read { outcome: Result<Bytes, ReadError>, _held: Option<HeldBytes> },
 }
@@ -43,7 +43,7 @@ impl RequestBody {
         if http_body::Body::is_end_stream(&body) {
             return Self::default();
         }
-        Self(State::Incoming(Checked { body, is_http2 }, UnreadBody::new(usage)))
+        Self(State::Incoming(ResetCheckedBody { body, is_http2 }, UnreadBody::new(usage)))
     }
 
     /// A body from a client in this process.
@@ -118,13 +118,13 @@ impl fmt::Debug for RequestBody {
 }
 
 /// A body that fails if its HTTP/2 stream ends without END_STREAM. hyper reports a reset with NO_ERROR as a normal end.
-struct Checked {
+struct ResetCheckedBody {
     body: hyper::body::Incoming,
     /// With HTTP/1, hyper detects truncation itself, and `is_end_stream` stays false after a complete chunked body.
     is_http2: bool,
 }
 
-impl http_body::Body for Checked {
+impl http_body::Body for ResetCheckedBody {
     type Data = Bytes;
     type Error = BoxError;
 

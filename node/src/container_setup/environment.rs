@@ -208,7 +208,7 @@ fn value(
     match bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()) {
         Some(text) => Ok(Some(text.to_owned())),
         None if !optional => Err(format!("couldn't find key {key} in {} {namespace}/{name}", kind.name())),
-        // A value that is not text may have been read to its end.
+        // A skipped value counts for the limit, because the check for UTF-8 may have read all of it.
         None => known.count(bytes.map_or(0, Vec::len)).map(|()| None),
     }
 }
