@@ -7,6 +7,7 @@
 
 pub mod accept;
 pub mod body;
+mod ciphers;
 pub mod connection;
 pub mod connections;
 pub mod context;

@@ -112,6 +112,7 @@ mod tests {
             TlsMaterial { cert_chain_pem: pair.cert.pem().into(), key_pem: pair.signing_key.serialize_pem().into() };
         let mut roots = rustls::RootCertStore::empty();
         roots.add(pair.cert.der().clone()).unwrap();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let client = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let (near, far) = tokio::io::duplex(SOCKET_BYTES);
         let (server, client) = tokio::join!(

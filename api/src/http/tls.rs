@@ -63,7 +63,7 @@ pub fn server_config(
     let chain = certificates(&material.cert_chain_pem, "the serving certificate")?;
     let key = PrivateKeyDer::from_pem_slice(&material.key_pem)
         .map_err(|error| TlsError::Pem { what: "the serving key", reason: error.to_string() })?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = Arc::new(super::ciphers::provider());
     let verifier = AnyClient { hints: subjects(client_ca), provider: Arc::clone(&provider) };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?

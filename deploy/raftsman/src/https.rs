@@ -18,6 +18,9 @@ use tower::{BoxError, ServiceBuilder};
 
 /// A client that trusts the CAs of the configuration, or those of the machine if it has none. Without a verification, or with a
 /// proxy, it is the client of kube instead.
+///
+/// # Panics
+/// No default provider of rustls is installed. `main` installs one; a test must do so itself.
 pub(crate) fn client(config: Config) -> kube::Result<Client> {
     client_with(config, Trust::system)
 }
@@ -82,6 +85,7 @@ mod tests {
         let leaf = CertificateParams::new(["server".to_owned()]).unwrap();
         let [root, issuer, leaf] = [(&root, &root), (&issuer, &root), (&leaf, &issuer)]
             .map(|(own, signer)| own.signed_by(&key, &Issuer::from_params(signer, &key)).unwrap().der().clone());
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let cases =
             [(INTERMEDIATES_MAX - 1, "server", true), (INTERMEDIATES_MAX, "server", false), (0, "other", false)];
         for ((before, name, want), has_ca) in cases.into_iter().flat_map(|case| [(case, true), (case, false)]) {
