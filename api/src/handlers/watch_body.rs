@@ -16,7 +16,7 @@ use api_machinery::partial::MetaVersion;
 use api_machinery::schema;
 use api_machinery::status::Status;
 use api_machinery::table::IncludeObject;
-use api_storage::{EncodingKey, EventKind, Watch, WatchItem};
+use api_storage::{EncodingKey, EventKind, Watch, WatchItem, WhenWoken};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use std::future::Future;
@@ -76,7 +76,7 @@ pub(super) struct WatchBody {
     custom: Option<Box<CustomEvents>>,
     encoder: Option<Encoder>,
     tables: Option<Box<TableFrames>>,
-    closing: Pin<Box<WaitForCancellationFutureOwned>>,
+    closing: WhenWoken<WaitForCancellationFutureOwned>,
     /// Events of one wake-up that did not fit into the previous frames; empty while the watch is idle. They are encoded
     /// when their frame is sent, so that a slow client does not keep encoded events in memory.
     rest: std::vec::IntoIter<Arc<WatchItem>>,
@@ -86,7 +86,7 @@ pub(super) struct WatchBody {
 
 impl WatchBody {
     pub(super) fn new(watch: Watch, encoder: Option<Encoder>, closing: CancellationToken) -> Self {
-        let (rest, closing) = (Vec::new().into_iter(), Box::pin(closing.cancelled_owned()));
+        let (rest, closing) = (Vec::new().into_iter(), WhenWoken::new(closing.cancelled_owned()));
         Self { watch, custom: None, encoder, tables: None, closing, rest, memory: Arc::default(), done: false }
     }
 
@@ -121,7 +121,7 @@ impl WatchBody {
                 self.rest = items.into_iter();
                 Poll::Ready(more)
             }
-            Poll::Pending if self.closing.as_mut().poll(cx).is_ready() => {
+            Poll::Pending if Pin::new(&mut self.closing).poll(cx).is_ready() => {
                 self.done = true;
                 Poll::Ready(false)
             }

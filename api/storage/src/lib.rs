@@ -31,6 +31,7 @@ mod store_lists;
 mod store_ops;
 mod stored;
 mod watch;
+mod woken;
 
 pub use cache::MembersVersion;
 pub use consistency::Report;
@@ -50,3 +51,4 @@ pub use storage::Storage;
 pub use store_client::Store;
 pub use stored::{EncodingKey, Stored};
 pub use watch::Watch;
+pub use woken::WhenWoken;

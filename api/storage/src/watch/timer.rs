@@ -1,5 +1,6 @@
 //! Timer for bookmarks and the timeout of a watch.
 
+use crate::woken::WhenWoken;
 use rand::Rng;
 use std::future::Future;
 use std::pin::Pin;
@@ -13,7 +14,7 @@ const BOOKMARK_SECONDS_MAX: f64 = 60.0;
 const BOOKMARK_SPREAD_SECONDS: f64 = 10.0;
 
 pub(crate) struct Timer {
-    sleep: Pin<Box<Sleep>>,
+    sleep: WhenWoken<Sleep>,
     bookmarks: bool,
     end: Option<Instant>,
 }
@@ -34,7 +35,7 @@ impl Timer {
         }
         // A timeout beyond the range of the clock never expires.
         let end = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        Some(Self { sleep: Box::pin(sleep_until(next(bookmarks, end))), bookmarks, end })
+        Some(Self { sleep: WhenWoken::new(sleep_until(next(bookmarks, end))), bookmarks, end })
     }
 
     pub(crate) fn bookmarks(&self) -> bool {
@@ -43,15 +44,15 @@ impl Timer {
 
     /// Returns the event that is due, or registers the waker.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Due {
-        while let Poll::Ready(()) = self.sleep.as_mut().poll(context) {
-            let deadline = self.sleep.deadline();
-            if self.end.is_some_and(|end| deadline >= end) {
+        while let Poll::Ready(()) = Pin::new(&mut self.sleep).poll(context) {
+            let sleep = self.sleep.inner_mut();
+            if self.end.is_some_and(|end| sleep.deadline() >= end) {
                 return Due::End;
             }
-            self.sleep.as_mut().reset(next(self.bookmarks, self.end));
+            sleep.reset(next(self.bookmarks, self.end));
             if self.bookmarks {
                 // Registers the waker for the next deadline.
-                let _ = self.sleep.as_mut().poll(context);
+                let _ = Pin::new(&mut self.sleep).poll(context);
                 return Due::Bookmark;
             }
         }
