@@ -61,6 +61,9 @@ pub struct Config {
     pub request_bytes_max: usize,
     /// Maximum number of operations or compares on one path through a transaction that this member accepts from a client.
     pub txn_operations_max: usize,
+    /// True if clients compute for long between their writes, as an API server in this process does. A busy member then writes the
+    /// commands of some clients to the disk while the others compute.
+    pub has_slow_writers: bool,
     /// Limits of each connection of a client.
     pub connections: ConnectionLimits,
     /// Rules for changes of the members, which apply while this member leads.
@@ -187,6 +190,7 @@ impl Config {
             disk_limits: DiskLimits::NONE,
             request_bytes_max: REQUEST_BYTES_MAX,
             txn_operations_max: store_mvcc::check::TXN_OPERATIONS_MAX,
+            has_slow_writers: false,
             connections: ConnectionLimits::default(),
             member_rules: MemberRules::default(),
             heartbeat_interval: Duration::from_millis(100),

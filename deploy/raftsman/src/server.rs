@@ -199,6 +199,7 @@ fn store_config(config: &Config, pki: &Pki) -> store::Config {
         // Others may join later.
         peer_tls: Some(tls),
         disk_limits: store::DiskLimits::SERVER,
+        has_slow_writers: true,
         supported_version: config.max_cluster_version,
         ..store::Config::single(config.data_dir.join("store"))
     }

@@ -22,6 +22,9 @@ const WAIT_MAX: Duration = Duration::from_millis(10);
 /// Counts the clients that have got a response and have not sent another request. Any request counts as that of such a client.
 #[derive(Default)]
 pub(super) struct ReturningClients {
+    /// True if [`CLIENTS_MIN`] requests are enough for a round. If it waited for all slow clients, the CPU and the disk would work in
+    /// turn. For fast clients, the additional rounds would cost more than they gain.
+    are_slow: bool,
     counts: Mutex<Counts>,
     returned: Notify,
 }
@@ -35,13 +38,11 @@ struct Counts {
     deadline: Option<Instant>,
 }
 
-impl Counts {
-    fn is_enough(&self) -> bool {
-        self.expected == 0 || self.arrived >= ENOUGH_REQUESTS
-    }
-}
-
 impl ReturningClients {
+    pub(super) fn new(are_slow: bool) -> Self {
+        Self { are_slow, ..Self::default() }
+    }
+
     /// Records the end of a round. Must be called before its clients get their responses.
     pub(super) fn expect(&self, clients: usize) {
         if clients >= CLIENTS_MIN {
@@ -55,10 +56,10 @@ impl ReturningClients {
     /// Counts a request. Must be called after it was queued, so that the round that this wakes finds it.
     pub(super) fn arrive(&self) {
         let mut counts = self.counts.lock();
-        let was_enough = counts.is_enough();
+        let was_enough = self.is_enough(&counts);
         counts.expected = counts.expected.saturating_sub(1);
         counts.arrived += 1;
-        if !was_enough && counts.is_enough() {
+        if !was_enough && self.is_enough(&counts) {
             drop(counts);
             self.returned.notify_waiters();
         }
@@ -69,13 +70,17 @@ impl ReturningClients {
         let returned = self.returned.notified();
         let deadline = {
             let counts = self.counts.lock();
-            counts.deadline.filter(|deadline| !counts.is_enough() && Instant::now() < *deadline)
+            counts.deadline.filter(|deadline| !self.is_enough(&counts) && Instant::now() < *deadline)
         };
         if let Some(deadline) = deadline {
             // A timeout is normal: a client may have no further request.
             let _ = timeout_at(deadline, returned).await;
         }
         *self.counts.lock() = Counts::default();
+    }
+
+    fn is_enough(&self, counts: &Counts) -> bool {
+        counts.expected == 0 || counts.arrived >= if self.are_slow { CLIENTS_MIN } else { ENOUGH_REQUESTS }
     }
 }
 
@@ -84,8 +89,8 @@ mod tests {
     use super::*;
 
     /// The wait of the next round, if `returning` of its predecessor's `clients` send a request after a millisecond.
-    async fn wait_after(clients: usize, returning: usize) -> Duration {
-        let (counter, started) = (ReturningClients::default(), Instant::now());
+    async fn wait_after(are_slow: bool, clients: usize, returning: usize) -> Duration {
+        let (counter, started) = (ReturningClients::new(are_slow), Instant::now());
         counter.expect(clients);
         let round = async {
             counter.wait().await;
@@ -108,9 +113,15 @@ mod tests {
             (1_000, ENOUGH_REQUESTS - 1, 10),
         ];
         for (clients, returning, milliseconds) in cases {
-            let waited = wait_after(clients, returning).await;
+            let waited = wait_after(false, clients, returning).await;
             assert_eq!(waited, Duration::from_millis(milliseconds), "{returning} of {clients} clients");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_waits_for_only_a_few_slow_clients() {
+        assert_eq!(wait_after(true, 64, CLIENTS_MIN).await, Duration::from_millis(1));
+        assert_eq!(wait_after(true, 64, CLIENTS_MIN - 1).await, 64 * WAIT_PER_CLIENT);
     }
 
     #[tokio::test(start_paused = true)]

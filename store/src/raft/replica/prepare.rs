@@ -28,6 +28,7 @@ use crate::raft::proposer::{Proposer, QUEUE_BYTES_MAX, QUEUE_COMMANDS_MAX};
 use crate::raft::read_index::{WAITING_READS_MAX, WaitingRead};
 use crate::raft::receiver::SnapshotReceiver;
 use crate::raft::retention::Retention;
+use crate::raft::returning::ReturningClients;
 use crate::raft::settings;
 use crate::raft::state_machine::{Raft, StateMachine};
 use crate::raft::types::Node;
@@ -96,7 +97,7 @@ impl PreparedReplica {
         let (proposals, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (read_queue, reads) = mpsc::channel(WAITING_READS_MAX);
         let proposer = Proposer {
-            returning: Arc::default(),
+            returning: Arc::new(ReturningClients::new(config.has_slow_writers)),
             raft: raft.clone(),
             state: Arc::clone(&state),
             leadership: leadership.clone(),
