@@ -17,7 +17,6 @@ pub mod openapi_v2;
 pub mod protobuf;
 mod table;
 
-use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 pub use conform::Reader;
@@ -38,8 +37,13 @@ static BUILT_IN: LazyLock<Arc<Schema>> = LazyLock::new(|| Arc::new(table::load(i
 pub struct Schema {
     /// By name.
     definitions: Vec<Definition>,
-    by_kind: HashMap<GroupVersionKind, u16>,
+    /// Sorted by [`kind_key`]. A map would need an allocated key for each lookup.
+    by_kind: Vec<(GroupVersionKind, u16)>,
     structure: Option<Node>,
+}
+
+fn kind_key(kind: &GroupVersionKind) -> (&str, &str, &str) {
+    (&kind.kind, &kind.version, &kind.group)
 }
 
 impl std::fmt::Debug for Schema {
@@ -57,10 +61,11 @@ impl Schema {
     /// A schema of these definitions, which must be sorted by name. [`Shape::Ref`] is a position among them.
     pub fn new(definitions: Vec<Definition>) -> Schema {
         debug_assert!(definitions.is_sorted_by(|a, b| a.name < b.name));
-        let mut by_kind = HashMap::new();
+        let mut by_kind = Vec::new();
         for (index, definition) in definitions.iter().enumerate() {
             by_kind.extend(definition.kinds.iter().map(|kind| (kind.clone(), index as u16)));
         }
+        by_kind.sort_by(|(a, _), (b, _)| kind_key(a).cmp(&kind_key(b)));
         Schema { definitions, by_kind, structure: None }
     }
 
@@ -76,8 +81,8 @@ impl Schema {
 
     /// The definition of a kind.
     pub fn kind(&self, group: &str, version: &str, kind: &str) -> Option<&Definition> {
-        let index = self.by_kind.get(&GroupVersionKind::new(group, version, kind))?;
-        Some(self.at(*index))
+        let at = self.by_kind.binary_search_by_key(&(kind, version, group), |(own, _)| kind_key(own)).ok()?;
+        Some(self.at(self.by_kind[at].1))
     }
 
     /// The definition with an OpenAPI name, such as `io.k8s.api.core.v1.PodSpec`.

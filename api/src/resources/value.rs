@@ -3,7 +3,7 @@
 //! rejected them with the schema.
 
 use api_machinery::quantity::Quantity;
-use api_machinery::value::{field, find};
+use api_machinery::value::field;
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
@@ -183,15 +183,11 @@ pub(crate) fn base64_len(value: &Value) -> usize {
 /// Removes those of `keys` that have the zero value of a plain type ("", 0 or false), which Go's encoder omits.
 pub(crate) fn drop_zero(object: &mut Value, keys: &[&str]) {
     let Some(map) = object.as_object_mut() else { return };
-    for key in keys {
-        let zero = match find(map, key) {
-            Some(Value::Bool(set)) => !set,
-            Some(Value::String(text)) => text.is_empty(),
-            Some(Value::Number(number)) => number.as_i64() == Some(0),
-            _ => false,
-        };
-        if zero {
-            map.remove(*key);
-        }
-    }
+    let is_zero = |value: &Value| match value {
+        Value::Bool(set) => !set,
+        Value::String(text) => text.is_empty(),
+        Value::Number(number) => number.as_i64() == Some(0),
+        _ => false,
+    };
+    map.retain(|key, value| !(is_zero(value) && keys.contains(&key.as_str())));
 }

@@ -19,7 +19,7 @@ pub(crate) const FLAG_FINALIZERS: u8 = 2;
 
 const FIXED_BYTES: usize = 10;
 /// Initial capacity for the header; a longer one causes a reallocation.
-const HEADER_BYTES_GUESS: usize = 256;
+const HEADER_BYTES_GUESS: usize = 512;
 
 /// Reason why an object cannot be encoded, or why bytes are not a valid envelope.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -314,8 +314,8 @@ fn is_zero(value: &Value) -> bool {
 
 /// Compares lists item by item. Items with the same identity, which only updates can create, are compared as one value.
 fn compare_items(schema: &Schema, of: Type<'_>, old: &[Value], new: &[Value], difference: &mut Difference) {
-    let (old, new) = (identified(schema, of, old), identified(schema, of, new));
-    let (mut olds, mut news) = (old.chunk_by(|a, b| a.0 == b.0).peekable(), new.chunk_by(|a, b| a.0 == b.0).peekable());
+    let (mut old, mut new) = (identified(schema, of, old), identified(schema, of, new));
+    let [mut olds, mut news] = [&mut old, &mut new].map(|items| items.chunk_by_mut(|a, b| a.0 == b.0).peekable());
     let below = of.item(schema);
     loop {
         let order = match (olds.peek(), news.peek()) {
@@ -324,8 +324,8 @@ fn compare_items(schema: &Schema, of: Type<'_>, old: &[Value], new: &[Value], di
             (None, Some(_)) => Ordering::Greater,
             (Some(old), Some(new)) => old[0].0.cmp(&new[0].0),
         };
-        let old = if order.is_le() { olds.next().unwrap_or_default() } else { &[] };
-        let new = if order.is_ge() { news.next().unwrap_or_default() } else { &[] };
+        let old = if order.is_le() { olds.next().unwrap_or_default() } else { &mut [] };
+        let new = if order.is_ge() { news.next().unwrap_or_default() } else { &mut [] };
         let only_old = if let [(_, only)] = old { Old::Value(only) } else { Old::Absent };
         let only_new = if let [(_, only)] = new { Some(*only) } else { None };
         let mut change = match (only_old, only_new) {
@@ -341,8 +341,8 @@ fn compare_items(schema: &Schema, of: Type<'_>, old: &[Value], new: &[Value], di
             (false, true) => change.changed.contained = true,
             (false, false) => {}
         }
-        if let Some((identity, _)) = old.first().or(new.first()) {
-            difference.push(Step::Text(identity.clone()), change);
+        if let Some((identity, _)) = old.first_mut().or(new.first_mut()) {
+            difference.push(Step::Text(std::mem::take(identity)), change);
         }
     }
 }

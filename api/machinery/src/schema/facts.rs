@@ -56,6 +56,11 @@ impl Definition {
     pub fn field_position(&self, name: &str) -> Option<(u16, &Field)> {
         let own = prefix(name);
         let start = self.prefixes.partition_point(|other| *other < own);
+        // Few names share their prefix.
+        let (first, field) = self.fields.get(start)?;
+        if **first == *name {
+            return Some((start as u16, field));
+        }
         let end = self.prefixes.partition_point(|other| *other <= own);
         let index = start + self.fields[start..end].binary_search_by(|(field, _)| (**field).cmp(name)).ok()?;
         Some((index as u16, &self.fields[index].1))
