@@ -5,12 +5,14 @@
 pub(crate) mod admission;
 
 use crate::filters::request_info::{RequestInfo, Verb};
+use crate::http::RequestContext;
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     core::{Collector, MetricVec, MetricVecBuilder},
 };
 use std::collections::HashMap;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// kube-apiserver's buckets of `apiserver_request_duration_seconds`.
@@ -168,30 +170,33 @@ fn scope_label(info: &RequestInfo) -> &'static str {
     }
 }
 
-/// Counts a request that has ended with this code.
-pub fn request(info: &RequestInfo, labels: Labels<'_>, code: u16, duration: Duration) {
+/// Counts a request that has ended with this code. As in kube-apiserver, only authorized requests have a `duration`. Otherwise
+/// any user could create a histogram for each combination of verb, resource and scope.
+pub fn request(info: &RequestInfo, labels: Labels<'_>, code: u16, duration: Option<Duration>) {
     let (verb, scope) = (verb_label(info.verb()), scope_label(info));
     let Labels { group, version, resource, subresource } = labels;
     let mut digits = itoa::Buffer::new();
     let code = digits.format(code);
     let all = [verb, "", group, version, resource, subresource, scope, "apiserver", code];
     metrics().requests.with_label_values(&all).inc();
-    if !info.is_long_running() {
+    if let Some(duration) = duration
+        && !info.is_long_running()
+    {
         metrics().durations.with_label_values(&all[..8]).observe(duration.as_secs_f64());
     }
 }
 
 /// A request without a response yet. Dropping it counts the request, also if its client has disconnected.
 pub(crate) struct Pending<'a> {
-    info: &'a RequestInfo,
+    cx: &'a RequestContext,
     labels: Labels<'a>,
     started: Instant,
     code: Option<u16>,
 }
 
 impl<'a> Pending<'a> {
-    pub(crate) fn new(info: &'a RequestInfo, labels: Labels<'a>, started: Instant) -> Self {
-        Self { info, labels, started, code: None }
+    pub(crate) fn new(cx: &'a RequestContext, labels: Labels<'a>, started: Instant) -> Self {
+        Self { cx, labels, started, code: None }
     }
 
     /// Counts the request with the code of its response.
@@ -206,14 +211,15 @@ impl Drop for Pending<'_> {
         let code = match self.code {
             Some(code) => code,
             // Long-running requests normally end with a disconnect.
-            None if self.info.is_long_running() => 200,
+            None if self.cx.info.is_long_running() => 200,
             // kube-apiserver handles the disconnect of a client like a timeout.
             None => {
                 terminated(504);
                 504
             }
         };
-        request(self.info, self.labels, code, self.started.elapsed());
+        let duration = self.cx.is_authorized.load(Relaxed).then(|| self.started.elapsed());
+        request(&self.cx.info, self.labels, code, duration);
     }
 }
 

@@ -9,6 +9,7 @@ use crate::registry::{Kind, Registry};
 use crate::snapshot::Snapshot;
 use api_machinery::patch::PatchCost;
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 /// Warnings that are kept for one response; further ones are dropped. The headers can hold fewer.
@@ -31,6 +32,8 @@ pub struct RequestContext {
     pub(crate) seats: OnceLock<ReleasableSeats>,
     /// Set for a PATCH that is not an apply.
     pub(crate) patch_cost: OnceLock<PatchCost>,
+    /// True after the request has passed authorization.
+    pub(crate) is_authorized: AtomicBool,
     warnings: Mutex<Vec<String>>,
     snapshot: OnceLock<Arc<Snapshot>>,
     renewed: OnceLock<Arc<Snapshot>>,
@@ -46,6 +49,7 @@ impl RequestContext {
             audit: None,
             seats: OnceLock::new(),
             patch_cost: OnceLock::new(),
+            is_authorized: AtomicBool::new(false),
             warnings: Mutex::new(Vec::new()),
             snapshot: OnceLock::new(),
             renewed: OnceLock::new(),

@@ -33,6 +33,7 @@ use api_machinery::status::Status;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -182,7 +183,7 @@ impl App {
         });
         // Dropped before the request waits again: the URL keeps its authority and an input buffer alive, which `hold` does not count.
         drop(uri);
-        let count = |status: &Status| metrics::request(&info, Labels::default(), status.http_code(), started.elapsed());
+        let count = |status: &Status| metrics::request(&info, Labels::default(), status.http_code(), None);
         let user = match user.inspect_err(count) {
             Ok(user) => user,
             Err(status) => {
@@ -244,11 +245,11 @@ impl App {
         // Before the check, so that the permit notices a rule that is added in between.
         let permit = self.blocked.permit(info, users, request.headers());
         if let Err(status) = users.iter().try_for_each(|user| self.blocked.check(info, user, request.headers())) {
-            metrics::request(info, Labels::default(), status.http_code(), started.elapsed());
+            metrics::request(info, Labels::default(), status.http_code(), None);
             return handlers::reject(info.query(), request.headers(), &status);
         }
         let labels = self.labels(&cx);
-        let pending = metrics::Pending::new(info, labels, started);
+        let pending = metrics::Pending::new(&cx, labels, started);
         let response = self.limited(Arc::clone(&cx), labels, request).await;
         pending.finish(response.status().as_u16());
         response.map(|body| body.permitted(permit))
@@ -345,7 +346,9 @@ impl App {
 
     /// Authorizes the request and runs its handler.
     async fn authorized(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
-        let outcome = match authorize::check(&self.authorizer, cx).await {
+        let decision = authorize::check(&self.authorizer, cx).await;
+        cx.is_authorized.store(decision.is_ok(), Relaxed);
+        let outcome = match decision {
             Err(status) => Ok(unsniffed(handlers::reject(cx.info.query(), request.headers(), &status))),
             Ok(()) if cx.info.path() == crate::tunnels::PATH => {
                 self.registry.tunnels.accept(&cx.user, &request.into_parts().0)

@@ -324,6 +324,20 @@ async fn metrics_of_requests_have_the_names_of_kube_apiserver() {
     assert!(slis.contains("kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1"), "{slis}");
 }
 
+#[tokio::test]
+async fn a_forbidden_request_is_counted_without_a_histogram() {
+    let server = server().await;
+    let jane = server.ca.client("jane", "dev");
+    let mut jane = server.dial(Some(&jane)).connect(server.address).await;
+    // Metrics are global, so no other test may get an object of this resource.
+    assert_eq!(jane.get("/api/v1/namespaces/default/podtemplates/a").await.code, 403);
+    let metrics = server.admin().await.get("/metrics").await.text;
+    let labels = r#"resource="podtemplates",scope="resource",subresource="",verb="GET""#;
+    let has = |name: &str| metrics.lines().any(|line| line.starts_with(name) && line.contains(labels));
+    assert!(has("apiserver_request_total"));
+    assert!(!has("apiserver_request_duration_seconds"));
+}
+
 // proves: OP-03
 #[tokio::test]
 async fn a_shutdown_makes_the_server_unready_and_ends_watches_and_connections() {
