@@ -10,13 +10,14 @@ use api_storage::{ListOptions, ListRevision, ReadRevision, Stored};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Existing pods that are checked when a namespace gets a stricter level; as in kube-apiserver.
 const EXISTING_PODS_MAX: usize = 3000;
 /// Longest time for these checks; as in kube-apiserver.
 const EXISTING_PODS_TIME_MAX: Duration = Duration::from_secs(1);
-/// Pods that are checked before other requests get their turn.
+/// Small pods that are decoded before other requests get their turn.
 const TURN_PODS: usize = 20;
 /// Subresources that do not change what a pod may do.
 const IGNORED: &[&str] = &["binding", "eviction", "status"];
@@ -34,7 +35,11 @@ pub(super) async fn check(
 ) -> Result<Vec<String>, Status> {
     let resource = kind.key();
     if resource == ("", "namespaces") {
-        return if cx.subresource.is_none() { check_namespace(registry, kind, new, old).await } else { Ok(Vec::new()) };
+        return if cx.subresource.is_none() {
+            check_namespace(registry, kind, cx, new, old).await
+        } else {
+            Ok(Vec::new())
+        };
     }
     let is_pod = resource == ("", "pods");
     let template = match resource {
@@ -111,6 +116,7 @@ fn has_new_images(new: &Value, old: &Value) -> bool {
 async fn check_namespace(
     registry: &Registry,
     kind: &Kind,
+    cx: &Cx<'_>,
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Status> {
@@ -134,7 +140,7 @@ async fn check_namespace(
         let is_default = policy == of(&Value::Null).0;
         return Ok(ignored_labels(new, policy).filter(|_| !is_default).into_iter().collect());
     }
-    if old.is_some() { check_existing(registry, meta::name(new), enforce).await } else { Ok(Vec::new()) }
+    if old.is_some() { check_existing(registry, cx, meta::name(new), enforce).await } else { Ok(Vec::new()) }
 }
 
 /// The warning for an exempt namespace whose labels select a standard.
@@ -157,7 +163,12 @@ fn str_in<'a>(namespace: &'a Value, label: &str) -> Option<&'a str> {
 }
 
 /// Warnings for the pods in a namespace that violate a standard.
-async fn check_existing(registry: &Registry, namespace: &str, standard: Standard) -> Result<Vec<String>, Status> {
+async fn check_existing(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    namespace: &str,
+    standard: Standard,
+) -> Result<Vec<String>, Status> {
     let Some(kind) = registry.kinds().stored("", "pods") else { return Ok(Vec::new()) };
     let options =
         ListOptions { namespace: Some(namespace.to_owned()), revision: ListRevision::Any, ..ListOptions::default() };
@@ -167,10 +178,11 @@ async fn check_existing(registry: &Registry, namespace: &str, standard: Standard
     let (mut found, mut checked) = (Findings::default(), 0);
     // One pod of each controller comes first, because the others are usually equal.
     let (mut owners, mut others) = (HashSet::new(), Vec::new());
-    for pod in &pods {
+    for (index, pod) in pods.iter().enumerate() {
         if checked == EXISTING_PODS_MAX || Instant::now() >= deadline {
             break;
         }
+        wait_to_decode(registry, cx, pod, index).await;
         let object = pod.decode().map_err(|error| kind.status(&error, pod.name()))?;
         if registry.plugins().pod_security.exempts_runtime(&object) {
             total -= 1;
@@ -182,23 +194,23 @@ async fn check_existing(registry: &Registry, namespace: &str, standard: Standard
         }
         found.check(pod, &object, standard);
         checked += 1;
-        yield_after(checked).await;
     }
-    for pod in others {
+    for (index, pod) in others.into_iter().enumerate() {
         if checked == EXISTING_PODS_MAX || Instant::now() >= deadline {
             break;
         }
+        wait_to_decode(registry, cx, pod, index).await;
         found.check(pod, &pod.decode().map_err(|error| kind.status(&error, pod.name()))?, standard);
         checked += 1;
-        yield_after(checked).await;
     }
     Ok(found.warnings(namespace, standard, checked, total))
 }
 
-async fn yield_after(checked: usize) {
-    if checked.is_multiple_of(TURN_PODS) {
+async fn wait_to_decode(registry: &Registry, cx: &Cx<'_>, pod: &Stored, index: usize) {
+    if (index + 1).is_multiple_of(TURN_PODS) {
         tokio::task::yield_now().await;
     }
+    registry.wait_to_parse(cx.user, pod).await;
 }
 
 fn controller(pod: &Value) -> Option<&str> {

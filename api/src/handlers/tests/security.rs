@@ -1,6 +1,6 @@
 //! Pod Security Standards: the labels of a namespace decide which pods it accepts.
 
-use super::{Server, deployment, pod};
+use super::{Server, count_polls, deployment, pod};
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
@@ -105,4 +105,23 @@ async fn warnings_follow_the_label_of_the_enforced_level_but_not_its_default() {
     label(&server, json!({"pod-security.kubernetes.io/enforce": "restricted"})).await;
     let warnings = server.post(path, &deployment("b")).await.warnings;
     assert!(warnings.concat().starts_with("would violate PodSecurity \"restricted:latest\""), "{warnings:?}");
+}
+
+#[tokio::test]
+async fn other_tasks_run_while_the_pods_of_one_controller_are_checked() {
+    const COUNT: usize = 30;
+    let server = Server::start().await;
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u", "controller": true});
+    for number in 0..COUNT {
+        let mut object = pod(&format!("p{number}"));
+        object["metadata"]["ownerReferences"] = json!([owner]);
+        object["metadata"]["annotations"] = json!({"a": "x".repeat(40_000)});
+        server.post(PODS, &object).await.expect(201);
+    }
+    // Waits until the cache has the pods.
+    server.get(PODS).await.expect(200);
+    // The check has a time limit.
+    tokio::time::pause();
+    let (_, polls) = count_polls(label(&server, json!({"pod-security.kubernetes.io/enforce": "baseline"}))).await;
+    assert!(polls >= COUNT, "{polls}");
 }
