@@ -12,7 +12,6 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::leader::Fence;
 use api_machinery::codec;
-use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use serde_json::{Map, Value, json};
@@ -170,7 +169,7 @@ impl Extender {
             return Err(format!("code {}", response.status().as_u16()).into());
         }
         let bytes_max = if verb == self.settings.bind_verb { BIND_RESPONSE_BYTES_MAX } else { RESPONSE_BYTES_MAX };
-        let body = Limited::new(response.into_body(), bytes_max).collect().await?.to_bytes();
+        let body = api_streams::body::read(response.into_body(), bytes_max).await?;
         let response = codec::decode_response(&body, &sent)?;
         match field(&response, "Error").as_str() {
             None | Some("") => Ok(response),
