@@ -1,5 +1,6 @@
 //! The file from which a volume is released after its pod is gone, and the paths of the volume. They have the kubelet's layout.
 
+use crate::tasks::blocking_in_place;
 use crate::volumes::{pod_folder, volume_folder};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -57,11 +58,13 @@ impl Record {
         if path.exists() {
             return Ok(());
         }
-        fs::create_dir_all(&folder)?;
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(new, path)
+        blocking_in_place(|| {
+            fs::create_dir_all(&folder)?;
+            let mut file = File::create(&new)?;
+            file.write_all(&serde_json::to_vec(self)?)?;
+            file.sync_all()?;
+            fs::rename(new, path)
+        })
     }
 
     pub(super) fn remove(&self, root: &Path) -> io::Result<()> {

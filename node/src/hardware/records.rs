@@ -1,5 +1,6 @@
 //! State that survives a restart of the agent, as JSON files.
 
+use crate::tasks::blocking_in_place;
 use crate::volumes::pod_folder;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -77,5 +78,30 @@ pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<(), String> {
         fs::rename(new, path)?;
         File::open(folder)?.sync_all()
     };
-    replace().map_err(|error| format!("failed to write checkpoint file {}: {error}", path.display()))
+    blocking_in_place(replace).map_err(|error| format!("failed to write checkpoint file {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A value whose serialization fails unless another task runs meanwhile.
+    struct Slow;
+
+    impl Serialize for Slow {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+            tokio::runtime::Handle::current().spawn(async move { sender.send(()) });
+            receiver.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+            serializer.serialize_unit()
+        }
+    }
+
+    #[test]
+    fn other_tasks_run_while_a_record_is_written() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let writing = runtime.spawn(async move { write(&folder.path().join("record.json"), &Slow) });
+        runtime.block_on(writing).unwrap().unwrap();
+    }
 }
