@@ -1,7 +1,8 @@
 //! Mounts memory file systems, and removes the folders of pods with everything that is mounted below them.
 
-use crate::files::tree;
+use crate::files::{by_descriptor, tree};
 use crate::tasks::blocking;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2, stat};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -105,10 +106,14 @@ pub fn unmount_all(folder: &Path) -> io::Result<()> {
             rest = &rest[count..];
             // A bind mount gets copies of later mounts in its source, and their unmount would propagate back to the originals.
             // `DOWNSTREAM` (`MS_SLAVE`) prevents that. It is skipped on NFS, where the call would wait for the server.
-            if count > 1 && !on_nfs.contains(path) {
+            let is_isolated = count > 1 && !on_nfs.contains(path);
+            if is_isolated {
                 mount_change(path, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
             }
             unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+            if is_isolated {
+                unmount_copies(path)?;
+            }
         }
         left = below(&fs::read(MOUNTS)?, folder);
         if left.is_empty() {
@@ -117,6 +122,32 @@ pub fn unmount_all(folder: &Path) -> io::Result<()> {
     }
     if let Some(path) = left.first() {
         return Err(io::Error::other(format!("{} is still mounted", path.display())));
+    }
+    Ok(())
+}
+
+/// Unmounts the copies of a detached mount at other paths of the same folder. They exist if the data directory is a shared bind mount.
+/// The kernel keeps those that have mounts inside, and they would prevent the removal of the folder.
+fn unmount_copies(point: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (point.parent(), point.file_name()) else { return Ok(()) };
+    let (list, root) = (fs::read(MOUNTS)?, Path::new("/"));
+    let (mut candidates, on_nfs) = (below(&list, root), below_with_type(&list, root, b"nfs"));
+    let tail = Path::new(parent.file_name().unwrap_or_default()).join(name);
+    candidates.retain(|other| other.ends_with(&tail) && !on_nfs.iter().any(|nfs| other.starts_with(nfs)));
+    let own = stat(parent)?;
+    for folder in candidates.iter().filter_map(|other| other.parent()) {
+        // The path can lead through a volume and change at any time, so the comparison and the unmount use the open folder.
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let Ok(open) = openat2(CWD, folder, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) else { continue };
+        if fstat(&open).is_ok_and(|found| (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)) {
+            let copy = PathBuf::from(by_descriptor(&open)).join(name);
+            match mount_change(&copy, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC) {
+                Ok(()) => unmount(&copy, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?,
+                // An earlier unmount has propagated to this copy.
+                Err(rustix::io::Errno::INVAL) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
     Ok(())
 }
@@ -266,5 +297,27 @@ mod tests {
         let found = (remove(&volume).is_ok(), is_mounted(&disk).unwrap());
         unmount(root.path(), UnmountFlags::DETACH).unwrap();
         assert_eq!(found, (true, true));
+    }
+
+    #[test]
+    fn a_volume_with_inner_mounts_is_removed_from_a_shared_bind_mount() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let at = |path: &str| root.path().join(path);
+        memory(root.path(), 0o700, None, None).unwrap();
+        mount_change(root.path(), MountPropagationFlags::SHARED).unwrap();
+        for folder in ["source/disk", "original/pod/volume", "other/pod/volume", "data"] {
+            fs::create_dir_all(at(folder)).unwrap();
+        }
+        for (source, point) in [("original", "data"), ("source", "data/pod/volume"), ("source", "other/pod/volume")] {
+            rustix::mount::mount_bind(at(source), at(point)).unwrap();
+        }
+        memory(&at("source/disk"), 0o700, None, None).unwrap();
+        let is_removed = remove(&at("data/pod")).is_ok();
+        let kept = ["source/disk", "other/pod/volume/disk"].map(|point| is_mounted(&at(point)).unwrap());
+        unmount(root.path(), UnmountFlags::DETACH).unwrap();
+        assert_eq!((is_removed, kept), (true, [true, true]));
     }
 }
