@@ -163,6 +163,10 @@ impl Segmented for Frames {
             return None;
         }
         let items = self.items.0.lock();
+        // No later list can have an object that only this one refers to, such as one that was read from the store.
+        if Arc::strong_count(items.as_slice().first()?) == 1 {
+            return None;
+        }
         let segment = first_segment(items.as_slice())?;
         self.segment_items = Some(segment.len());
         Some(SegmentKey {

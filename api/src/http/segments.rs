@@ -21,7 +21,8 @@ pub(crate) struct SegmentKey {
 
 /// A body that has segments. It never returns `Poll::Pending`.
 pub(crate) trait Segmented: http_body::Body<Data = Bytes, Error = BoxError> + Send + Unpin {
-    /// Makes the next frame a segment and returns its key; `None` if the next frame is the head or tail of the body.
+    /// Makes the next frame a segment and returns its key; `None` if the next frame is the head or tail of the body, or if no
+    /// other body can have it.
     fn begin_segment(&mut self) -> Option<SegmentKey>;
 
     /// Continues after the segment that was begun, without generating it.

@@ -1,15 +1,20 @@
-//! A cache of recently used compressed segments.
+//! A cache of compressed segments.
 //!
 //! All users share it. A response builds its keys from the objects that it would send anyway, so it cannot get other content.
 //! Entries need no invalidation, because a changed object has a new key.
+//!
+//! A full cache drops random segments. If it dropped the least recently used ones, a repeated list that is larger than the cache
+//! would lose each segment before its next use.
 
 use crate::http::segments::SegmentKey;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 
-/// Memory of each of the two generations. When the newer one is full, the older one is dropped.
-const GENERATION_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Memory of all segments and their keys.
+const CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Longer compressed segments, such as those of Helm's Secrets, are not kept: a few lists of them would displace all others.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
@@ -24,52 +29,61 @@ pub(super) struct Compressed {
 }
 
 #[derive(Default)]
-pub(crate) struct SegmentCache(Mutex<Generations>);
+pub(crate) struct SegmentCache(Mutex<Entries>);
 
 #[derive(Default)]
-struct Generations {
-    newer: HashMap<SegmentKey, Compressed>,
-    newer_bytes: usize,
-    older: HashMap<SegmentKey, Compressed>,
+struct Entries {
+    segments: HashMap<Arc<SegmentKey>, Compressed>,
+    /// The keys of `segments`, for a random choice.
+    keys: Vec<Arc<SegmentKey>>,
+    bytes: usize,
+    /// The hash of this counter selects the next segment to drop.
+    evictions: u64,
 }
 
 impl SegmentCache {
     pub(super) fn get(&self, key: &SegmentKey) -> Option<Compressed> {
-        let mut generations = self.0.lock();
-        if let Some(segment) = generations.newer.get(key) {
-            return Some(segment.clone());
-        }
-        let (key, segment) = generations.older.remove_entry(key)?;
-        generations.insert(key, segment.clone());
-        Some(segment)
+        self.0.lock().segments.get(key).cloned()
     }
 
     pub(super) fn insert(&self, key: SegmentKey, segment: Compressed) {
         if segment.blocks.len() <= KEPT_BYTES_MAX {
-            self.0.lock().insert(key, segment);
+            self.0.lock().insert(Arc::new(key), segment);
         }
     }
 
-    /// Number of segments in the newer generation.
     #[cfg(test)]
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().newer.len()
+        self.0.lock().segments.len()
     }
 }
 
-impl Generations {
-    fn insert(&mut self, key: SegmentKey, segment: Compressed) {
-        let key_bytes = key.api_version.len() + size_of_val(key.objects.as_slice());
-        let bytes = size_of::<(SegmentKey, Compressed)>() + key_bytes + segment.blocks.len();
-        if self.newer_bytes + bytes > GENERATION_BYTES_MAX {
-            self.older = std::mem::take(&mut self.newer);
-            self.newer_bytes = 0;
-        }
+impl Entries {
+    fn insert(&mut self, key: Arc<SegmentKey>, segment: Compressed) {
         // Concurrent lists can compress the same segment.
-        if self.newer.insert(key, segment).is_none() {
-            self.newer_bytes += bytes;
+        if self.segments.contains_key(&key) {
+            return;
+        }
+        self.bytes += entry_bytes(&key, &segment);
+        self.keys.push(Arc::clone(&key));
+        self.segments.insert(key, segment);
+        while self.bytes > CACHE_BYTES_MAX {
+            self.evict();
         }
     }
+
+    fn evict(&mut self) {
+        self.evictions += 1;
+        let random = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.evictions);
+        let key = self.keys.swap_remove(random as usize % self.keys.len());
+        let segment = self.segments.remove(&key).expect("each key has a segment");
+        self.bytes -= entry_bytes(&key, &segment);
+    }
+}
+
+fn entry_bytes(key: &SegmentKey, segment: &Compressed) -> usize {
+    let key_bytes = key.api_version.len() + size_of_val(key.objects.as_slice());
+    size_of::<(SegmentKey, Compressed)>() + key_bytes + segment.blocks.len()
 }
 
 #[cfg(test)]
@@ -85,13 +99,12 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_drops_unused_segments_and_keeps_used_ones() {
-        let cache = SegmentCache::default();
-        for object in 0..=2 * GENERATION_BYTES_MAX / KEPT_BYTES_MAX {
-            cache.insert(key(object), segment(KEPT_BYTES_MAX));
-            assert!(cache.get(&key(0)).is_some());
-        }
-        assert!(cache.get(&key(1)).is_none());
+    fn a_full_cache_replaces_old_segments() {
+        const CAPACITY: usize = CACHE_BYTES_MAX / KEPT_BYTES_MAX;
+        let (cache, segment) = (SegmentCache::default(), segment(KEPT_BYTES_MAX));
+        (0..4 * CAPACITY).for_each(|object| cache.insert(key(object), segment.clone()));
+        assert!(cache.count() <= CAPACITY);
+        assert!((0..CAPACITY).filter_map(|object| cache.get(&key(object))).count() < CAPACITY / 4);
     }
 
     #[test]
@@ -99,5 +112,20 @@ mod tests {
         let cache = SegmentCache::default();
         cache.insert(key(0), segment(KEPT_BYTES_MAX + 1));
         assert!(cache.get(&key(0)).is_none());
+    }
+
+    #[test]
+    fn a_repeated_list_that_is_larger_than_the_cache_gets_hits() {
+        // 24 MiB.
+        const SEGMENTS: usize = 384;
+        const REPEATS: usize = 10;
+        let (cache, segment, mut hits) = (SegmentCache::default(), segment(KEPT_BYTES_MAX), 0);
+        for object in (0..=REPEATS).flat_map(|_| 0..SEGMENTS) {
+            match cache.get(&key(object)) {
+                Some(_) => hits += 1,
+                None => cache.insert(key(object), segment.clone()),
+            }
+        }
+        assert!(hits > REPEATS * SEGMENTS / 4, "{hits}");
     }
 }

@@ -78,3 +78,16 @@ async fn api_versions_of_the_same_objects_share_no_segments() {
         assert_eq!(check(&server, &cache, path).await, 0);
     }
 }
+
+#[tokio::test]
+async fn the_segments_of_a_list_from_the_store_are_not_kept() {
+    let (server, cache) = (Server::start().await, Arc::default());
+    create(&server, "a", 300_000).await;
+    let last = server.post(MAPS, &map("b")).await.expect(201);
+    let revision = last["metadata"]["resourceVersion"].as_str().unwrap();
+    create(&server, "c", 10).await;
+    // Waits until the watch cache is past the revision.
+    server.get(MAPS).await.expect(200);
+    let path = format!("{MAPS}?resourceVersion={revision}&resourceVersionMatch=Exact");
+    assert_eq!(check(&server, &cache, &path).await, 0);
+}
