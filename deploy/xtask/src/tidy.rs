@@ -1,7 +1,9 @@
 //! Checks that the compiler does not make: length of files, module documentation, source files that no module declares,
-//! markers of unfinished work, `matches!` without an assertion, wording of comments, and special characters in file names.
+//! markers of unfinished work, `matches!` without an assertion, wording of comments, special characters in file names,
+//! and regressions whose test does not exist.
 
 mod english;
+mod regressions;
 
 use crate::workspace;
 use anyhow::{Context, Result, bail};
@@ -36,9 +38,11 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     let files = workspace::sources(root)?;
     let english = english::English::new()?;
     let bare_matches = Regex::new(r"^\s*matches!\(.*\);\s*$")?;
+    let mut index = regressions::Index::new(workspace::files(root)?)?;
     for file in &files {
         let text =
             std::fs::read_to_string(root.join(file)).with_context(|| format!("failed to read {}", file.display()))?;
+        index.add_source(file, &text);
         let lines = text.lines().count();
         lengths.push(lines);
         if lines > FILE_LINES_MAX {
@@ -82,6 +86,13 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     let readme = std::fs::read_to_string(root.join("README.md")).context("failed to read README.md")?;
     if readme.lines().count() > README_LINES_MAX {
         findings.push(format!("README.md: more than {README_LINES_MAX} lines"));
+    }
+    let path = regressions::TABLE;
+    let table = std::fs::read_to_string(root.join(path)).with_context(|| format!("failed to read {path}"))?;
+    for (number, row) in table.lines().enumerate() {
+        for name in index.missing(row) {
+            findings.push(format!("{path}:{}: no test, module or file has the name `{name}`", number + 1));
+        }
     }
     if !findings.is_empty() {
         bail!("{}", findings.join("\n"));
