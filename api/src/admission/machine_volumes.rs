@@ -2,6 +2,7 @@
 //! could attract pods, or gain access to Secrets and to the files of other nodes.
 
 use crate::registry::{Cx, Kind, Registry};
+use crate::resources::core::persistent_volume::source_types;
 use api_machinery::machines::{self, PROVISIONER};
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
@@ -47,11 +48,10 @@ fn require(is_allowed: bool, kind: &Kind, volume: &Value, rule: &str) -> Result<
     Err(Status::forbidden(kind.resource(), meta::name(volume), format!("a machine {rule}")))
 }
 
-/// Validation rejects a second source beside `local`.
 fn is_own(node: &str, volume: &Value) -> bool {
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
     !node.is_empty()
-        && volume["spec"]["local"].is_object()
+        && source_types(&volume["spec"]).eq(["local"])
         && volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"] == json!([term])
         && volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
 }

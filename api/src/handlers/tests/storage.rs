@@ -1,9 +1,13 @@
 //! Protection of storage that is in use, and larger claims.
 
 use super::Server;
+use crate::auth::UserInfo;
+use api_machinery::machines::PROVISIONER;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 fn claim(name: &str, class: &str) -> Value {
     json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1", "metadata": {"name": name}, "spec": {"storageClassName": class,
@@ -59,7 +63,7 @@ async fn a_machine_cannot_remove_the_provisioner_from_its_volume() {
         "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
     let volume = json!({"metadata": {"name": "v", "annotations": {key: "raftsman.io/local-path"}}, "spec": spec});
     server.post("/api/v1/persistentvolumes", &volume).await.expect(201);
-    server.user = std::sync::Arc::new(crate::auth::UserInfo::new("raftsman:machine:x", ["raftsman:machines"]));
+    server.user = machine();
     for path in ["/api/v1/persistentvolumes/v", "/api/v1/persistentvolumes/v/status"] {
         for (annotations, code) in [(json!({"a": "b"}), 200), (json!({key: null}), 403), (json!({key: "x"}), 403)] {
             server.patch(path, "merge-patch", &json!({"metadata": {"annotations": annotations}})).await.expect(code);
@@ -73,8 +77,37 @@ async fn a_member_of_the_group_of_machines_without_a_node_cannot_write_volumes()
     let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/etc"}});
     let [old, new] = ["old", "new"].map(|name| json!({"metadata": {"name": name}, "spec": spec}));
     server.post("/api/v1/persistentvolumes", &old).await.expect(201);
-    server.user = std::sync::Arc::new(crate::auth::UserInfo::new("jane", ["raftsman:machines"]));
+    server.user = Arc::new(UserInfo::new("jane", ["raftsman:machines"]));
     server.post("/api/v1/persistentvolumes", &new).await.expect(403);
     let patch = json!({"spec": {"claimRef": {"namespace": "default", "name": "own"}}});
     server.patch("/api/v1/persistentvolumes/old", "merge-patch", &patch).await.expect(403);
+}
+
+pub(super) fn machine() -> Arc<UserInfo> {
+    Arc::new(UserInfo::new("raftsman:machine:x", ["raftsman:machines"]))
+}
+
+/// Creates a class and a claim with this name. Returns the volume that [`machine`] would create for the claim.
+pub(super) async fn request_volume(server: &Server, name: &str, provisioner: &str) -> Value {
+    let class = json!({"metadata": {"name": name}, "provisioner": provisioner});
+    server.post("/apis/storage.k8s.io/v1/storageclasses", &class).await.expect(201);
+    let mut claim = claim(name, name);
+    claim["metadata"]["annotations"] =
+        json!({"volume.kubernetes.io/selected-node": "x", "volume.kubernetes.io/storage-provisioner": PROVISIONER});
+    let claim = server.post(CLAIMS, &claim).await.expect(201);
+    let uid = claim["metadata"]["uid"].as_str().unwrap();
+    let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["x"]}]});
+    json!({"metadata": {"name": format!("pvc-{uid}"), "annotations": {"pv.kubernetes.io/provisioned-by": PROVISIONER}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "local": {"path": "/v"},
+            "storageClassName": name, "claimRef": {"namespace": "default", "name": name, "uid": uid},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}})
+}
+
+#[tokio::test]
+async fn admission_rejects_a_second_source_in_the_volume_of_a_machine() {
+    let mut server = Server::start().await;
+    let mut volume = request_volume(&server, "c", PROVISIONER).await;
+    volume["spec"]["flexVolume"] = json!({"driver": "a/b"});
+    server.user = machine();
+    server.post(VOLUMES, &volume).await.expect(403);
 }

@@ -19,7 +19,7 @@ use api_machinery::{textdiff, time};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-pub(crate) use sources::mount_secrets;
+pub(crate) use sources::{mount_secrets, source_types};
 
 /// Deprecated annotation with mount options.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";

@@ -137,10 +137,14 @@ pub(super) fn validate(spec: &Value, name: &str, path: &Path, errors: &mut Error
     }
 }
 
+/// The names of the sources in a spec.
+pub(crate) fn source_types(spec: &Value) -> impl Iterator<Item = &'static str> {
+    SOURCES.iter().map(|source| source.key).filter(move |key| has(spec, key))
+}
+
 /// The fields of the spec that are sources.
 pub(super) fn of(spec: &Value) -> Value {
-    let found = SOURCES.iter().filter(|source| has(spec, source.key));
-    Value::Object(found.map(|source| (source.key.to_owned(), spec[source.key].clone())).collect::<Map<_, _>>())
+    Value::Object(source_types(spec).map(|key| (key.to_owned(), spec[key].clone())).collect::<Map<_, _>>())
 }
 
 /// True if the deprecated annotation with mount options has an effect.

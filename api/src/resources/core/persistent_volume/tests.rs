@@ -45,7 +45,7 @@ fn invalid_volumes_get_the_messages_of_kube_apiserver() {
         ),
         (json!({"csi": null}), "spec: Required value: must specify a volume type"),
         (json!({"hostPath": {"path": "/x"}}), "spec.csi: Forbidden: may not specify more than 1 volume type"),
-        // The admission of machines relies on this, although `flexVolume` can be added to some other sources.
+        // `flexVolume` can be added only to the sources that are validated before it.
         (
             json!({"csi": null, "local": {"path": "/x"}, "flexVolume": {"driver": "a/b"}}),
             "spec.local: Forbidden: may not specify more than 1 volume type",
