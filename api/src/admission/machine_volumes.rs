@@ -2,7 +2,7 @@
 //! could attract pods, or gain access to Secrets and to the files of other nodes.
 
 use crate::registry::{Cx, Kind, Registry};
-use crate::resources::core::persistent_volume::source_types;
+use crate::resources::core::persistent_volume::{source_types, storage_class};
 use api_machinery::machines::{self, PROVISIONER};
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
@@ -14,11 +14,18 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, volume
     let Some(node) = node_of(kind, cx) else { return Ok(()) };
     touch(kind, cx, volume)?;
     let [namespace, name] = ["namespace", "name"].map(|key| value::str_or_empty(volume, &["spec", "claimRef", key]));
-    let claims = registry.kinds().stored("", "persistentvolumeclaims").ok_or_else(Status::unknown_resource)?;
-    let fail = |error| claims.status(&error, name);
-    let stored = claims.store()?.get(Some(namespace), name, ReadRevision::Consistent).await.map_err(fail)?;
-    let claim = registry.decode_in_turn(cx.user, &stored).await.map_err(fail)?;
-    require(is_awaited(node, volume, &claim), kind, volume, "can only create volumes for claims that wait on its node")
+    let claim = read(registry, cx, ("", "persistentvolumeclaims"), Some(namespace), name).await?;
+    require(
+        is_awaited(node, volume, &claim),
+        kind,
+        volume,
+        "can only create volumes for claims that wait on its node",
+    )?;
+    // The owner of a claim can forge its annotations, but not the provisioner of its class.
+    let class_name = storage_class(&claim).to_owned();
+    drop(claim);
+    let class = read(registry, cx, ("storage.k8s.io", "storageclasses"), None, &class_name).await?;
+    require(class["provisioner"] == PROVISIONER, kind, volume, "can only create volumes for classes of its provisioner")
 }
 
 /// Checks that a volume belongs to the machine.
@@ -41,6 +48,19 @@ fn node_of<'a>(kind: &Kind, cx: &Cx<'a>) -> Option<&'a str> {
     (kind.info.group.is_empty() && kind.info.resource == "persistentvolumes").then_some(node)
 }
 
+async fn read(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    (group, resource): (&str, &str),
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Value, Status> {
+    let kind = registry.kinds().stored(group, resource).ok_or_else(Status::unknown_resource)?;
+    let fail = |error| kind.status(&error, name);
+    let stored = kind.store()?.get(namespace, name, ReadRevision::Consistent).await.map_err(fail)?;
+    registry.decode_in_turn(cx.user, &stored).await.map_err(fail)
+}
+
 fn require(is_allowed: bool, kind: &Kind, volume: &Value, rule: &str) -> Result<(), Status> {
     if is_allowed {
         return Ok(());
@@ -56,10 +76,12 @@ fn is_own(node: &str, volume: &Value) -> bool {
         && volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
 }
 
+/// The claim may already be bound to this volume, so that a repeated request of the provisioner gets 409.
 fn is_awaited(node: &str, volume: &Value, claim: &Value) -> bool {
     let (annotations, uid) = (&claim["metadata"]["annotations"], value::str_or_empty(claim, &["metadata", "uid"]));
     annotations["volume.kubernetes.io/selected-node"] == node
         && annotations["volume.kubernetes.io/storage-provisioner"] == PROVISIONER
         && volume["spec"]["claimRef"]["uid"] == uid
         && meta::name(volume).strip_prefix("pvc-") == Some(uid)
+        && ["", meta::name(volume)].contains(&value::str_or_empty(claim, &["spec", "volumeName"]))
 }

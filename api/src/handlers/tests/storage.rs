@@ -111,3 +111,21 @@ async fn admission_rejects_a_second_source_in_the_volume_of_a_machine() {
     server.user = machine();
     server.post(VOLUMES, &volume).await.expect(403);
 }
+
+#[tokio::test]
+async fn a_machine_creates_volumes_only_for_unbound_claims_of_its_provisioner() {
+    let mut server = Server::start().await;
+    let foreign = request_volume(&server, "foreign", "example.com/disks").await;
+    let bound = request_volume(&server, "bound", PROVISIONER).await;
+    let waiting = request_volume(&server, "waiting", PROVISIONER).await;
+    let binding = json!({"spec": {"volumeName": "other"}});
+    server.patch(&format!("{CLAIMS}/bound"), "merge-patch", &binding).await.expect(200);
+    server.user = machine();
+    for (volume, code) in [(&foreign, 403), (&bound, 403), (&waiting, 201)] {
+        server.post(VOLUMES, volume).await.expect(code);
+    }
+    // The provisioner can repeat its request until it sees the binding.
+    let binding = json!({"spec": {"volumeName": waiting["metadata"]["name"]}});
+    server.patch(&format!("{CLAIMS}/waiting"), "merge-patch", &binding).await.expect(200);
+    server.post(VOLUMES, &waiting).await.expect(409);
+}

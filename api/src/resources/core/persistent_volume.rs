@@ -178,7 +178,7 @@ pub(super) fn access_modes(owner: &Value) -> String {
 }
 
 /// The storage class of a volume or claim. The deprecated annotation has precedence.
-pub(super) fn storage_class(object: &Value) -> &str {
+pub(crate) fn storage_class(object: &Value) -> &str {
     annotation(object, STORAGE_CLASS).unwrap_or_else(|| text(&object["spec"], "storageClassName"))
 }
 
