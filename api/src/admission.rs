@@ -231,6 +231,8 @@ async fn recheck(
             }
             Ok(())
         }
+        (("", "persistentvolumes"), None, _) => machine_volumes::create(registry, kind, cx, new).await,
+        (("", "persistentvolumes"), Some(old), _) => machine_volumes::update(kind, cx, new, old),
         (("certificates.k8s.io", "certificatesigningrequests"), None, _) => certificates::create_request(kind, new),
         (("certificates.k8s.io", "certificatesigningrequests"), Some(old), Some(_)) => {
             certificates::update_request(registry, kind, cx, new, old).await

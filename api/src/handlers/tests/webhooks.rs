@@ -491,6 +491,19 @@ async fn of_two_updates_that_create_an_object_the_second_changes_it() {
 }
 
 #[tokio::test]
+async fn the_volume_of_a_machine_is_checked_after_a_reinvoked_webhook() {
+    let (mut server, backend) = (Server::start().await, backend().await);
+    let mut volume = super::storage::request_volume(&server, "c", api_machinery::machines::PROVISIONER).await;
+    volume["metadata"]["annotations"]["path"] = json!("/spec/claimRef/uid");
+    volume["metadata"]["annotations"]["value"] = json!(r#""other""#);
+    let late = with(hook(&backend, "late", "*"), json!({"reinvocationPolicy": "IfNeeded"}));
+    server.hooks("mutating", &[late, hook(&backend, "count", "*")]).await;
+    server.user = super::storage::machine();
+    let status = server.post(super::storage::VOLUMES, &volume).await.expect(403);
+    assert!(status["message"].as_str().unwrap().contains("claims that wait on its node"), "{status}");
+}
+
+#[tokio::test]
 async fn plugins_check_the_changes_of_a_reinvoked_webhook() {
     const PRIORITIES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
     let selectors = json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=a"}});
