@@ -245,4 +245,14 @@ mod tests {
         let bundles = find("clusterrolebindings", "system:cluster-trust-bundle-discovery");
         assert_eq!(bundles["subjects"][0]["name"], "system:serviceaccounts");
     }
+
+    #[test]
+    fn the_approver_of_machines_can_create_only_the_leases_of_nodes() {
+        let name = "system:controller:machine-approver";
+        assert!(!find("clusterroles", name)["rules"].to_string().contains("leases"));
+        assert_eq!(find("roles", name)["rules"][0]["resources"], json!(["leases"]));
+        let binding = find("rolebindings", name);
+        assert_eq!(binding["metadata"]["namespace"], "kube-node-lease");
+        assert_eq!(binding["subjects"], find("clusterrolebindings", name)["subjects"]);
+    }
 }
