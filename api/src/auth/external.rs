@@ -1,7 +1,9 @@
 //! Authentication and authorization by other servers: issuers of JSON Web Tokens (OpenID Connect), and webhooks.
 //!
 //! The files have the formats of kube-apiserver. They are read again every minute; while one is invalid, the previous
-//! configuration stays in effect. Certificates and tokens of the cluster itself never depend on these servers.
+//! configuration stays in effect. Authentication and authorization are reloaded independently.
+//!
+//! Certificates and tokens of the cluster itself never depend on these servers.
 
 mod authentication;
 mod authorization;
@@ -46,50 +48,67 @@ pub(crate) struct External {
     settings: Settings,
     tokens: Arc<Tokens>,
     authorizer: Arc<Authorizer>,
-    files: Files,
+    authentication_files: Files,
+    authorization_files: Files,
 }
 
 impl External {
     /// # Errors
     /// A message that names the invalid file.
     pub(crate) fn load(settings: Settings, tokens: Arc<Tokens>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
-        let mut this = Self { settings, tokens, authorizer, files: Files::default() };
-        this.reload().map(|()| this)
+        let (authentication_files, authorization_files) = (Files::default(), Files::default());
+        let mut this = Self { settings, tokens, authorizer, authentication_files, authorization_files };
+        this.authentication_files = this.load_authentication()?;
+        this.authorization_files = this.load_authorization()?;
+        Ok(this)
     }
 
-    fn reload(&mut self) -> Result<(), String> {
+    fn load_authentication(&self) -> Result<Files, String> {
         let mut files = Files::default();
         let authentication = Authentication::read(&self.settings, self.tokens.issuer(), &mut files)?;
-        let chain = authorization::read(&self.settings, &mut files)?;
         authentication.inherit_keys(&self.tokens.external());
         self.tokens.set_external(authentication);
-        self.authorizer.set_chain(chain);
-        self.files = files;
-        Ok(())
+        Ok(files)
+    }
+
+    fn load_authorization(&self) -> Result<Files, String> {
+        let mut files = Files::default();
+        self.authorizer.set_chain(authorization::read(&self.settings, &mut files)?);
+        Ok(files)
     }
 
     /// Fetches the keys of issuers and follows changes of the files, until `stop` is cancelled.
-    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
+    pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
+        tokio::select! {
+            () = stop.cancelled() => Ok(()),
+            never = self.follow_authentication() => match never {},
+            never = self.follow_authorization() => match never {},
+        }
+    }
+
+    async fn follow_authentication(&self) -> Infallible {
+        let mut files = self.authentication_files.clone();
         loop {
             let authentication = self.tokens.external();
             tokio::select! {
-                () = stop.cancelled() => return Ok(()),
                 never = authentication.follow_keys() => match never {},
-                () = self.files.changed() => {}
+                () = files.changed() => {}
             }
-            match self.reload() {
-                Ok(()) => tracing::info!("reloaded the configuration of authentication and authorization"),
-                Err(error) => tracing::error!(
-                    error,
-                    "failed to reload authentication and authorization; keeping the old settings"
-                ),
-            }
+            files.record_reload("authentication", self.load_authentication());
+        }
+    }
+
+    async fn follow_authorization(&self) -> Infallible {
+        let mut files = self.authorization_files.clone();
+        loop {
+            files.changed().await;
+            files.record_reload("authorization", self.load_authorization());
         }
     }
 }
 
 /// The files that a configuration was read from, with their contents.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Files(Vec<(PathBuf, Vec<u8>)>);
 
 impl Files {
@@ -108,6 +127,17 @@ impl Files {
     fn config<T: DeserializeOwned>(&mut self, path: &Path, kind: &str) -> Result<T, String> {
         crate::config::typed(self.yaml(path)?, "apiserver.config.k8s.io", kind)
             .map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Logs the result of a reload. After a failure the old contents stay, so that the reload is repeated.
+    fn record_reload(&mut self, purpose: &str, outcome: Result<Self, String>) {
+        match outcome {
+            Ok(files) => {
+                *self = files;
+                tracing::info!("reloaded the configuration of {purpose}");
+            }
+            Err(error) => tracing::error!(error, "failed to reload {purpose}; keeping the old settings"),
+        }
     }
 
     async fn changed(&self) {

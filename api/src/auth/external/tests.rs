@@ -197,7 +197,7 @@ async fn the_first_authorizer_with_an_opinion_decides() {
         "matchConditions": [{"expression": "request.resourceAttributes.verb != 'watch'"}]});
     let config = json!({"authorizers": [{"type": "Webhook", "name": "w", "webhook": webhook},
         {"type": "Node", "name": "n"}, {"type": "RBAC", "name": "r"}]});
-    let mut external = load(Settings {
+    let external = load(Settings {
         authorization_config: write(&folder, "AuthorizationConfiguration", config),
         ..Settings::default()
     })
@@ -228,10 +228,10 @@ async fn the_first_authorizer_with_an_opinion_decides() {
     }
 
     kubeconfig(&folder, &server, "/fail");
-    external.reload().unwrap();
+    external.load_authorization().unwrap();
     assert!(!permits("dev", "get", "any").await);
     write(&folder, "AuthorizationConfiguration", json!({"authorizers": []}));
-    assert!(external.reload().is_err() && !permits("dev", "get", "any").await);
+    assert!(external.load_authorization().is_err() && !permits("dev", "get", "any").await);
 }
 
 #[tokio::test]
@@ -371,4 +371,26 @@ async fn an_identity_provider_cannot_put_a_user_into_the_group_of_machines() {
     for _ in 0..2 {
         assert_eq!(*tokens.verify("good", &[]).await.unwrap().user, UserInfo::new("jane", ["dev"]));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn authentication_is_reloaded_while_the_file_for_authorization_is_invalid() {
+    let folder = TempDir::new().unwrap();
+    let authorizers = json!({"authorizers": [{"type": "Node", "name": "n"}, {"type": "RBAC", "name": "r"}]});
+    let settings = Settings {
+        authentication_config: write(&folder, "AuthenticationConfiguration", json!({})),
+        authorization_config: write(&folder, "AuthorizationConfiguration", authorizers),
+        ..Settings::default()
+    };
+    let external = load(settings).unwrap();
+    let tokens = Arc::clone(&external.tokens);
+    write(&folder, "AuthenticationConfiguration", json!({"anonymous": {"enabled": false}}));
+    write(&folder, "AuthorizationConfiguration", json!({"authorizers": []}));
+    let mut running = Box::pin(external.run(CancellationToken::new()));
+    assert!(tokio::time::timeout(RELOAD_INTERVAL * 2, &mut running).await.is_err());
+    let reloaded = tokens.external();
+    assert!(!reloaded.admits_anonymous("/livez"));
+
+    assert!(tokio::time::timeout(RELOAD_INTERVAL * 2, &mut running).await.is_err());
+    assert!(Arc::ptr_eq(&reloaded, &tokens.external()), "retries for the other file keep the cached tokens");
 }
