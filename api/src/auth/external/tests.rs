@@ -110,6 +110,7 @@ async fn only_valid_tokens_of_an_issuer_are_accepted_also_after_it_replaces_its_
 
 #[tokio::test]
 async fn unsafe_issuers_are_rejected() {
+    let extra = json!({"key": "example.com/a", "valueExpression": "claims.a"});
     for (place, value, error) in [
         ("/issuer/url", json!("http://a"), "must be https"),
         ("/issuer/url", json!("https://own"), "service account tokens"),
@@ -117,6 +118,7 @@ async fn unsafe_issuers_are_rejected() {
         ("/claimMappings/username", json!({"claim": "sub"}), "prefix"),
         ("/claimMappings/username", json!({"expression": "claims.email"}), "email_verified"),
         ("/claimMappings/extra/0/key", json!("authentication.kubernetes.io/node-name"), "extra key"),
+        ("/claimMappings/extra", json!([extra, extra]), "must be unique"),
         ("/claimValidationRules/0", json!({"claim": "a", "required": "b"}), "unknown field"),
     ] {
         let mut config = issuer("https://a", "");

@@ -5,6 +5,7 @@ use super::{Expression, Issuer, Mapping};
 use api_machinery::cel::Type;
 use api_machinery::names::is_dns1123_subdomain;
 use serde::Deserialize;
+use std::collections::HashSet;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -108,6 +109,7 @@ impl Config {
             .chain([&username.expression]);
         let uses_email =
             username.expression.split(|one: char| !one.is_alphanumeric() && one != '_').any(|word| word == "email");
+        let extra_keys: HashSet<&String> = extra.iter().map(|one| &one.key).collect();
         let checks = [
             (
                 issuer.discovery_url.iter().chain([&issuer.url]).all(is_url),
@@ -131,6 +133,7 @@ impl Config {
                 extra.iter().all(|one| is_extra_key(&one.key)),
                 "an extra key must be DOMAIN/PATH in lower case, outside of k8s.io and kubernetes.io",
             ),
+            (extra_keys.len() == extra.len(), "extra keys must be unique"),
             (
                 !uses_email || expressions.any(|source| source.contains("email_verified")),
                 "an expression must check claims.email_verified if the username uses claims.email",
