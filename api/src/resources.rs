@@ -41,7 +41,7 @@ pub mod storagemigration;
 
 mod beta;
 pub(crate) mod cells;
-mod check;
+pub(crate) mod check;
 mod create_only;
 pub(crate) mod lifecycle;
 mod pod_spec;

@@ -318,4 +318,19 @@ mod tests {
             assert_eq!(user.groups, ["system:authenticated"]);
         }
     }
+
+    #[test]
+    fn a_constrained_grant_needs_extra_keys_with_a_domain_and_in_lower_case() {
+        for (header, is_granted) in [
+            ("impersonate-extra-example.com%2fa", true),
+            ("impersonate-extra-%2fa", false),
+            ("impersonate-extra-example.com%2f", false),
+            ("impersonate-extra-no_domain%2fa", false),
+            ("impersonate-extra-example.com%2fa%20b", false),
+            ("impersonate-extra-example.com%2f%41", false),
+        ] {
+            let outcome = request("/api/v1/pods", op(), &[("impersonate-user", "joe"), (header, "x")]);
+            assert_eq!(outcome.is_ok(), is_granted, "{header}");
+        }
+    }
 }

@@ -9,6 +9,8 @@ use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::tokens::NODE_NAME;
 use crate::auth::user::{MASTERS, NODES};
 use crate::filters::request_info::RequestInfo;
+use crate::resources::check;
+use api_machinery::field::{ErrorList, Path};
 use api_machinery::names::is_dns1123_subdomain;
 
 impl Identity {
@@ -45,7 +47,7 @@ impl Identity {
     fn modes(&self, user: &UserInfo) -> &'static [&'static str] {
         let has_only_name = self.uid.is_empty() && self.groups.is_empty() && self.extra.is_empty();
         let is_ordinary = self.groups.iter().all(|group| !group.is_empty() && group != MASTERS)
-            && self.extra.iter().all(|(key, values)| key.contains('/') && !values.contains(&String::new()));
+            && self.extra.iter().all(|(key, values)| is_extra_key(key) && !values.contains(&String::new()));
         let runs_on = |node: &str| {
             user.name.starts_with("system:serviceaccount:")
                 && user.extra.get(NODE_NAME).is_some_and(|own| *own == [node])
@@ -58,4 +60,11 @@ impl Identity {
             (None, _) => &["serviceaccount"],
         }
     }
+}
+
+/// True for `DOMAIN/PATH` in lower case.
+fn is_extra_key(key: &str) -> bool {
+    let mut errors = ErrorList::new();
+    check::domain_prefixed_path(key, &Path::root("extra"), &mut errors);
+    errors.is_empty() && !key.bytes().any(|byte| byte.is_ascii_uppercase())
 }
