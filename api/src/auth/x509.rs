@@ -1,12 +1,13 @@
 //! Authenticates clients by their certificate: the common name is the user, the organizations are the groups.
 //!
 //! The chain is verified against the client CA once per connection, and again after a change of the CA or the expiry of any
-//! of these certificates.
+//! of these certificates. A certificate that was not yet valid is verified again when its validity begins.
 
 use crate::auth::user::UserInfo;
 use crate::http::Peer;
 use daemon::certificates::ClientVerifier;
 use parking_lot::{Mutex, RwLock};
+use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
@@ -22,9 +23,11 @@ pub(crate) const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-
 /// The reason why a certificate is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum X509Error {
-    /// Another CA signed it, it is expired or not yet valid, or it is not for clients.
+    /// Another CA signed it, it is expired, or it is not for clients.
     #[error("failed to verify the certificate: {0}")]
     Untrusted(String),
+    #[error("the certificate is not valid before {not_before_seconds} (Unix time)")]
+    NotYetValid { not_before_seconds: u64 },
     #[error("failed to parse the certificate: {0}")]
     Malformed(String),
 }
@@ -89,6 +92,7 @@ impl Verifier {
         let mut cached = peer.identity.verified.lock();
         let is_current = |verified: &Verified| match &verified.outcome {
             Ok(Some(identity)) if now.as_secs() > identity.not_after_seconds => false,
+            Err(X509Error::NotYetValid { not_before_seconds }) if now.as_secs() >= *not_before_seconds => false,
             _ => verified.generation == client_ca.generation,
         };
         let verified = match cached.take().filter(is_current) {
@@ -114,9 +118,12 @@ impl Verifier {
 impl ClientCa {
     fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<Option<Identity>, X509Error> {
         let (leaf, intermediates) = chain.split_first().expect("the caller checks for an empty chain");
-        self.verifier
-            .verify_client_cert(leaf, intermediates, now)
-            .map_err(|error| X509Error::Untrusted(error.to_string()))?;
+        self.verifier.verify_client_cert(leaf, intermediates, now).map_err(|error| match error {
+            rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
+                X509Error::NotYetValid { not_before_seconds: not_before.as_secs() }
+            }
+            error => X509Error::Untrusted(error.to_string()),
+        })?;
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| X509Error::Malformed(error.to_string()))?;
         let not_after_seconds = self.verifier.next_expiry_seconds(leaf, intermediates, now);
         Ok(user(&parsed, leaf).map(|user| Identity { user: Arc::new(user), not_after_seconds }))
@@ -266,5 +273,17 @@ mod tests {
                 verifier.authenticate(&client(&root, "joe", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100)).is_ok()
             );
         }
+    }
+
+    #[test]
+    fn an_open_connection_is_accepted_once_its_certificate_becomes_valid() {
+        let ca = ca();
+        let verifier = Verifier::new(std::slice::from_ref(&ca.der)).expect("a CA");
+        let peer = client(&ca, "jane", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100);
+        let in_2017 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_500_000_000));
+        let outcome = verifier.0.read().verify(&peer.chain, in_2017);
+        assert!(outcome.is_err(), "{outcome:?}");
+        *peer.identity.verified.lock() = Some(Verified { generation: 0, outcome });
+        assert_eq!(verifier.authenticate(&peer).expect("valid now").expect("has a name").name, "jane");
     }
 }
