@@ -47,6 +47,9 @@ pub struct LiveObjects {
     /// Revisions of large Secrets, with the day whose use was written to them.
     attempted: Mutex<HashSet<(i64, Date)>>,
     reads: Semaphore,
+    /// Reads and updates of the Secrets that contain tokens. These tokens lack the uid of their Secret, so a revoked one is looked up at
+    /// each use, which must not delay other tokens.
+    legacy_reads: Semaphore,
 }
 
 impl std::fmt::Debug for LiveObjects {
@@ -74,22 +77,23 @@ impl LiveObjects {
             gone: Mutex::default(),
             attempted: Mutex::default(),
             reads: Semaphore::new(READS_MAX),
+            legacy_reads: Semaphore::new(READS_MAX),
         })
     }
+}
 
-    /// Reads an object from the store; `None` if it does not exist.
-    async fn read(
-        &self,
-        store: &ResourceStore,
-        namespace: Option<&str>,
-        name: &str,
-    ) -> Result<Option<Arc<Stored>>, String> {
-        let _permit = self.reads.acquire().await.map_err(|error| error.to_string())?;
-        match get(store, namespace, name).await {
-            Ok(object) => Ok(Some(object)),
-            Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
-            Err(error) => Err(error.to_string()),
-        }
+/// Reads an object from the store; `None` if it does not exist.
+async fn read(
+    permits: &Semaphore,
+    store: &ResourceStore,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Option<Arc<Stored>>, String> {
+    let _permit = permits.acquire().await.map_err(|error| error.to_string())?;
+    match get(store, namespace, name).await {
+        Ok(object) => Ok(Some(object)),
+        Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -160,7 +164,7 @@ impl Objects for LiveObjects {
         }
         let object = match store.cached_object(namespace, name) {
             Some(object) if object.uid() == uid => Some(object),
-            _ => self.read(store, namespace, name).await?.filter(|object| object.uid() == uid),
+            _ => read(&self.reads, store, namespace, name).await?.filter(|object| object.uid() == uid),
         };
         let state = object.map_or(Presence::Missing, |object| presence(&object));
         if state == Presence::Missing {
@@ -170,7 +174,10 @@ impl Objects for LiveObjects {
     }
 
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<String>, String> {
-        Ok(self.read(&self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
+        if let Some(token) = self.secrets.cached_object(Some(namespace), secret).and_then(|secret| token_of(&secret)) {
+            return Ok(Some(token));
+        }
+        Ok(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
@@ -189,7 +196,7 @@ impl Objects for LiveObjects {
 
     async fn token_used(&self, namespace: &str, secret: &str, today: Date) -> Result<(), String> {
         let known = match self.secrets.cached_object(Some(namespace), secret) {
-            None => self.read(&self.secrets, Some(namespace), secret).await?,
+            None => read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?,
             cached => cached,
         };
         // The label may not fit into a large Secret, and each attempt decodes it. So there is one attempt per version and day.
@@ -200,7 +207,7 @@ impl Objects for LiveObjects {
         if known.is_some_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
             return Ok(());
         }
-        let _permit = self.reads.acquire().await.map_err(|error| error.to_string())?;
+        let _permit = self.legacy_reads.acquire().await.map_err(|error| error.to_string())?;
         let preconditions = Preconditions::default();
         let update =
             self.secrets.guaranteed_update(Some(namespace), secret, &preconditions, None, |current, mut value| {
@@ -247,6 +254,8 @@ mod tests {
 
         objects.reads.close();
         assert!(objects.presence(Bound::Secret, "n", "a", "1").await.is_err());
+        assert_eq!(objects.token_used("n", "a", Date::constant(2026, 1, 1)).await, Ok(()));
+        objects.legacy_reads.close();
         assert!(objects.token_used("n", "a", Date::constant(2026, 1, 1)).await.is_err());
     }
 
@@ -259,7 +268,23 @@ mod tests {
         objects.secrets.create(Some("n"), "a", new, None).await.unwrap();
         objects.secrets.catch_up().await.unwrap();
 
-        objects.reads.close();
+        objects.legacy_reads.close();
         assert!(objects.token_used("n", "a", Date::constant(2026, 1, 1)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn tokens_in_secrets_do_not_take_the_reads_of_bound_tokens() {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let objects = LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap();
+        let secret = json!({"metadata": {"name": "a", "namespace": "n", "uid": "1"},
+            "type": "kubernetes.io/service-account-token", "data": {"token": "YWJj"}});
+        let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+        objects.secrets.create(Some("n"), "a", new, None).await.unwrap();
+        objects.secrets.catch_up().await.unwrap();
+
+        objects.reads.close();
+        assert_eq!(objects.token_in("n", "deleted").await, Ok(None));
+        objects.legacy_reads.close();
+        assert_eq!(objects.token_in("n", "a").await, Ok(Some("abc".to_owned())));
     }
 }
