@@ -9,13 +9,13 @@ pub use sandboxes::SandboxAddresses;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Namespace of the ConfigMaps. It exists in every cluster, users cannot write to it, and it has nothing that nodes must not read.
 pub const NAMESPACE: &str = "kube-node-lease";
 /// Label of the ConfigMaps. Their annotation with the same key has the NetworkPolicy as `namespace/name`.
 pub const LABEL: &str = "raftsman.io/network-policy";
-/// Key of the data. A new format gets a new key.
+/// Key of the data. A format gets a new key if older nodes would read it as allowing more connections.
 pub const DATA_KEY: &str = "v1.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -36,7 +36,8 @@ pub struct Rule {
     /// First and last addresses of the other side.
     pub peers: Option<Vec<(IpAddr, IpAddr)>>,
     pub ports: Option<Ports>,
-    /// The pods in which a named port has the numbers in `ports`.
+    /// The pods in which a named port has the numbers in `ports`. Only older controllers set this; see [`Ports::named`].
+    /// A node that ignored it would open these ports on all destinations.
     pub destinations: Option<Vec<IpAddr>>,
 }
 
@@ -46,6 +47,9 @@ pub struct Ports {
     pub protocol: String,
     /// First and last ports.
     pub ranges: Vec<(u16, u16)>,
+    /// Named ports, each with the address of its pod. `ranges` is then empty, so a node that ignores this field allows nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub named: Vec<SocketAddr>,
 }
 
 impl Policy {

@@ -1,5 +1,6 @@
 //! Keeps a ConfigMap with the resolved addresses of each NetworkPolicy, for the nodes. See [`api_client::isolation`].
 
+mod named;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -104,7 +105,7 @@ impl Controller {
             return Ok(Next::Wait);
         }
         if is_cut {
-            let message = "The policy has too many rules or peers; its last rules allow no connections";
+            let message = "The policy has too many rules, peers or named ports; the last ones allow no connections";
             self.recorder.event(&*policy, Level::Warning, "PolicyTooLarge", message);
         }
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",

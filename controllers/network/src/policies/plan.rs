@@ -1,5 +1,6 @@
 //! Replaces the selectors and named ports of a NetworkPolicy by addresses and numbers. Pure.
 
+use super::named::{NamedPorts, Position};
 use api_client::Index;
 use api_client::isolation::{Policy, Ports, Rule};
 use api_client::selector::matches_labels;
@@ -11,7 +12,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 /// Limit for a resolved policy, below that of a ConfigMap.
@@ -51,12 +52,13 @@ struct Resolver<'a> {
     cluster: &'a Cluster<'a>,
     namespace: &'a str,
     selected: Vec<Arc<Pod>>,
+    named: NamedPorts,
     bytes_left: usize,
     steps_left: usize,
 }
 
 impl Cluster<'_> {
-    /// Also returns true if rules are left out because of a limit. The pods are isolated in any case.
+    /// Also returns true if rules or named ports are left out because of a limit. The pods are isolated in any case.
     pub(super) fn resolve(&self, object: &NetworkPolicy) -> (Policy, bool) {
         let Some(spec) = &object.spec else { return Default::default() };
         let namespace = object.metadata.namespace.as_deref().unwrap_or_default();
@@ -75,13 +77,16 @@ impl Cluster<'_> {
             let capacity = NODE_ADDRESSES_MAX - isolated.len();
             isolated.extend(addresses(pod).take(capacity));
         }
-        let bytes_left = BYTES_MAX.saturating_sub(serde_json::to_vec(&policy).map_or(0, |bytes| bytes.len()));
-        let mut resolver = Resolver { cluster: self, namespace, selected, bytes_left, steps_left: STEPS_MAX };
+        let (named, bytes_left) = (NamedPorts::new(), free_bytes(&policy));
+        let mut resolver = Resolver { cluster: self, namespace, selected, named, bytes_left, steps_left: STEPS_MAX };
         let is_cut = sources(spec).any(|source| {
             let rules = if source.is_egress { &mut policy.egress } else { &mut policy.ingress };
             rules.as_mut().is_some_and(|rules| resolver.add(&source, rules).is_none())
         });
-        (policy, is_cut)
+        // More than `resolver.bytes_left`, in which each rule counts as at least `RULE_BYTES_MIN`.
+        let bytes_left = free_bytes(&policy);
+        let lacks_ports = resolver.named.fill(&mut policy, bytes_left).is_none();
+        (policy, is_cut || lacks_ports)
     }
 }
 
@@ -89,8 +94,7 @@ impl Resolver<'_> {
     fn add(&mut self, source: &Source, rules: &mut Vec<Rule>) -> Option<()> {
         let peers = if source.peers.is_empty() { None } else { Some(self.peers(source.peers)?) };
         let mut numbered: BTreeMap<&str, Vec<(u16, u16)>> = BTreeMap::new();
-        // All numbers of a name in a pod share one rule. Otherwise one pod of another tenant could use up `BYTES_MAX`.
-        let mut named: BTreeMap<(&str, BTreeSet<u16>), BTreeSet<IpAddr>> = BTreeMap::new();
+        let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for port in source.ports {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
             match &port.port {
@@ -99,34 +103,44 @@ impl Resolver<'_> {
                     let [first, last] = [*first, port.end_port.unwrap_or(*first)].map(|port| u16::try_from(port).ok());
                     numbered.entry(protocol).or_default().extend(first.zip(last));
                 }
-                Some(IntOrString::String(name)) => {
-                    for pod in self.destinations(source)?.into_iter().filter(|pod| addresses(pod).next().is_some()) {
-                        let size: usize = containers(&pod).map(|one| 1 + one.ports.as_ref().map_or(0, Vec::len)).sum();
-                        self.steps_left = self.steps_left.checked_sub(size / SEARCHES_PER_STEP)?;
-                        let numbers: BTreeSet<u16> =
-                            port_numbers(&pod, name, protocol).take(PORTS_PER_NAME_MAX).collect();
-                        if !numbers.is_empty() {
-                            named.entry((protocol, numbers)).or_default().extend(addresses(&pod));
-                        }
-                    }
-                }
+                Some(IntOrString::String(name)) => names.entry(protocol).or_default().push(name.as_str()),
             }
         }
-        let mut push = |ports: Option<(&str, _)>, destinations| {
-            let ports = ports.map(|(protocol, ranges)| Ports { protocol: protocol.to_owned(), ranges });
-            let rule = Rule { peers: peers.clone(), ports, destinations };
-            self.bytes_left = self.bytes_left.checked_sub(serde_json::to_vec(&rule).ok()?.len().max(RULE_BYTES_MIN))?;
-            rules.push(rule);
-            Some(())
-        };
         if source.ports.is_empty() {
-            return push(None, None);
+            return self.push(Rule { peers, ..Rule::default() }, rules);
         }
-        numbered.into_iter().try_for_each(|ports| push(Some(ports), None))?;
-        named.into_iter().try_for_each(|((protocol, numbers), pods)| {
-            let ranges: Vec<(u16, u16)> = numbers.into_iter().map(|port| (port, port)).collect();
-            push(Some((protocol, ranges)), Some(Vec::from_iter(pods)))
-        })
+        let rule = |protocol: &str, ranges: Vec<(u16, u16)>| {
+            let ports = Ports { protocol: protocol.to_owned(), ranges, named: Vec::new() };
+            Rule { peers: peers.clone(), ports: Some(ports), ..Rule::default() }
+        };
+        for (protocol, ranges) in numbered {
+            self.push(rule(protocol, ranges), rules)?;
+        }
+        for (protocol, names) in names {
+            let position = Position { is_egress: source.is_egress, index: rules.len() };
+            self.push(rule(protocol, Vec::new()), rules)?;
+            for name in names {
+                self.find_named(source, name, protocol, position)?;
+            }
+        }
+        Some(())
+    }
+
+    fn push(&mut self, rule: Rule, rules: &mut Vec<Rule>) -> Option<()> {
+        self.bytes_left = self.bytes_left.checked_sub(serde_json::to_vec(&rule).ok()?.len().max(RULE_BYTES_MIN))?;
+        rules.push(rule);
+        Some(())
+    }
+
+    fn find_named(&mut self, source: &Source, name: &str, protocol: &str, rule: Position) -> Option<()> {
+        for pod in self.destinations(source)?.into_iter().filter(|pod| addresses(pod).next().is_some()) {
+            let size: usize = containers(&pod).map(|one| 1 + one.ports.as_ref().map_or(0, Vec::len)).sum();
+            self.steps_left = self.steps_left.checked_sub(size / SEARCHES_PER_STEP)?;
+            let numbers = port_numbers(&pod, name, protocol).take(PORTS_PER_NAME_MAX);
+            let ports = numbers.flat_map(|number| addresses(&pod).map(move |ip| SocketAddr::new(ip, number)));
+            self.named.add(pod.metadata.namespace.as_deref().unwrap_or_default(), rule, ports);
+        }
+        Some(())
     }
 
     fn peers(&mut self, peers: &[NetworkPolicyPeer]) -> Option<Vec<(IpAddr, IpAddr)>> {
@@ -196,6 +210,10 @@ pub(super) fn may_depend_on(policy: &NetworkPolicy, pod: &Pod) -> bool {
     };
     policy.metadata.namespace == pod.metadata.namespace
         || policy.spec.as_ref().is_some_and(|spec| is_long(spec) || sources(spec).any(crosses_namespaces))
+}
+
+fn free_bytes(policy: &Policy) -> usize {
+    BYTES_MAX.saturating_sub(serde_json::to_vec(policy).map_or(0, |bytes| bytes.len()))
 }
 
 fn is_long(spec: &NetworkPolicySpec) -> bool {

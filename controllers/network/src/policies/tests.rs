@@ -65,10 +65,11 @@ fn peers_become_ranges_of_addresses() {
 #[test]
 fn a_named_port_has_the_number_of_each_destination() {
     let ports = |protocol, first: u16, last: u16| json!({"protocol": protocol, "ranges": [[first, last]]});
-    let named = |host: u16| json!({"ports": ports("TCP", 8000 + host, 8000 + host), "destinations": [format!("10.0.0.{host}")]});
-    check("Ingress", json!({"ports": [{"port": "db"}]}), json!([named(1)]));
-    check("Ingress", json!({"ports": [{"port": "web"}, {"port": "db", "protocol": "UDP"}]}), json!([]));
-    check("Egress", json!({"ports": [{"port": "web"}]}), json!([named(2), named(5)]));
+    let named = |addresses: &[&str]| json!([{"ports": {"protocol": "TCP", "ranges": [], "named": addresses}}]);
+    check("Ingress", json!({"ports": [{"port": "db"}]}), named(&["10.0.0.1:8001"]));
+    let closed = ["TCP", "UDP"].map(|protocol| json!({"ports": {"protocol": protocol, "ranges": []}}));
+    check("Ingress", json!({"ports": [{"port": "web"}, {"port": "db", "protocol": "UDP"}]}), json!(closed));
+    check("Egress", json!({"ports": [{"port": "web"}]}), named(&["10.0.0.5:8005", "10.0.0.2:8002"]));
     let numbers = json!({"ports": [{"port": 80, "endPort": 90}, {"protocol": "UDP"}]});
     check("Egress", numbers, json!([{"ports": ports("TCP", 80, 90)}, {"ports": ports("UDP", 0, 65535)}]));
 }
@@ -101,7 +102,7 @@ fn the_peers_of_a_rule_are_not_read_for_each_named_port() {
     peers.push(json!({"ipBlock": {"cidr": "192.0.2.0/24"}}));
     let rule = json!({"to": peers, "ports": vec![json!({"port": "web"}); 30_000]});
     let (policy, is_cut) = resolve(json!({"policyTypes": ["Egress"], "egress": [rule]}));
-    assert_eq!((policy.egress.unwrap().len(), is_cut), (2, false));
+    assert_eq!((policy.egress.unwrap().len(), is_cut), (1, false));
 }
 
 #[test]
@@ -168,7 +169,7 @@ fn policies_are_resolved_on_a_thread_for_blocking_work() {
 }
 
 #[test]
-fn a_pod_of_another_namespace_adds_one_short_rule_for_a_named_port() {
+fn a_pod_adds_few_numbers_for_a_named_port() {
     let (pods, namespaces) = (Informer::detached(), Informer::detached());
     for (namespace, ip, numbers) in [("hostile", "10.0.0.1", 1..600), ("ops", "10.0.0.2", 8000..8002)] {
         let container =
@@ -183,6 +184,40 @@ fn a_pod_of_another_namespace_adds_one_short_rule_for_a_named_port() {
     let (resolved, is_cut) = Cluster { pods: pods.index(), namespaces: namespaces.index() }.resolve(&policy);
     assert!(!is_cut);
     let lengths: Vec<usize> =
-        resolved.egress.unwrap().into_iter().map(|rule| rule.ports.unwrap().ranges.len()).collect();
-    assert_eq!(lengths, [16, 2]);
+        resolved.egress.unwrap().into_iter().map(|rule| rule.ports.unwrap().named.len()).collect();
+    assert_eq!(lengths, [16 + 2]);
+}
+
+#[test]
+fn the_named_ports_of_one_namespace_do_not_displace_others() {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    let add = |namespace: &str, ip: &str, numbers: std::ops::Range<u16>| {
+        let container =
+            |port: u16| json!({"name": format!("c{port}"), "ports": [{"name": "web", "containerPort": port}]});
+        let containers: Value = numbers.map(container).collect();
+        let pod = json!({"metadata": {"namespace": namespace, "name": ip}, "spec": {"containers": containers},
+            "status": {"podIPs": [{"ip": ip}]}});
+        pods.apply(from_value(pod).unwrap());
+    };
+    add("ops", "10.0.0.2", 8000..8001);
+    for host in 1..600_u16 {
+        add("hostile", &format!("fd00:1111:2222:3333:4444:5555:6666:{host:x}"), host..host + 16);
+    }
+    for (count, is_too_large) in [(1, false), (3, true)] {
+        let mut rules = vec![json!({"ports": [{"port": "web"}]}); count];
+        rules.push(json!({"ports": [{"port": 53}]}));
+        let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});
+        let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+        let (resolved, is_cut) = Cluster { pods: pods.index(), namespaces: namespaces.index() }.resolve(&policy);
+        let text = serde_json::to_string(&resolved).unwrap();
+        assert_eq!((text.matches("10.0.0.2").count(), is_cut), (count, is_too_large));
+        assert!(text.contains("[53,53]") && text.len() < 1 << 20);
+    }
+}
+
+#[test]
+fn rules_within_the_limit_keep_their_named_ports() {
+    let rules = vec![json!({"ports": [{"port": "db"}]}); 499];
+    let (policy, is_cut) = resolve(json!({"policyTypes": ["Ingress"], "ingress": rules}));
+    assert_eq!((serde_json::to_string(&policy).unwrap().matches("10.0.0.1:8001").count(), is_cut), (499, false));
 }

@@ -6,9 +6,9 @@
 use crate::nftables::set;
 use crate::route::{Family, Protocol};
 use api_client::isolation::{Policy, Rule};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt::Display;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// Limit for the cost of one namespace. A rule costs 1. Further rules are left out, but their pods stay isolated.
@@ -97,14 +97,28 @@ impl Builder {
         }
         if let Some(ports) = &rule.ports {
             let protocol = Protocol::parse(Some(&ports.protocol))?;
-            text += &format!(" {protocol} dport {}", self.operand("inet_service", ports.ranges.iter().copied())?);
+            if ports.named.is_empty() {
+                text += &format!(" {protocol} dport {}", self.operand("inet_service", ports.ranges.iter().copied())?);
+            } else {
+                text += &self.named_ports(ip, protocol, &ports.named)?;
+            }
         }
         Some(text)
     }
 
     fn addresses(&mut self, ip: Family, ranges: impl Iterator<Item = (IpAddr, IpAddr)>) -> Option<String> {
-        let kind = if ip == Family::V4 { "ipv4_addr" } else { "ipv6_addr" };
-        self.operand(kind, ranges.filter(|(first, _)| Family::of(*first) == ip))
+        self.operand(address_type(ip), ranges.filter(|(first, _)| Family::of(*first) == ip))
+    }
+
+    /// The condition for the address and port of the destination; `None` if no port is of the family. A single port needs no set.
+    fn named_ports(&mut self, ip: Family, protocol: Protocol, ports: &[SocketAddr]) -> Option<String> {
+        let own: BTreeSet<&SocketAddr> = ports.iter().filter(|one| Family::of(one.ip()) == ip).collect();
+        if own.len() <= 1 {
+            return own.first().map(|one| format!(" {ip} daddr {} {protocol} dport {}", one.ip(), one.port()));
+        }
+        let elements: Vec<String> = own.iter().map(|one| format!("{} . {}", one.ip(), one.port())).collect();
+        let reference = self.shared_set(&format!("type {} . inet_service", address_type(ip)), &elements)?;
+        Some(format!(" {ip} daddr . {protocol} dport {reference}"))
     }
 
     /// A single range or a reference to a set; `None` if there is no range. `kind` is the type of the set.
@@ -113,15 +127,24 @@ impl Builder {
         if elements.len() <= 1 {
             return elements.pop();
         }
+        self.shared_set(&format!("type {kind}; flags interval"), &elements)
+    }
+
+    /// A reference to the set with these elements, which is declared at its first use; `None` if there is no element.
+    fn shared_set(&mut self, properties: &str, elements: &[String]) -> Option<String> {
         let next = self.numbers.len();
         let literal = set(elements.iter())?;
         let number = *self.numbers.entry(literal.clone()).or_insert(next);
         if number == next {
             self.cost += SET_COST + elements.len() / ELEMENTS_PER_COST;
-            self.declarations += &format!("set s{number} {{ type {kind}; flags interval; elements = {literal}; }}\n");
+            self.declarations += &format!("set s{number} {{ {properties}; elements = {literal}; }}\n");
         }
         Some(format!("@s{number}"))
     }
+}
+
+fn address_type(ip: Family) -> &'static str {
+    if ip == Family::V4 { "ipv4_addr" } else { "ipv6_addr" }
 }
 
 /// Formats ranges. Those that overlap are merged, since `nft` rejects them.

@@ -126,3 +126,18 @@ fn only_another_node_can_hold_the_lock_of_the_rules() {
     assert!(lab.on("node", host::lock).is_err());
     assert!(lab.on("outside", host::lock).is_ok());
 }
+
+#[test]
+fn a_named_port_is_open_only_in_its_own_pod() {
+    let Some(lab) = Lab::new("named-ports") else { return };
+    let named = ["10.42.0.2:8080", "10.42.0.3:8081", "[fd42::2]:8081"];
+    let policy = json!({"pods": {"node": ["10.42.0.4", "fd42::4"]},
+        "egress": [{"ports": {"protocol": "TCP", "ranges": [], "named": named}}]});
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    for (address, host) in named.into_iter().zip(['a', 'b', 'a']) {
+        assert!(lab.get("c", address).starts_with(host));
+    }
+    for address in ["10.42.0.2:8081", "[fd42::2]:8080"] {
+        lab.assert_blocked("c", address);
+    }
+}
