@@ -5,12 +5,14 @@
 
 mod base;
 mod items;
+mod sources;
 
 use crate::command::{Error, run};
 use crate::route::{Family, Route};
 use crate::table::RouteChange;
 use ipnet::IpNet;
 use items::Items;
+use sources::SourceSets;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
@@ -25,6 +27,7 @@ pub(crate) struct Nftables {
     base: Option<String>,
     /// The number of backends with each address in the set `hairpins`.
     hairpins: HashMap<IpAddr, usize>,
+    sources: SourceSets,
 }
 
 impl Nftables {
@@ -39,7 +42,7 @@ impl Nftables {
 
     fn with(family: Family, pod_cidr: Option<IpNet>, has_ipvs: bool) -> Self {
         let base = removal(&format!("{family} {TABLE}")) + &base::table(family, pod_cidr, has_ipvs);
-        Self { family, has_ipvs, base: Some(base), hairpins: HashMap::new() }
+        Self { family, has_ipvs, base: Some(base), hairpins: HashMap::new(), sources: SourceSets::default() }
     }
 
     /// Fails unless `nft` is installed and the kernel supports all rules.
@@ -61,9 +64,11 @@ impl Nftables {
         let (mut old, mut new) = (Items::new(self.has_ipvs), Items::new(self.has_ipvs));
         let mut had_hairpin = BTreeMap::new();
         for change in changes {
-            for (items, route, step) in [(&mut old, &change.old, -1), (&mut new, &change.new, 1)] {
+            // The new route comes first, so that a set that both use stays.
+            for (items, route, step) in [(&mut new, &change.new, 1), (&mut old, &change.old, -1)] {
                 let Some(route) = route else { continue };
-                items.add_route(change.frontend, route);
+                let filter = route.sources.as_deref().map(|ranges| self.sources.rule(self.family, ranges, step, items));
+                items.add_route(change.frontend, route, filter.as_deref());
                 for ip in local_ips(route) {
                     let count = self.hairpins.entry(ip).or_default();
                     had_hairpin.entry(ip).or_insert(*count > 0);
@@ -145,5 +150,18 @@ mod tests {
             script(2..67),
             "delete frontends { F }\nadd backends { F . 64 : 10.0.0.66 . 8080 }\nadd frontends { F : goto backends-128 }\n"
         );
+    }
+
+    #[test]
+    fn frontends_share_the_set_of_their_source_ranges() {
+        let (mut table, mut rules) = (Table::default(), Nftables::new(Family::V4, None));
+        let sources: Vec<IpNet> = vec!["192.0.2.0/24".parse().unwrap(), "198.51.100.0/24".parse().unwrap()];
+        let route = Route { sources: Some(sources), ..Route::default() };
+        let frontend = |port: u16| Frontend { address: ([10, 0, 0, 1], port).into(), protocol: Protocol::Tcp };
+        for (ports, added, deleted) in [(100_u16, 1, 0), (200, 0, 0), (1, 0, 0), (0, 0, 1), (1, 1, 0)] {
+            table.set(&Key::default(), (1..=ports).map(|port| (frontend(port), route.clone())).collect());
+            let script = rules.script(&table.take_changes());
+            assert_eq!(["192.0.2.0/24", "delete set"].map(|text| script.matches(text).count()), [added, deleted]);
+        }
     }
 }

@@ -13,7 +13,7 @@ pub(super) struct Items {
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// Rules by the name of their chain.
     chains: BTreeMap<String, Vec<String>>,
-    /// The declaration of each affinity set. The kernel records the clients of a backend in it.
+    /// The declaration of each set of source ranges, and of each affinity set, in which the kernel records the clients of a backend.
     sets: BTreeMap<String, String>,
 }
 
@@ -22,7 +22,8 @@ impl Items {
         Self { has_ipvs, ..Self::default() }
     }
 
-    pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route) {
+    /// `filter` is the rule for the source ranges of the route.
+    pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route, filter: Option<&str>) {
         let masquerading = if route.masquerades_pods() { "masquerade-all" } else { "masquerade-except-pods" };
         self.add_element(masquerading, key(frontend), String::new());
         // Without a virtual server, clients in the cluster must still reach a backend with the address of the frontend.
@@ -30,10 +31,15 @@ impl Items {
         if self.has_ipvs && !(route.external.as_ref().is_some_and(Vec::is_empty) && is_own_backend()) {
             self.add_element("virtual-servers", key(frontend), String::new());
         }
-        self.add_backends(&ALL_CLIENTS, frontend, route, &route.backends, self.has_ipvs && route.external.is_none());
+        let in_ipvs = self.has_ipvs && route.external.is_none();
+        self.add_backends(&ALL_CLIENTS, frontend, route, filter, &route.backends, in_ipvs);
         if let Some(backends) = &route.external {
-            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, backends, self.has_ipvs);
+            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, filter, backends, self.has_ipvs);
         }
+    }
+
+    pub(super) fn add_set(&mut self, name: String, declaration: String) {
+        self.sets.insert(name, declaration);
     }
 
     /// Masquerades the connections of a pod to itself, which it would otherwise drop.
@@ -70,8 +76,16 @@ impl Items {
     }
 
     /// With `in_ipvs` the virtual server has these backends, and the rules only stop packets.
-    fn add_backends(&mut self, maps: &Maps, frontend: Frontend, route: &Route, backends: &[Backend], in_ipvs: bool) {
-        let (key, ip) = (key(frontend), Family::of(frontend.address.ip()));
+    fn add_backends(
+        &mut self,
+        maps: &Maps,
+        frontend: Frontend,
+        route: &Route,
+        filter: Option<&str>,
+        backends: &[Backend],
+        in_ipvs: bool,
+    ) {
+        let key = key(frontend);
         let translated = if in_ipvs { &[] } else { backends };
         for (position, Backend { address, .. }) in translated.iter().enumerate() {
             let value = format!(" : {} . {}", address.ip(), address.port());
@@ -83,11 +97,7 @@ impl Items {
             _ if in_ipvs => "accept".to_owned(),
             count => format!("goto {}-{}", maps.backends, count.next_power_of_two()),
         };
-        let mut rules = Vec::new();
-        if let Some(sources) = &route.sources {
-            let others = set(sources.iter()).map(|sources| format!("{ip} saddr != {sources} "));
-            rules.push(others.unwrap_or_default() + "drop");
-        }
+        let mut rules = Vec::from_iter(filter.map(str::to_owned));
         if let Some(seconds) = route.affinity_seconds {
             rules.extend(self.affinity(frontend, translated, seconds));
         }

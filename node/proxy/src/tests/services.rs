@@ -159,7 +159,7 @@ fn traffic_policies_select_local_endpoints(lab: &Lab, node: &mut Node) {
 }
 
 fn load_balancers_check_the_source(lab: &Lab, node: &mut Node) {
-    let ranges = ["192.0.2.9/24", " 192.0.2.8/29"];
+    let ranges = ["192.0.2.9/24", " 192.0.2.8/29", "203.0.113.0/24"];
     node.set(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ranges, "externalIPs": ["10.42.0.1"]}), &["a"]);
     assert_eq!([reached(lab, "outside", "192.0.2.1:80"), reached(lab, "c", "10.42.0.1:80")], ["a", "a"]);
     lab.assert_blocked("c", "192.0.2.1:80");
