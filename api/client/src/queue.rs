@@ -1,7 +1,7 @@
 //! Work queue like that of client-go: a key is in the queue at most once, is processed by one worker at a time, and is
 //! delayed exponentially after failures.
 
-use crate::metrics;
+use crate::{Key, metrics};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -32,7 +32,11 @@ struct Shared<T> {
 #[derive(Debug)]
 struct State<T> {
     ready: VecDeque<T>,
-    /// Keys that are in `ready`, or that were added again while a worker processes them.
+    /// The group of a key, if groups take turns.
+    group: fn(&T) -> Option<String>,
+    /// The further keys of each group that has a key in `ready` or `working`.
+    parked: HashMap<String, VecDeque<T>>,
+    /// Keys that are in `ready` or `parked`, or that were added again while a worker processes them.
     dirty: HashSet<T>,
     working: HashSet<T>,
     failures: HashMap<T, u32>,
@@ -52,6 +56,15 @@ impl<T> Clone for Queue<T> {
     }
 }
 
+impl Queue<Key> {
+    /// Creates an empty queue in which namespaces take turns. Each occupies at most one worker.
+    pub fn fair(name: &'static str) -> Self {
+        let queue = Self::new(name);
+        queue.shared.state.lock().group = |key| Some(key.namespace.clone());
+        queue
+    }
+}
+
 impl<T: Clone + Eq + Hash> Queue<T> {
     /// Creates an empty queue. `name` labels its metrics.
     pub fn new(name: &'static str) -> Self {
@@ -62,6 +75,8 @@ impl<T: Clone + Eq + Hash> Queue<T> {
     pub fn with_backoff_max(name: &'static str, backoff_max: Duration) -> Self {
         let state = State {
             ready: VecDeque::new(),
+            group: |_| None,
+            parked: HashMap::new(),
             dirty: HashSet::new(),
             working: HashSet::new(),
             failures: HashMap::new(),
@@ -143,8 +158,12 @@ impl<T: Clone + Eq + Hash> Queue<T> {
     pub fn done(&self, item: &T) {
         let mut state = self.shared.state.lock();
         state.working.remove(item);
+        let ready_before = state.ready.len();
         if state.dirty.contains(item) {
-            state.ready.push_back(item.clone());
+            state.push(item.clone());
+        }
+        state.end_turn(item);
+        if state.ready.len() > ready_before {
             drop(state);
             self.shared.changed.notify_one();
         }
@@ -152,7 +171,8 @@ impl<T: Clone + Eq + Hash> Queue<T> {
 
     /// Keys that wait for a worker.
     pub fn len(&self) -> usize {
-        self.shared.state.lock().ready.len()
+        let state = self.shared.state.lock();
+        state.ready.len() + state.parked.values().map(VecDeque::len).sum::<usize>()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -165,13 +185,33 @@ impl<T: Clone + Eq + Hash> Queue<T> {
 }
 
 impl<T: Clone + Eq + Hash> State<T> {
-    /// Adds a key. Returns true if a worker can take it now.
+    /// Adds a key. Returns false if it already waits or is being processed.
     fn add(&mut self, item: T) -> bool {
         if !self.dirty.insert(item.clone()) || self.working.contains(&item) {
             return false;
         }
-        self.ready.push_back(item);
+        self.push(item);
         true
+    }
+
+    fn push(&mut self, item: T) {
+        if let Some(group) = (self.group)(&item) {
+            if let Some(parked) = self.parked.get_mut(&group) {
+                return parked.push_back(item);
+            }
+            self.parked.insert(group, VecDeque::new());
+        }
+        self.ready.push_back(item);
+    }
+
+    /// Queues the next key of the same group after those of the other groups.
+    fn end_turn(&mut self, item: &T) {
+        let Some(group) = (self.group)(item) else { return };
+        if let Some(next) = self.parked.get_mut(&group).and_then(VecDeque::pop_front) {
+            self.ready.push_back(next);
+        } else {
+            self.parked.remove(&group);
+        }
     }
 
     /// Delays a key. Returns false if it is already due earlier.
@@ -277,5 +317,26 @@ mod tests {
         let before = Instant::now();
         assert_eq!(queue.next().await, "slow");
         assert_eq!(before.elapsed(), Duration::from_secs(10));
+    }
+
+    #[tokio::test]
+    async fn namespaces_take_turns_in_a_fair_queue() {
+        let queue = Queue::fair("test");
+        let [a1, a2, b1, b2] =
+            [("a", "1"), ("a", "2"), ("b", "1"), ("b", "2")].map(|(namespace, name)| Key::new(namespace, name));
+        for key in [&a1, &a2, &b1, &b2] {
+            queue.add(key.clone());
+        }
+        assert_eq!(queue.next().await, a1);
+        queue.add(a1.clone());
+        assert_eq!(queue.next().await, b1);
+        queue.done(&a1);
+        queue.done(&b1);
+        for key in [a2, b2, a1] {
+            assert_eq!(queue.next().await, key);
+            queue.done(&key);
+        }
+        assert!(queue.is_empty());
+        assert!(queue.shared.state.lock().parked.is_empty());
     }
 }

@@ -43,7 +43,7 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
         resolved: Informer::start(api.clone(), WatchParams::default().labels(LABEL), term),
         api,
     });
-    let queue = Queue::new("network-policy");
+    let queue = Queue::fair("network-policy");
     controller.follow(&queue);
     worker::start(&queue, WORKERS, term, move |key| Arc::clone(&controller).reconcile(key));
 }
