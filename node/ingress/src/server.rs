@@ -189,8 +189,10 @@ fn limit_buffers(
             unread.count(head);
         }
         let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes());
-        let below_drain = shares.drain.resize(table_bytes + body_bytes, &drain);
-        let below_close = shares.close.resize(table_bytes + body_bytes, &close);
+        // The count includes discarded frames, but flow control limits the others.
+        let all_bytes = table_bytes + body_bytes + unread.payload_bytes().min(WINDOW_BYTES as usize);
+        let below_drain = shares.drain.resize(all_bytes, &drain);
+        let below_close = shares.close.resize(all_bytes, &close);
         let kept_bytes = table_bytes.max(body_bytes);
         if !below_close || kept_bytes > KEPT_BYTES_MAX {
             close.cancel();
@@ -204,7 +206,7 @@ fn limit_buffers(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use daemon::frames::{HEADERS, PREFACE_BYTES};
+    use daemon::frames::{DATA, HEADERS, PREFACE_BYTES};
 
     /// Returns a connection that keeps 512 KiB, and the states of its tokens `drain` and `close`.
     fn half_mib_connection(budgets: &Budgets, client: u8) -> (impl FnMut(&[u8]) + use<>, [bool; 2]) {
@@ -283,5 +285,27 @@ mod tests {
             read(&request);
         }
         assert!(!close.is_cancelled());
+    }
+
+    #[test]
+    fn unread_payloads_count_for_the_limit_of_their_client() {
+        let budgets = Budgets::new();
+        let _others: Vec<_> = (0..255).map(|_| half_mib_connection(&budgets, 1)).collect();
+        let frame = [vec![0, 0x40, 0, DATA, 0, 0, 0, 0, 1], vec![0; 0x4000]].concat();
+        // Each upload fills the window of its connection.
+        let uploads = [true, true, true, false, false, false].map(|is_read| {
+            let (unread, drain) = (Unread::default(), CancellationToken::new());
+            let (reader, shares) = (unread.reader(), budgets.shares([192, 0, 2, 1].into()));
+            let mut read = limit_buffers(unread, shares, drain.clone(), CancellationToken::new());
+            read(&[0; PREFACE_BYTES]);
+            for _ in 0..16 {
+                read(&frame);
+                if is_read {
+                    reader.read(&[0; 0x4000]);
+                }
+            }
+            (read, drain.is_cancelled())
+        });
+        assert_eq!(uploads.iter().position(|one| one.1), Some(5));
     }
 }

@@ -22,6 +22,8 @@ struct Counters {
     readers: usize,
     /// DATA frames that no reader has taken. Includes those that h2 has discarded, until no reader is left.
     frames: usize,
+    /// Total length of these frames.
+    payload_bytes: usize,
     /// Other input that these frames may keep.
     kept_bytes: usize,
     /// Stream of the latest DATA frame, and the length of its frames since the last one of another stream.
@@ -45,7 +47,12 @@ impl Unread {
         }
         counters.run_bytes += bytes;
         counters.frames += 1;
+        counters.payload_bytes += head.payload_bytes;
         counters.kept_bytes += take(&mut counters.gap_bytes).min(BUFFER_BYTES);
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.0.lock().payload_bytes
     }
 
     /// Memory that the unread frames may keep in addition to their payloads.
@@ -68,6 +75,7 @@ impl Reader {
         if !payload.is_empty() {
             let counters = &mut *self.0.0.lock();
             counters.frames = counters.frames.saturating_sub(1);
+            counters.payload_bytes = counters.payload_bytes.saturating_sub(payload.len());
             counters.kept_bytes = counters.kept_bytes.min(counters.frames * BUFFER_BYTES);
         }
         Bytes::copy_from_slice(payload)
@@ -79,7 +87,7 @@ impl Drop for Reader {
         let counters = &mut *self.0.0.lock();
         counters.readers -= 1;
         if counters.readers == 0 {
-            (counters.frames, counters.kept_bytes) = (0, 0);
+            (counters.frames, counters.payload_bytes, counters.kept_bytes) = (0, 0, 0);
         }
     }
 }
