@@ -3,6 +3,7 @@
 //! The service proxy of each node forwards the published ports, so a load balancer needs no further machine or address. Since
 //! the Services compete for ports, all objects are reconciled together.
 
+mod host_ports;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -11,7 +12,8 @@ use crate::Context;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Index, Informer, Key, Queue, slices};
-use k8s_openapi::api::core::v1::{Node, Service};
+use host_ports::Occupied;
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{Patch, PatchParams};
@@ -19,6 +21,7 @@ use kube::core::Request;
 use kube::{Resource, ResourceExt};
 use plan::Nodes;
 use serde_json::{Value, json};
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +48,8 @@ struct Controller {
     context: Context,
     options: Options,
     nodes: Arc<Informer<Node>>,
+    /// `None` if load balancers are disabled.
+    pods: Option<Arc<Informer<Pod>>>,
     services: Arc<Informer<Service>>,
     slices: Arc<Informer<EndpointSlice>>,
     ingresses: Arc<Informer<Ingress>>,
@@ -55,6 +60,7 @@ pub fn start(context: &Context, options: Options) {
     let Context { informers, term, .. } = context;
     let controller = Arc::new(Controller {
         context: context.clone(),
+        pods: options.has_load_balancer.then(|| informers.informer(term)),
         options,
         nodes: informers.informer(term),
         services: informers.informer(term),
@@ -74,11 +80,19 @@ impl Controller {
                 queue.add_after(Key::default(), BATCH_DELAY);
             }
         };
-        let [for_nodes, for_services, for_slices, for_ingresses] = [(); 4].map(|()| trigger.clone());
+        let [for_nodes, for_pods, for_services, for_slices, for_ingresses] = [(); 5].map(|()| trigger.clone());
         self.nodes.on_change(move |delta| {
             let [old, new] = delta.states().map(|node| node.and_then(plan::usable));
             for_nodes(old != new);
         });
+        if let Some(pods) = &self.pods {
+            // The ports and the node of a bound pod cannot change.
+            pods.on_change(move |delta| {
+                let [old, new] =
+                    delta.states().map(|pod| pod.is_some_and(|pod| host_ports::used(pod).next().is_some()));
+                for_pods(old != new);
+            });
+        }
         self.services.on_change(move |delta| for_services(delta.states().into_iter().flatten().any(plan::is_balanced)));
         let services = Arc::clone(&self.services);
         self.slices.on_change(move |delta| {
@@ -90,8 +104,9 @@ impl Controller {
     }
 
     async fn reconcile(self: Arc<Self>) -> Result<Next, kube::Error> {
-        let Self { nodes, services, slices, ingresses, classes, options, .. } = &*self;
+        let Self { nodes, pods, services, slices, ingresses, classes, options, .. } = &*self;
         if !(nodes.is_synced()
+            && pods.as_ref().is_none_or(|pods| pods.is_synced())
             && services.is_synced()
             && slices.is_synced()
             && ingresses.is_synced()
@@ -113,19 +128,35 @@ impl Controller {
         let mut services = services.index().list();
         services.retain(|service| options.has_load_balancer && plan::is_balanced(service));
         let ingress_ports = if ingresses.is_empty() { &[][..] } else { &options.ingress_ports };
-        for (service, conflict) in plan::assign_ports(services, &options.reserved_ports, ingress_ports) {
+        let assigned = plan::assign_ports(services, &options.reserved_ports, ingress_ports);
+        let mut occupied = self.occupied(&assigned);
+        for (service, mut conflict) in assigned {
             let mut points = Vec::new();
-            match conflict {
-                Some(message) => {
-                    self.context.recorder.event(&*service, Level::Warning, "SyncLoadBalancerFailed", message)
+            if conflict.is_none() {
+                let key = Key::of(&*service);
+                let occupied = occupied.remove(&key).unwrap_or_default();
+                points = nodes.of_service(&service, &slices::of_service(slices.index(), &key), &occupied);
+                if points.is_empty() && !occupied.is_empty() {
+                    conflict = Some("A pod of another namespace uses one of the ports as a host port".to_owned());
                 }
-                None => points = nodes.of_service(&service, &slices::of_service(slices.index(), &Key::of(&*service))),
+            }
+            if let Some(message) = conflict {
+                self.context.recorder.event(&*service, Level::Warning, "SyncLoadBalancerFailed", message);
             }
             if plan::published(&service) != points {
                 outcome = outcome.and(self.publish(&*service, json!(points)).await);
             }
         }
         outcome.map(|()| Next::Wait)
+    }
+
+    fn occupied(&self, assigned: &[(Arc<Service>, Option<String>)]) -> HashMap<Key, Occupied> {
+        let granted: Vec<&Service> =
+            assigned.iter().filter(|(_, conflict)| conflict.is_none()).map(|(service, _)| &**service).collect();
+        match &self.pods {
+            Some(pods) if !granted.is_empty() => host_ports::occupied(&granted, &pods.index().list()),
+            _ => HashMap::new(),
+        }
     }
 
     async fn publish<K: Resource<DynamicType = ()>>(&self, object: &K, points: Value) -> Result<(), kube::Error> {

@@ -1,5 +1,6 @@
 //! Assigns the ports of the nodes to Services, and selects the addresses to publish. Pure.
 
+use super::host_ports::Occupied;
 use api_client::slices;
 use daemon::resolver::is_dialable;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
@@ -47,7 +48,12 @@ impl Nodes {
         addresses.map(|ip| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..Default::default() }).collect()
     }
 
-    pub(super) fn of_service(&self, service: &Service, slices: &[Arc<EndpointSlice>]) -> Vec<LoadBalancerIngress> {
+    pub(super) fn of_service(
+        &self,
+        service: &Service,
+        slices: &[Arc<EndpointSlice>],
+        occupied: &Occupied,
+    ) -> Vec<LoadBalancerIngress> {
         let endpoints = slices.iter().flat_map(|slice| slices::ready(slice));
         let hosts: HashSet<_> = endpoints.flat_map(|(_, endpoint)| &endpoint.node_name).collect();
         let nodes =
@@ -64,7 +70,8 @@ impl Nodes {
             ),
             hostname: None,
         };
-        nodes.flat_map(|node| &node.addresses).filter(has_family).take(ADDRESSES_MAX).map(point).collect()
+        let free = nodes.flat_map(|node| node.addresses.iter().filter(move |ip| !occupied.contains(&node.name, **ip)));
+        free.filter(has_family).take(ADDRESSES_MAX).map(point).collect()
     }
 }
 
@@ -130,7 +137,7 @@ pub(super) fn published(service: &Service) -> &[LoadBalancerIngress] {
     service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref()).unwrap_or_default()
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {
+pub(super) fn ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {
     let ports = service.spec.iter().flat_map(|spec| &spec.ports).flatten();
     ports.map(|port| (port.port, port.protocol.as_deref().unwrap_or("TCP")))
 }

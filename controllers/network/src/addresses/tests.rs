@@ -1,4 +1,7 @@
+use super::host_ports::{Occupied, occupied};
 use super::plan::{Nodes, assign_ports};
+use api_client::Key;
+use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, from_value, json};
 
 // proves: NW-13
@@ -44,7 +47,8 @@ fn only_nodes_that_can_serve_are_published() {
     let slices = [from_value(json!({"addressType": "IPv4", "endpoints": endpoints})).unwrap()];
     for (policy, wanted) in [("Cluster", &["192.0.2.1", "192.0.2.2"][..]), ("Local", &["192.0.2.2"])] {
         let service = from_value(json!({"spec": {"ipFamilies": ["IPv4"], "externalTrafficPolicy": policy}})).unwrap();
-        assert_eq!(Vec::from_iter(nodes.of_service(&service, &slices).into_iter().flat_map(|point| point.ip)), wanted);
+        let points = nodes.of_service(&service, &slices, &Occupied::default());
+        assert_eq!(Vec::from_iter(points.into_iter().flat_map(|point| point.ip)), wanted);
     }
     assert_eq!(json!(nodes.of_servers(&slices, None)), json!([{"ip": "192.0.2.2"}]));
 }
@@ -95,6 +99,34 @@ fn addresses_that_no_node_can_have_are_not_published() {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}],
             "addresses": [{"type": "InternalIP", "address": address}]});
         let node = from_value(json!({"metadata": {"name": "a"}, "status": status})).unwrap();
-        assert!(Nodes::new(&[node]).of_service(&service, &[]).is_empty(), "{address}");
+        assert!(Nodes::new(&[node]).of_service(&service, &[], &Occupied::default()).is_empty(), "{address}");
+    }
+}
+
+#[test]
+fn a_load_balancer_does_not_take_the_host_port_of_another_namespace() {
+    let node = |name: &str, address: &str| {
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}],
+            "addresses": [{"type": "InternalIP", "address": address}]});
+        from_value(json!({"metadata": {"name": name}, "status": status})).unwrap()
+    };
+    let nodes = Nodes::new(&[node("a", "192.0.2.1"), node("b", "192.0.2.2")]);
+    let spec = json!({"ipFamilies": ["IPv4"], "ports": [{"port": 9100}]});
+    let service: Service = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+    for (namespace, phase, protocol, ip, first) in [
+        ("ops", "Running", "TCP", "", "192.0.2.2"),
+        ("ops", "Pending", "TCP", "0.0.0.0", "192.0.2.2"),
+        ("ops", "Running", "TCP", "192.0.2.1", "192.0.2.2"),
+        ("ops", "Running", "TCP", "127.0.0.1", "192.0.2.1"),
+        ("ops", "Running", "UDP", "", "192.0.2.1"),
+        ("ops", "Failed", "TCP", "", "192.0.2.1"),
+        ("shop", "Running", "TCP", "", "192.0.2.1"),
+    ] {
+        let port = json!({"containerPort": 80, "hostPort": 9100, "protocol": protocol, "hostIP": ip});
+        let pod = json!({"metadata": {"namespace": namespace}, "status": {"phase": phase},
+            "spec": {"nodeName": "a", "containers": [{"name": "c", "ports": [port]}]}});
+        let mut found = occupied(&[&service], &[from_value(pod).unwrap()]);
+        let points = nodes.of_service(&service, &[], &found.remove(&Key::of(&service)).unwrap_or_default());
+        assert_eq!(points[0].ip.as_deref(), Some(first), "{namespace} {phase} {protocol} {ip}");
     }
 }
