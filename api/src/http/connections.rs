@@ -21,6 +21,9 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 pub const UNAUTHENTICATED_MAX: usize = 2_048;
 /// Running requests of all clients. Almost all are watches, which take about 10 KiB each.
 pub const REQUESTS_MAX: usize = 131_072;
+/// Divisor of that limit: above an eighth of it, connections without an authenticated request are closed. A response that the client
+/// does not read keeps its request running.
+const UNAUTHENTICATED_REQUESTS_PART: usize = 8;
 /// Memory for the unread responses and incomplete requests of all clients.
 pub const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The part of it for connections without an authenticated request.
@@ -126,16 +129,24 @@ impl Connections {
     }
 
     /// Closes connections if a limit is exceeded.
+    ///
+    /// The limits for unauthenticated connections come first, and closed connections do not count toward those for all clients.
+    /// Otherwise a stranger could exceed these with many addresses, each of which uses less than a user.
     pub(crate) fn enforce(&self) {
         let table = self.table.lock();
-        let open = || table.open.values();
-        let unauthenticated = || open().filter(|open| open.usage.user().is_none());
         let excess = |count: usize, max: usize| if count > max { count - max + max / SPARE_PART } else { 0 };
-        close_quiet(open(), excess(table.open.len(), self.limits.connections));
+
+        let unauthenticated = || table.open.values().filter(|open| open.usage.user().is_none());
         close_quiet(unauthenticated(), excess(unauthenticated().count(), self.limits.unauthenticated));
-        let memory_bytes = unauthenticated().map(|open| open.usage.memory_bytes()).sum();
-        let excess_bytes = excess(memory_bytes, self.limits.unauthenticated_memory_bytes);
-        close_largest(unauthenticated(), excess_bytes, Usage::memory_bytes);
+        let limit_unauthenticated = |measure: fn(&Usage) -> usize, max: usize| {
+            let used: usize = unauthenticated().map(|open| measure(&open.usage)).sum();
+            close_largest(unauthenticated(), excess(used, max), measure);
+        };
+        limit_unauthenticated(Usage::running, self.limits.requests / UNAUTHENTICATED_REQUESTS_PART);
+        limit_unauthenticated(Usage::memory_bytes, self.limits.unauthenticated_memory_bytes);
+
+        let open = || table.open.values().filter(|open| !open.usage.is_closed());
+        close_quiet(open(), excess(open().count(), self.limits.connections));
         let sum = |measure: fn(&Usage) -> usize| open().map(|open| measure(&open.usage)).sum();
         close_largest(open(), excess(sum(Usage::running), self.limits.requests), Usage::running);
         close_largest(open(), excess(sum(Usage::memory_bytes), self.limits.memory_bytes), Usage::memory_bytes);

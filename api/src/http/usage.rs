@@ -275,6 +275,10 @@ impl Usage {
         self.close.cancel();
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.close.is_cancelled()
+    }
+
     /// Waits for [`Self::close`].
     pub(crate) async fn closed(&self) {
         self.close.cancelled().await;

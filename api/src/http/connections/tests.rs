@@ -107,6 +107,26 @@ async fn above_the_request_limit_the_client_with_the_most_watches_loses_its_busi
 }
 
 #[tokio::test]
+async fn a_stranger_with_many_addresses_cannot_close_the_connections_of_users() {
+    // Each case exceeds one limit of all clients, while the user has more than each address.
+    for (addresses, requests, bytes) in [(20u8, 5usize, 0usize), (20, 0, 60), (70, 0, 0)] {
+        let connections = Arc::new(Connections::new(LIMITS));
+        let user = open(&connections, address(0), Some("operator"), 2);
+        let stranger: Vec<Entry> =
+            (1..=addresses).flat_map(|last| open(&connections, address(last), None, 1)).collect();
+        let mut running = Vec::new();
+        for entry in user.iter().chain(&stranger) {
+            running.extend((0..requests).map(|_| entry.usage().begin()));
+            entry.usage().hold(bytes);
+        }
+        connections.enforce();
+        assert_eq!(closed(&user), 0, "{addresses} addresses with {requests} requests and {bytes} bytes each");
+        assert_ne!(closed(&stranger), 0);
+        drop(running);
+    }
+}
+
+#[tokio::test]
 async fn stalled_handshakes_do_not_block_other_clients_behind_the_same_address() {
     let connections = Arc::new(Connections::default());
     let stalled: Vec<_> = (0..HANDSHAKES_PER_ADDRESS_MAX).map(|_| connections.accept(address(1))).collect();
