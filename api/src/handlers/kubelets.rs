@@ -12,6 +12,7 @@ use api_machinery::{machines, meta, value};
 use api_streams::Io;
 use api_streams::client::{self, Reply};
 use api_streams::tls::Verifier;
+use daemon::certificates::Roots;
 use daemon::resolver::{Resolver, is_dialable};
 use parking_lot::RwLock;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -140,10 +141,8 @@ impl Kubelets {
         let certificates = |pem: &[u8], what: &str| -> Result<Vec<CertificateDer<'static>>, String> {
             rustls_pemfile::certs(&mut &*pem).collect::<Result<_, _>>().map_err(|error| format!("{what}: {error}"))
         };
-        let mut roots = rustls::RootCertStore::empty();
-        for certificate in certificates(&client.ca_pem, "CA of the agents")? {
-            roots.add(certificate).map_err(|error| format!("CA of the agents: {error}"))?;
-        }
+        let roots = Roots::new(&certificates(&client.ca_pem, "CA of the agents")?)
+            .map_err(|error| format!("CA of the agents: {error}"))?;
         let chain = certificates(&client.cert_pem, "client certificate")?;
         let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut &*client.key_pem)
             .map_err(|error| format!("client key: {error}"))?

@@ -68,8 +68,7 @@ fn an_unknown_authority_is_reported_as_by_go() {
     let name = ServerName::try_from("127.0.0.1").unwrap();
     // A CA with another name, and one with the same name but another key.
     for ca in [other.root, other.issuer] {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(ca).unwrap();
+        let roots = daemon::certificates::Roots::parsable([ca]);
         let error = Trust::from(roots).check(&own.leaf, &[], &name, rustls::pki_types::UnixTime::now()).unwrap_err();
         assert_eq!(
             Error::Tls(std::io::Error::other(error)).to_string(),

@@ -5,12 +5,12 @@ use api_machinery::value::str_or_empty;
 use api_streams::tls::{CertificateCheck, Verifier};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use daemon::certificates::usable_intermediates;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use daemon::certificates::Roots;
+use rustls::ClientConfig;
+use rustls::client::verify_server_name;
 use rustls::crypto;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use std::sync::{Arc, LazyLock};
 use tokio_rustls::TlsConnector;
@@ -74,7 +74,7 @@ fn certificates(mut pem: &[u8]) -> Vec<CertificateDer<'static>> {
 #[derive(Debug)]
 pub struct Trust {
     certificates: Vec<CertificateDer<'static>>,
-    roots: RootCertStore,
+    roots: Roots,
 }
 
 impl Trust {
@@ -84,8 +84,8 @@ impl Trust {
     }
 
     fn new(pem: &[u8]) -> Self {
-        let (certificates, mut roots) = (certificates(pem), RootCertStore::empty());
-        roots.add_parsable_certificates(certificates.iter().cloned());
+        let certificates = certificates(pem);
+        let roots = Roots::parsable(certificates.iter().cloned());
         Self { certificates, roots }
     }
 
@@ -97,8 +97,8 @@ impl Trust {
     }
 }
 
-impl From<RootCertStore> for Trust {
-    fn from(roots: RootCertStore) -> Self {
+impl From<Roots> for Trust {
+    fn from(roots: Roots) -> Self {
         Self { certificates: Vec::new(), roots }
     }
 }
@@ -111,18 +111,10 @@ impl CertificateCheck for Trust {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        if !self.contains(leaf) {
-            let algorithms = crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &self.roots,
-                usable_intermediates(chain),
-                now,
-                algorithms,
-            )?;
+        if self.contains(leaf) {
+            return verify_server_name(&ParsedCertificate::try_from(leaf)?, name);
         }
-        verify_server_name(&parsed, name)
+        self.roots.verify_server(leaf, chain, name, now)
     }
 }
 
@@ -135,13 +127,32 @@ mod tests {
     #[test]
     fn only_the_first_intermediates_of_a_server_are_used() {
         let Chain { root, leaf, issuer } = Chain::new();
-        let mut roots = RootCertStore::empty();
-        roots.add(root.clone()).unwrap();
+        let roots = Roots::parsable([root.clone()]);
         let (trust, name) = (Trust::from(roots), ServerName::try_from("127.0.0.1").unwrap());
         for before in [INTERMEDIATES_MAX - 1, INTERMEDIATES_MAX] {
             let chain = [vec![root.clone(); before], vec![issuer.clone(); 9]].concat();
             let outcome = trust.check(&leaf, &chain, &name, UnixTime::now());
             assert_eq!(outcome.is_ok(), before < INTERMEDIATES_MAX, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_is_rejected_after_its_root_has_expired() {
+        let (mut root, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+        root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        root.distinguished_name.push(rcgen::DnType::CommonName, "root");
+        let renewed = root.self_signed(&key).unwrap().pem();
+        root.not_after = rcgen::date_time_ymd(2021, 1, 1);
+        let expired = root.self_signed(&key).unwrap().pem();
+        let leaf = rcgen::CertificateParams::new(["hook".to_owned()]).unwrap();
+        let leaf = leaf.signed_by(&key, &rcgen::Issuer::from_params(&root, &key)).unwrap();
+        let other = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
+        let name = ServerName::try_from("hook").unwrap();
+        let in_2020 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_600_000_000));
+        for (second, want) in [(String::new(), false), (other, false), (renewed, true)] {
+            let trust = Trust::new(format!("{expired}{second}").as_bytes());
+            trust.check(leaf.der(), &[], &name, in_2020).unwrap();
+            assert_eq!(trust.check(leaf.der(), &[], &name, UnixTime::now()).is_ok(), want, "{second}");
         }
     }
 }

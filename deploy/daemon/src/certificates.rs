@@ -4,8 +4,10 @@
 //! It checks signatures only afterwards, so a peer without any credentials could keep a thread busy for seconds.
 
 mod clients;
+mod roots;
 
 pub use clients::{ClientVerifier, InvalidCa};
+pub use roots::Roots;
 
 /// Intermediates that are used. Four allow at most 65 steps, five already 326. Public CAs need up to three, not counting the root.
 pub const INTERMEDIATES_MAX: usize = 4;

@@ -3,6 +3,7 @@
 
 use api::outbound::Trust;
 use api_streams::tls::Verifier;
+use daemon::certificates::Roots;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::{self, connect::HttpConnector};
@@ -10,7 +11,6 @@ use hyper_util::rt::TokioExecutor;
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt, RustlsTlsError};
 use kube::{Client, Config};
-use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use tower::retry::RetryLayer;
@@ -30,9 +30,7 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
         return Client::try_from(config);
     }
     let trust = config.root_cert.clone().map_or_else(default_trust, |authorities| {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.into_iter().map(CertificateDer::from));
-        Arc::new(Trust::from(roots))
+        Arc::new(Trust::from(Roots::parsable(authorities.into_iter().map(CertificateDer::from))))
     });
     // Without a list, kube would load the CAs of the machine for a verifier that is replaced.
     config.root_cert.get_or_insert_default();
@@ -95,8 +93,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut config = Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());
             (config.root_cert, config.tls_server_name) = (has_ca.then(|| vec![root.to_vec()]), Some(name.to_owned()));
-            let mut of_machine = RootCertStore::empty();
-            of_machine.add_parsable_certificates((!has_ca).then(|| root.clone()));
+            let of_machine = Roots::parsable((!has_ca).then(|| root.clone()));
             let client = client_with(config, || Arc::new(Trust::from(of_machine))).unwrap();
             let accepting = async move {
                 let (connection, _) = listener.accept().await.unwrap();

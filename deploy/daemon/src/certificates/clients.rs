@@ -1,5 +1,6 @@
 //! The verifier of client certificates that all servers share.
 
+use super::roots::{Roots, end_seconds};
 use super::usable_intermediates;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -17,29 +18,20 @@ pub enum InvalidCa {
     Empty(#[from] VerifierBuilderError),
 }
 
-/// Verifies a client with its [`usable_intermediates`] and the roots that have not expired. Unlike Go, webpki ignores the expiry of
-/// roots.
+/// Verifies a client with its [`usable_intermediates`] and the roots that have not expired.
 #[derive(Debug)]
 pub struct ClientVerifier {
-    roots: Arc<RootCertStore>,
-    /// The end of each root, in seconds since the epoch.
-    ends: Vec<u64>,
+    roots: Roots,
     with_all_roots: Arc<dyn ClientCertVerifier>,
 }
 
 impl ClientVerifier {
-    /// Expired roots are no error: a server must start, so that an operator can replace them.
-    ///
     /// # Errors
     /// A certificate is malformed, or there is none.
     pub fn new(client_ca: &[CertificateDer<'_>]) -> Result<Self, InvalidCa> {
-        let mut roots = RootCertStore::empty();
-        for certificate in client_ca {
-            roots.add(certificate.clone())?;
-        }
-        let roots = Arc::new(roots);
-        let with_all_roots = webpki(Arc::clone(&roots))?;
-        Ok(Self { roots, ends: client_ca.iter().map(end_seconds).collect(), with_all_roots })
+        let roots = Roots::new(client_ca)?;
+        let with_all_roots = webpki(roots.all())?;
+        Ok(Self { roots, with_all_roots })
     }
 
     /// The time after which an accepted chain must be verified again: the next expiry in it or among the roots, in seconds since the
@@ -50,17 +42,15 @@ impl ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> u64 {
-        let ends = usable_intermediates(intermediates).iter().map(end_seconds).chain(self.ends.iter().copied());
+        let ends = usable_intermediates(intermediates).iter().map(end_seconds).chain(self.roots.ends.iter().copied());
         ends.filter(|end| *end >= now.as_secs()).fold(end_seconds(leaf), u64::min)
     }
 
     fn with_unexpired_roots(&self, now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
-        if self.ends.iter().all(|end| *end >= now.as_secs()) {
+        if !self.roots.has_expired_root(now) {
             return Ok(Arc::clone(&self.with_all_roots));
         }
-        let unexpired = self.roots.roots.iter().zip(&self.ends).filter(|(_, end)| **end >= now.as_secs());
-        let roots = unexpired.map(|(root, _)| root.clone()).collect();
-        webpki(Arc::new(RootCertStore { roots })).map_err(|_| CertificateError::Expired)
+        webpki(self.roots.unexpired(now)?).map_err(|_| CertificateError::Expired)
     }
 }
 
@@ -104,10 +94,4 @@ impl ClientCertVerifier for ClientVerifier {
 /// Fails if there is no root.
 fn webpki(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     WebPkiClientVerifier::builder_with_provider(roots, Arc::new(rustls::crypto::aws_lc_rs::default_provider())).build()
-}
-
-/// The end of a certificate in seconds since the epoch; 0 if it cannot be parsed.
-fn end_seconds(certificate: &CertificateDer<'_>) -> u64 {
-    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return 0 };
-    u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default()
 }

@@ -6,15 +6,12 @@ use crate::files;
 use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail, ensure};
 use api_streams::tls::{CertificateCheck, Verifier};
-use daemon::certificates::usable_intermediates;
+use daemon::certificates::Roots;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
+use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, RootCertStore};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -160,7 +157,7 @@ fn save(data_dir: &Path, response: &Response) -> Result<()> {
 /// Settings for connections to the servers whose CA has one of these hashes.
 pub(crate) fn tls(ca_hashes: &[[u8; 32]]) -> Result<Arc<ClientConfig>> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let check = PinnedCa { hashes: ca_hashes.to_vec(), provider: Arc::clone(&provider) };
+    let check = PinnedCa { hashes: ca_hashes.to_vec() };
     let verifier = Verifier { provider: Arc::clone(&provider), check: Some(Arc::new(check)) };
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
@@ -181,7 +178,6 @@ pub(crate) fn pinned(chain: &[CertificateDer<'_>], hashes: &[[u8; 32]]) -> Vec<C
 #[derive(Debug)]
 struct PinnedCa {
     hashes: Vec<[u8; 32]>,
-    provider: Arc<CryptoProvider>,
 }
 
 impl CertificateCheck for PinnedCa {
@@ -192,16 +188,11 @@ impl CertificateCheck for PinnedCa {
         server_name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let mut roots = RootCertStore::empty();
-        for ca in pinned(intermediates, &self.hashes) {
-            roots.add(ca)?;
-        }
+        let roots = Roots::new(&pinned(intermediates, &self.hashes))?;
         if roots.is_empty() {
             return Err(rustls::Error::General("the server does not belong to the cluster of the token".to_owned()));
         }
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider));
-        let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-        verifier.verify_server_cert(end_entity, usable_intermediates(intermediates), server_name, &[], now).map(drop)
+        roots.verify_server(end_entity, intermediates, server_name, now)
     }
 }
 
@@ -224,7 +215,7 @@ mod tests {
         let mut exchange = pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap();
         pki.apply(&exchange).unwrap();
         let hashes = ders(&pki.ca_certificate().unwrap()).iter().map(|ca| hash(ca)).collect();
-        let both = PinnedCa { hashes, provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()) };
+        let both = PinnedCa { hashes };
         let name = ServerName::try_from("localhost").unwrap();
         for phase in [Phase::Trust, Phase::Sign, Phase::Remove] {
             exchange.phase = phase;
@@ -233,5 +224,18 @@ mod tests {
             let chain = ders(&(pki.pair("a.apiserver").unwrap().certificate + &pki.ca_certificate().unwrap()));
             assert!(both.check(&chain[0], &chain[1..], &name, UnixTime::now()).is_ok(), "{phase:?}");
         }
+    }
+
+    #[test]
+    fn the_hash_of_an_expired_ca_verifies_no_server() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(folder.path()).unwrap();
+        pki.ensure_server("a", &[]).unwrap();
+        pki.expire_authorities();
+        let chain = ders(&(pki.pair("a.apiserver").unwrap().certificate + &pki.ca_certificate().unwrap()));
+        let expired = PinnedCa { hashes: vec![hash(&chain[1])] };
+        let name = ServerName::try_from("localhost").unwrap();
+        let error = expired.check(&chain[0], &chain[1..], &name, UnixTime::now()).unwrap_err();
+        assert_eq!(error, rustls::Error::InvalidCertificate(rustls::CertificateError::Expired));
     }
 }

@@ -51,7 +51,7 @@ mod tests {
     use daemon::certificates::ClientVerifier;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
     use rustls::pki_types::pem::PemObject;
-    use rustls::pki_types::{CertificateDer, UnixTime};
+    use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
     use rustls::server::danger::ClientCertVerifier;
 
     impl Pki {
@@ -76,6 +76,45 @@ mod tests {
             };
             let (verifier, chain) = (ClientVerifier::new(&ders(authority)).unwrap(), ders(client));
             verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).is_ok()
+        }
+    }
+
+    /// Two servers with the same store CA. Each has its own certificate with the name `a.store`.
+    fn two_servers(folder: &std::path::Path) -> [Pki; 2] {
+        let [one, other] = ["one", "other"].map(|name| Pki::create(&folder.join(name)).unwrap());
+        other.write(STORE_CA, &one.pair(STORE_CA).unwrap()).unwrap();
+        for pki in [&one, &other] {
+            pki.ensure_server("a", &[]).unwrap();
+        }
+        [one, other]
+    }
+
+    /// Returns if `own` accepts the member of `peer` as a client, and as a server.
+    fn trusts(own: &Pki, peer: &Pki) -> [bool; 2] {
+        let ders = |pem: &str| -> Vec<CertificateDer<'static>> {
+            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().unwrap()
+        };
+        let trusted = own.pair(STORE_CA).unwrap().certificate;
+        let chain = ders(&peer.pair("a.store").unwrap().certificate);
+        let incoming = ClientVerifier::new(&ders(&trusted)).unwrap();
+        let outgoing = store_client::RemoteTls { trusted_ca_pem: trusted.into_bytes(), identity_pem: None };
+        let (name, now) = (ServerName::try_from("localhost").unwrap(), UnixTime::now());
+        [
+            incoming.verify_client_cert(&chain[0], &chain[1..], now).is_ok(),
+            outgoing.verifier().unwrap().verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_ok(),
+        ]
+    }
+
+    #[test]
+    fn a_member_with_an_expired_store_ca_trusts_no_other_until_it_renews_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let [one, other] = two_servers(folder.path());
+        one.expire_authorities();
+        other.expire_authorities();
+        for (own, peer) in [(&one, &other), (&other, &one)] {
+            assert_eq!(trusts(own, peer), [false; 2]);
+            own.renew(&[STORE_CA.to_owned()], Some(AUTHORITY_LIFETIME)).unwrap();
+            assert_eq!(trusts(own, peer), [true; 2]);
         }
     }
 

@@ -1,13 +1,13 @@
 //! TLS of the connections to servers of the store, with the limit for their certificate chains.
 
 use super::RemoteTls;
-use daemon::certificates::usable_intermediates;
+use daemon::certificates::Roots;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, SignatureScheme};
 use std::sync::Arc;
 use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
@@ -30,27 +30,30 @@ impl RemoteTls {
     /// There is no valid CA.
     pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, Box<dyn std::error::Error + Send + Sync>> {
         let authorities = CertificateDer::pem_slice_iter(&self.trusted_ca_pem).collect::<Result<Vec<_>, _>>()?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities);
+        let roots = Roots::parsable(authorities);
         let provider = Arc::new(aws_lc_rs::default_provider());
-        Ok(Arc::new(ShortChains(WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?)))
+        let signatures = WebPkiServerVerifier::builder_with_provider(roots.all(), provider).build()?;
+        Ok(Arc::new(Verifier { roots, signatures }))
     }
 }
 
-/// A verifier that gets only the [`usable_intermediates`] of a server.
 #[derive(Debug)]
-struct ShortChains(Arc<WebPkiServerVerifier>);
+struct Verifier {
+    roots: Roots,
+    /// Verifies only the signatures of handshakes.
+    signatures: Arc<WebPkiServerVerifier>,
+}
 
-impl ServerCertVerifier for ShortChains {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.0.verify_server_cert(leaf, usable_intermediates(intermediates), name, ocsp_response, now)
+        self.roots.verify_server(leaf, intermediates, name, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -59,7 +62,7 @@ impl ServerCertVerifier for ShortChains {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signed)
+        self.signatures.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -68,10 +71,10 @@ impl ServerCertVerifier for ShortChains {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signed)
+        self.signatures.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.signatures.supported_verify_schemes()
     }
 }
