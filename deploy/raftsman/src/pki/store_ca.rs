@@ -134,4 +134,16 @@ mod tests {
             assert_eq!(read::split(&pki.pair(STORE_CA).unwrap().certificate).len(), count);
         }
     }
+
+    #[test]
+    fn members_trust_each_other_while_they_renew_the_store_ca_one_by_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let [one, other] = two_servers(folder.path());
+        for (pki, name) in [(&one, STORE_CA), (&one, "a.store"), (&other, STORE_CA), (&other, "a.store")] {
+            let before = pki.pair(name).unwrap().certificate;
+            pki.renew(&[name.to_owned()], Some(AUTHORITY_LIFETIME * 2)).unwrap();
+            assert_ne!(pki.pair(name).unwrap().certificate, before);
+            assert_eq!([trusts(&one, &other), trusts(&other, &one)], [[true; 2]; 2], "{name}");
+        }
+    }
 }
