@@ -1,5 +1,6 @@
 //! Keys and signatures of certificate signing requests.
 
+use x509_parser::asn1_rs::{FromDer, Oid};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_PKCS1_RSAENCRYPTION,
@@ -11,7 +12,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 /// Sizes of RSA keys in certificates for pods.
 const RSA_BITS: [usize; 2] = [3072, 4096];
 
-/// True if the request is signed with its own key.
+/// True if the request is signed with its own key and the algorithm that it declares. Parameters of the algorithm are not compared.
 pub(crate) fn is_signed(request: &X509CertificationRequest<'_>) -> bool {
     let info = &request.certification_request_info;
     let key = &info.subject_pki;
@@ -19,8 +20,15 @@ pub(crate) fn is_signed(request: &X509CertificationRequest<'_>) -> bool {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     provider.signature_verification_algorithms.all.iter().any(|algorithm| {
         let (data, signature) = (&key.subject_public_key.data, &request.signature_value.data);
-        fits(algorithm.public_key_alg_id().as_ref()) && algorithm.verify_signature(data, info.raw, signature).is_ok()
+        has_oid(algorithm.signature_alg_id().as_ref(), &request.signature_algorithm.algorithm)
+            && fits(algorithm.public_key_alg_id().as_ref())
+            && algorithm.verify_signature(data, info.raw, signature).is_ok()
     })
+}
+
+/// True if the content of a DER `AlgorithmIdentifier` begins with this OID.
+fn has_oid(identifier: &[u8], oid: &Oid<'_>) -> bool {
+    Oid::from_der(identifier).is_ok_and(|(_, own)| own.as_bytes() == oid.as_bytes())
 }
 
 /// Returns the reason why a key is not allowed in certificates for pods, with the value that kube-apiserver shows.
@@ -47,4 +55,26 @@ pub(super) fn pod_key_problem(key: &SubjectPublicKeyInfo<'_>) -> Option<(String,
         return (!RSA_BITS.contains(&bits)).then(|| (format!("{bits}-bit modulus"), problem));
     }
     Some((String::new(), "unknown public key type; supported types are Ed25519, ECDSA, and RSA"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_machinery::certificates::parse_request;
+
+    #[test]
+    fn a_signature_must_have_the_declared_algorithm() {
+        let algorithms = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519];
+        let encoded = algorithms.map(|algorithm| {
+            let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
+            rcgen::CertificateParams::default().serialize_request(&key).unwrap().der().to_vec()
+        });
+        for own in &encoded {
+            for other in &encoded {
+                let mut request = parse_request(own).unwrap();
+                request.signature_algorithm = parse_request(other).unwrap().signature_algorithm;
+                assert_eq!(is_signed(&request), own == other, "{:?}", request.signature_algorithm);
+            }
+        }
+    }
 }
