@@ -171,13 +171,14 @@ impl Acceptor {
     /// The user and groups in the client's certificate.
     ///
     /// # Errors
-    /// The client has no certificate of the cluster's CA.
+    /// The client has no certificate of the cluster's CA, or one without a user name.
     pub fn subject(&self, chain: &[CertificateDer<'static>]) -> Result<Subject, Unauthenticated> {
         let (first, others) = chain.split_first().ok_or(Unauthenticated)?;
         self.verifier.verify_client_cert(first, others, UnixTime::now()).map_err(|_| Unauthenticated)?;
         let (_, certificate) = X509Certificate::from_der(first).map_err(|_| Unauthenticated)?;
         let subject = certificate.subject();
-        let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok()).ok_or(Unauthenticated)?;
+        let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok());
+        let name = name.filter(|name| !name.is_empty()).ok_or(Unauthenticated)?;
         let groups = subject.iter_organization().filter_map(|group| group.as_str().ok());
         Ok(Subject {
             name: name.to_owned(),
@@ -341,5 +342,17 @@ pub(crate) mod tests {
         let acceptor = super::acceptor(&both).unwrap();
         assert_eq!(ask_at(&acceptor, &own, Some(own.leaf(ADMINISTRATORS))).await, Ok(true));
         assert_eq!(ask_at(&acceptor, &own, Some(expired.leaf(ADMINISTRATORS))).await, Err(Unauthenticated));
+    }
+
+    #[tokio::test]
+    async fn a_certificate_with_an_empty_common_name_is_no_user() {
+        let (own, key) = (Authority::new(), KeyPair::generate().unwrap());
+        for (name, want) in [("jane", Ok(true)), ("", Err(Unauthenticated))] {
+            let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.distinguished_name.push(DnType::OrganizationName, ADMINISTRATORS);
+            let leaf = params.signed_by(&key, &Issuer::from_params(&own.0, &own.1)).unwrap();
+            assert_eq!(ask(&own, Some((leaf.pem(), key.serialize_pem()))).await, want);
+        }
     }
 }
