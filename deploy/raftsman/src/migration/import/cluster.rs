@@ -33,10 +33,13 @@ const REPLACED: [Component; 5] =
     [Component::Proxy, Component::Dns, Component::LoadBalancer, Component::Ingress, Component::NetworkPolicy];
 /// Resources that their writers create again, as `--etcd-servers-overrides` names them.
 const TRANSIENT: [&str; 2] = ["/events", "coordination.k8s.io/leases"];
+/// The default of `certificatesDir` in kubeadm's configuration.
+const CERTIFICATES_DIR: &str = "/etc/kubernetes/pki";
 /// Flags of kube-apiserver, and the files that the import uses in their place.
-const FILES: [(&str, &str); 4] = [
+const FILES: [(&str, &str); 5] = [
     ("client-ca-file", "ca.crt"),
     ("kubelet-certificate-authority", "ca.crt"),
+    ("requestheader-client-ca-file", "front-proxy-ca.crt"),
     ("service-account-signing-key-file", "sa.key"),
     ("tls-cert-file", "apiserver.crt"),
 ];
@@ -119,9 +122,11 @@ impl Cluster {
     /// Completes the given settings. `names` are those of the old serving certificate. Also returns warnings.
     pub(super) fn settings(&self, mut given: Settings, names: &[String]) -> Result<(Settings, Vec<String>)> {
         let node = self.node(&given, names)?;
-        let [api, manager] = self.flags(node)?;
+        let kubeadm = self.kubeadm_config()?;
+        let [api, manager] = self.flags(&kubeadm, node);
         api.check_one_etcd()?;
-        let mut warnings = api.warnings(&given)?;
+        let pki = kubeadm["certificatesDir"].as_str().unwrap_or(CERTIFICATES_DIR);
+        let mut warnings = api.warnings(&given, Path::new(pki))?;
         let stored = value::items_at(self.get(SERVICE_CIDR), &["spec", "cidrs"]).iter();
         let stored: Vec<IpNet> = stored.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect();
         let service_cidr = Networks::new(&stored).or(Networks::new(&api.list("service-cluster-ip-range")?)).ok();
@@ -203,12 +208,16 @@ impl Cluster {
         self.0.get(&format!("{STATIC_PODS}{program}-{node}")).filter(|pod| pod["spec"]["nodeName"] == node)
     }
 
-    /// The flags of kube-apiserver and of kube-controller-manager.
-    fn flags(&self, node: Option<&str>) -> Result<[Flags; 2]> {
-        let config = match value::str_at(self.get(KUBEADM), &["data", "ClusterConfiguration"]) {
-            Some(yaml) => codec::decode(Format::Yaml, yaml.as_bytes()).context("ConfigMap kubeadm-config")?.value,
-            None => Value::Null,
+    /// The `ClusterConfiguration` of kubeadm, or null.
+    fn kubeadm_config(&self) -> Result<Value> {
+        let Some(yaml) = value::str_at(self.get(KUBEADM), &["data", "ClusterConfiguration"]) else {
+            return Ok(Value::Null);
         };
+        Ok(codec::decode(Format::Yaml, yaml.as_bytes()).context("ConfigMap kubeadm-config")?.value)
+    }
+
+    /// The flags of kube-apiserver and of kube-controller-manager.
+    fn flags(&self, config: &Value, node: Option<&str>) -> [Flags; 2] {
         let network = |name: &str| config["networking"][name].as_str().filter(|text| !text.is_empty());
         let issuer = network("dnsDomain").map(|domain| format!("https://kubernetes.default.svc.{domain}"));
         let api =
@@ -219,7 +228,7 @@ impl Cluster {
             let configured = || Flags::of_kubeadm(&config[section]["extraArgs"], defaults);
             self.mirror_pod(program, node).map_or_else(configured, Flags::of_pod)
         };
-        Ok([flags("apiserver", "apiServer", &api), flags("controller-manager", "controllerManager", &manager)])
+        [flags("apiserver", "apiServer", &api), flags("controller-manager", "controllerManager", &manager)]
     }
 }
 
@@ -286,7 +295,8 @@ impl Flags {
     }
 
     /// Warnings about the flags of kube-apiserver that neither the import nor the given settings take over.
-    fn warnings(&self, given: &Settings) -> Result<Vec<String>> {
+    /// `pki` is kubeadm's folder on the old machine; `--pki` can be a copy of it.
+    fn warnings(&self, given: &Settings, pki: &Path) -> Result<Vec<String>> {
         let [given, unset] = [given, &Settings::default()].map(serde_json::to_value);
         let (given, unset) = (given?, unset?);
         let is_missing = |(name, text): &&(String, String)| {
@@ -297,7 +307,7 @@ impl Flags {
         let mut warnings: Vec<String> =
             missing.map(|(name, text)| format!("--{name}={text} of kube-apiserver is not taken over")).collect();
         for (name, file) in FILES {
-            for path in self.values(name).filter(|path| !Path::new(path).ends_with(file)) {
+            for path in self.values(name).filter(|path| Path::new(path) != pki.join(file).as_path()) {
                 warnings.push(format!(
                     "--{name}={path} of kube-apiserver is not taken over; the server uses {file} of --pki"
                 ));
@@ -327,7 +337,7 @@ mod tests {
             "enable-admission-plugins": "NodeRestriction", "service-account-issuer": "a,b", "tls-min-version": "v",
         });
         let given = Settings { oidc_client_id: Some("c".to_owned()), ..Settings::default() };
-        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&given).unwrap();
+        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&given, Path::new("/pki")).unwrap();
         let flags: Vec<&str> = warnings.iter().filter_map(|warning| warning.split(' ').next()).collect();
         let lost = ["--audit-log-path=a", "--authorization-mode=Node,RBAC,Webhook", "--tls-min-version=v"];
         assert_eq!(flags, [&lost[..], &["--service-account-issuer"]].concat());
@@ -337,7 +347,7 @@ mod tests {
     #[test]
     fn keys_in_files_with_other_names_get_a_warning() {
         let extra = json!({"client-ca-file": "/pki/ca.crt", "service-account-signing-key-file": "/pki/new-sa.key"});
-        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default()).unwrap();
+        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default(), Path::new("/pki")).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("/pki/new-sa.key") && warnings[0].contains("uses sa.key"), "{warnings:?}");
     }
@@ -351,8 +361,25 @@ mod tests {
             "requestheader-group-headers": "X-Remote-Group,X-Forwarded-Groups",
             "requestheader-username-headers": "X-Remote-User",
         });
-        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default()).unwrap();
+        let warnings = Flags::of_kubeadm(&extra, &[]).warnings(&Settings::default(), Path::new("/pki")).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("X-Forwarded-Groups"), "{warnings:?}");
+    }
+
+    #[test]
+    fn keys_outside_the_folder_of_kubeadm_get_a_warning() {
+        let extra = json!({
+            "client-ca-file": "/new/ca.crt",
+            "requestheader-client-ca-file": "/new/front-proxy-ca.crt",
+            "service-account-signing-key-file": "/new/sa.key",
+            "tls-cert-file": "/etc/kubernetes/pki/apiserver.crt",
+        });
+        for (folder, want) in [(None, 3), (Some("/new/"), 1)] {
+            let config = json!({"certificatesDir": folder, "apiServer": {"extraArgs": extra}});
+            let mut cluster = Cluster::default();
+            cluster.observe(KUBEADM, json!({"data": {"ClusterConfiguration": config.to_string()}}));
+            let (_, warnings) = cluster.settings(Settings::default(), &[]).unwrap();
+            assert_eq!(warnings.iter().filter(|warning| warning.ends_with("of --pki")).count(), want, "{warnings:?}");
+        }
     }
 }
