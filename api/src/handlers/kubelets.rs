@@ -149,17 +149,17 @@ impl Kubelets {
             .ok_or("client key: no key found")?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = Verifier { provider: Arc::clone(&provider), check: Some(Arc::new(Trust::from(roots))) };
-        let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let mut config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(chain, key)
             .map_err(|error| format!("client certificate: {error}"))?;
+        // A resumed session is not verified: its certificate may have expired, or the insecure copy may have accepted it.
+        config.resumption = rustls::client::Resumption::disabled();
         let mut insecure = config.clone();
         insecure.dangerous().set_certificate_verifier(Arc::new(Verifier { provider, check: None }));
-        // The copy shares the cache of sessions, and a resumed session is not verified again.
-        insecure.resumption = rustls::client::Resumption::disabled();
         let [verifying, insecure] = [config, insecure].map(|config| TlsConnector::from(Arc::new(config)));
         let tls = Arc::new(RwLock::new(Connectors { verifying, insecure }));
         Ok(Self { tls, is_insecure: false, resolver: Resolver::new(LOOKUPS_MAX), tunnels: Arc::default() })

@@ -43,7 +43,10 @@ impl Settings {
     }
 
     pub(super) fn connector(&self) -> Result<TlsConnector, String> {
-        self.config().map(|config| Arc::new(config).into()).map_err(|error| error.to_string())
+        let mut config = self.config().map_err(|error| error.to_string())?;
+        // rustls resumes a session without verifying the certificate, which may have expired.
+        config.resumption = rustls::client::Resumption::disabled();
+        Ok(Arc::new(config).into())
     }
 
     fn config(&self) -> Result<ClientConfig, BoxError> {
@@ -121,8 +124,9 @@ impl CertificateCheck for Trust {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outbound::testing::Chain;
+    use crate::outbound::testing::{Chain, Server};
     use daemon::certificates::INTERMEDIATES_MAX;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
     fn only_the_first_intermediates_of_a_server_are_used() {
@@ -133,6 +137,21 @@ mod tests {
             let chain = [vec![root.clone(); before], vec![issuer.clone(); 9]].concat();
             let outcome = trust.check(&leaf, &chain, &name, UnixTime::now());
             assert_eq!(outcome.is_ok(), before < INTERMEDIATES_MAX, "{outcome:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_cannot_skip_the_verification_by_resuming_a_session() {
+        let server = Server::start(|_, _| Value::Null).await;
+        let connector = Settings::of(&server.config("/")).connector().unwrap();
+        for _ in 0..2 {
+            let tcp = tokio::net::TcpStream::connect(("127.0.0.1", server.port)).await.unwrap();
+            let mut stream = connector.connect(ServerName::try_from("127.0.0.1").unwrap(), tcp).await.unwrap();
+            assert_ne!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Resumed));
+            // The client receives tickets of TLS 1.3 only when it reads.
+            stream.write_all(b"GET / HTTP/1.1\r\nHost: hook\r\n\r\n").await.unwrap();
+            stream.flush().await.unwrap();
+            stream.read_u8().await.unwrap();
         }
     }
 

@@ -37,6 +37,8 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
     let mut tls = config.rustls_client_config()?;
     let verifier = Verifier { provider: Arc::clone(tls.crypto_provider()), check: Some(trust) };
     tls.dangerous().set_certificate_verifier(Arc::new(verifier));
+    // rustls resumes a session without verifying the certificate, which may have expired.
+    tls.resumption = rustls::client::Resumption::disabled();
 
     let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
     if let Some(name) = config.tls_server_name.clone() {
