@@ -72,6 +72,17 @@ fn yaml_bombs_are_rejected_and_invalid_utf8_is_handled_as_in_kube_apiserver() {
 }
 
 #[test]
+fn the_copies_of_nested_yaml_anchors_are_limited() {
+    let is_accepted = |levels: usize| {
+        let anchors: Vec<String> = (0..levels).map(|level| format!("&a{level} [")).collect();
+        let text = format!("a: {}{}[]{}\n", anchors.concat(), "[],".repeat(10_000), "]".repeat(levels));
+        decode(Format::Yaml, text.as_bytes()).is_ok()
+    };
+    assert!(is_accepted(1));
+    assert!(!is_accepted(10));
+}
+
+#[test]
 fn yaml_aliases_and_merge_keys_are_expanded() {
     let text = "base: &base {a: b, c: d}\ncopy: *base\nmerged:\n  <<: *base\n  c: e\nlist: [&one 1, *one]\n";
     assert_eq!(

@@ -30,7 +30,12 @@ const ALIASES_MAX: usize = 1_000;
 /// Maximum number of scalars, lists and maps that all aliases together may repeat.
 const REPEATED_NODES_MAX: usize = 4_000;
 
-/// Maximum number of bytes of anchored text. With [`REPEATED_NODES_MAX`], this limits the expansion of aliases to 64 MiB.
+/// Maximum number of parser events that are kept for anchors, with about 100 bytes each; documents with more are rejected. An event is
+/// kept once for each anchor around it. Only anchors without an alias can reach this before [`REPEATED_NODES_MAX`].
+const ANCHORED_EVENTS_MAX: usize = 100_000;
+
+/// Maximum length of the text that is copied for anchors, such as strings with escapes; documents with more are rejected. Text that the
+/// parser borrows from the body does not count: the [`Budget`] limits its expansion by aliases.
 const ANCHORED_BYTES_MAX: usize = 16 * 1024;
 
 /// Levels of lists and maps that are written in block style. Deeper ones are written in flow style, on one line, because their
@@ -100,6 +105,7 @@ fn limits(duplicate_keys: DuplicateKeyPolicy) -> Options {
         budget: budget! {
             max_aliases: ALIASES_MAX,
             max_anchors: ALIASES_MAX,
+            max_recorded_anchor_events: ANCHORED_EVENTS_MAX,
             max_recorded_anchor_bytes: ANCHORED_BYTES_MAX,
             max_depth: NESTING_DEPTH_MAX,
             max_documents: 1,
