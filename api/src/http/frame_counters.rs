@@ -6,12 +6,19 @@
 //! Each entry of the HPACK table can keep the buffer of a whole header block (`daemon::frames`). Blocks above 16 KiB go on in
 //! CONTINUATION frames, which are counted. The first frame of a block has a separate limit, because every request has one.
 
-use daemon::frames::{CONTINUATION, DATA, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, TABLE_ENTRIES_MAX};
+use crate::http::connection::HEADER_BYTES_MAX;
+use daemon::frames::{
+    CONTINUATION, DATA, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, TABLE_ENTRIES_MAX,
+};
+use daemon::unsent::HEADER_OVERHEAD_BYTES;
 
 /// Trailers that a client may send on one connection. More end the connection.
 pub(crate) const TRAILER_BYTES_MAX: usize = 4 * 1024;
 
 const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+/// Maximum number of headers that h2 keeps for a block. HPACK adds 32 bytes to the size of each.
+const HEADERS_MAX: usize = HEADER_BYTES_MAX as usize / 32;
 /// Shorter DATA frames are counted, except the first and the last one of a body. Ordinary clients send very few.
 const LONG_FRAME_BYTES_MIN: usize = 1024;
 /// Memory of a slot, in a queue that has just doubled its capacity.
@@ -31,13 +38,21 @@ pub(crate) struct FrameCounters {
     continued_bytes: usize,
     continued_bytes_max: usize,
     continued_bytes_total: usize,
+    /// True if the latest frame belongs to a header block and does not end it.
+    expects_continuation: bool,
+    /// Bytes of a header block that h2 has decoded while it waits for the rest. Each of them can be a whole header.
+    incomplete_block_bytes: usize,
 }
 
 impl FrameCounters {
     /// Follows the input. Returns the encoded size of all trailers so far.
     pub(crate) fn read(&mut self, mut input: &[u8]) -> usize {
         while let Some(head) = self.frames.next_head(&mut input) {
+            self.end_frame();
             self.begin_frame(head);
+        }
+        if self.frames.is_payload_complete() {
+            self.end_frame();
         }
         self.trailer_bytes
     }
@@ -47,14 +62,26 @@ impl FrameCounters {
         self.frames.table_bytes()
     }
 
-    /// Memory that h2 may keep for the short frames and large header blocks so far. It never decreases, because the client decides
-    /// when an entry leaves the HPACK table.
+    /// Memory that h2 may keep for the short frames and large header blocks so far, and for an incomplete block. Only the last
+    /// part decreases, because the client decides when an entry leaves the HPACK table.
     pub(crate) fn retained_bytes(&self) -> usize {
         let block_bytes = self.continued_bytes_total.min(TABLE_ENTRIES_MAX * self.continued_bytes_max);
-        self.short_frames * SLOT_BYTES + block_bytes * MEMORY_PER_INPUT_BYTE
+        let decoded_bytes = self.incomplete_block_bytes.min(HEADERS_MAX) * HEADER_OVERHEAD_BYTES;
+        self.short_frames * SLOT_BYTES + block_bytes * MEMORY_PER_INPUT_BYTE + decoded_bytes
+    }
+
+    fn end_frame(&mut self) {
+        if !self.expects_continuation {
+            self.incomplete_block_bytes = 0;
+        }
     }
 
     fn begin_frame(&mut self, Head { kind, flags, stream, payload_bytes }: Head) {
+        // h2 rejects the PUSH_PROMISE of a client only when its block is complete.
+        self.expects_continuation = matches!(kind, HEADERS | PUSH_PROMISE | CONTINUATION) && flags & END_HEADERS == 0;
+        if self.expects_continuation {
+            self.incomplete_block_bytes += payload_bytes;
+        }
         if kind == DATA {
             let is_inner = stream <= self.newest_stream_with_data && flags & END_STREAM == 0;
             self.short_frames += usize::from(is_inner && (1..LONG_FRAME_BYTES_MIN).contains(&payload_bytes));

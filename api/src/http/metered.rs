@@ -96,7 +96,9 @@ mod tests {
 
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;
+    const PUSH_PROMISE: u8 = 5;
     const CONTINUATION: u8 = 9;
+    const END_HEADERS: u8 = 4;
 
     #[tokio::test]
     async fn acknowledgements_of_a_long_watch_do_not_count_as_an_incomplete_request() {
@@ -125,10 +127,11 @@ mod tests {
     async fn memory_after(frames: &[(u8, u16)]) -> usize {
         let mut input = daemon::frames::PREFACE.to_vec();
         let mut stream = 1_u32;
-        for (kind, length) in frames {
+        for (at, (kind, length)) in frames.iter().enumerate() {
+            let ends_block = *kind != DATA && !matches!(frames.get(at + 1), Some((CONTINUATION, _)));
             stream += 2 * u32::from(*kind == HEADERS);
             let [high, low] = length.to_be_bytes();
-            input.extend([0, high, low, *kind, 0]);
+            input.extend([0, high, low, *kind, if ends_block { END_HEADERS } else { 0 }]);
             input.extend(stream.to_be_bytes());
             input.extend(std::iter::repeat_n(b'x', usize::from(*length)));
         }
@@ -145,6 +148,25 @@ mod tests {
         const FRAMES: usize = 6_000;
         assert_eq!(memory_after(&[(DATA, 200)]).await, 0, "a short body");
         assert!(memory_after(&[(DATA, 1); FRAMES]).await >= FRAMES * 256);
+    }
+
+    #[test]
+    fn an_incomplete_header_block_counts_with_its_decoded_size() {
+        // An index into the static table of HPACK: one byte for a whole header.
+        const AGE: u8 = 0x95;
+        for (first, last) in [(HEADERS, CONTINUATION), (PUSH_PROMISE, CONTINUATION), (HEADERS, DATA)] {
+            let usage = Arc::new(Usage::default());
+            let mut server = Metered::new((), Arc::clone(&usage), true);
+            let mut receive = |input: &[u8]| {
+                server.received(input).expect("the input is within the limits");
+                usage.memory_bytes()
+            };
+            receive(daemon::frames::PREFACE);
+            receive(&[0, 0x10, 0, first, 0, 0, 0, 0, 1]);
+            assert!(receive(&[AGE; 0x1000]) > 300_000);
+            assert!(receive(&[0, 0, 1, last, END_HEADERS, 0, 0, 0, 1]) > 300_000, "h2 waits for the payload");
+            assert!(receive(&[AGE]) < 5_000);
+        }
     }
 
     #[tokio::test]

@@ -10,6 +10,7 @@ pub const HEAD_BYTES: usize = 9;
 /// Types of frames.
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
+pub const PUSH_PROMISE: u8 = 5;
 pub const CONTINUATION: u8 = 9;
 /// Maximum number of entries in the HPACK table, which has 4 KiB. The smallest pseudo-header, an empty `:path`, takes 37 bytes.
 pub const TABLE_ENTRIES_MAX: usize = 4096 / 37;
@@ -78,6 +79,11 @@ impl Frames {
         (self.head_bytes, self.skipped_bytes) = (0, payload_bytes);
         self.count(kind, payload_bytes);
         Some(Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes })
+    }
+
+    /// True if the whole payload of the latest frame has been consumed.
+    pub fn is_payload_complete(&self) -> bool {
+        self.skipped_bytes == 0
     }
 
     /// The most memory that the HPACK table can keep after the frames so far. The headers are not decoded, so an ordinary client that
