@@ -282,6 +282,22 @@ async fn a_response_that_waits_for_a_slow_log_counts_as_memory_of_its_connection
 }
 
 #[tokio::test]
+async fn the_method_of_a_request_that_waits_counts_as_memory_of_its_connection() {
+    const METHOD_BYTES: usize = 60_000;
+    const AUTHORITY_BYTES: usize = 60_000;
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = start("Metadata", Mode::Blocking, folder.path().join("log"), &supervisor).await;
+    let _full = server.app().audit.as_ref().unwrap().log.fill().await;
+    let peer = Arc::new(Peer::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), Vec::new()));
+    let method = Method::from_bytes("X".repeat(METHOD_BYTES).as_bytes()).unwrap();
+    let url = format!("https://{}/version", "a".repeat(AUTHORITY_BYTES));
+    let request = Request::builder().method(method).uri(url).body(RequestBody::default()).unwrap();
+    let mut response = Box::pin(Service::serve(Arc::clone(server.app()), Arc::clone(&peer), request));
+    assert!(response.as_mut().now_or_never().is_none());
+    assert!(peer.usage.held_bytes() > METHOD_BYTES + AUTHORITY_BYTES);
+}
+
+#[tokio::test]
 async fn a_request_keeps_no_line_while_it_waits_for_a_slow_log() {
     let fixture = Fixture::new(Mode::Blocking);
     let (record, full) = (fixture.record(), fixture.audit.log.fill().await);

@@ -108,10 +108,11 @@ impl Caller {
         }
     }
 
-    /// Counts a request and its URL as memory of the connection, until the returned value is dropped.
-    fn hold(&self, uri: &Uri, info: &RequestInfo) -> Option<HeldBytes> {
-        let url_bytes = uri.path_and_query().map_or(0, |url| url.as_str().len());
-        self.hold_bytes(REQUEST_BYTES + url_bytes + info.query().memory_bytes())
+    /// Counts a request with its method and URL as memory of the connection, until the returned value is dropped.
+    fn hold(&self, method: &Method, uri: &Uri, info: &RequestInfo) -> Option<HeldBytes> {
+        let authority_bytes = uri.authority().map_or(0, |authority| authority.as_str().len());
+        let url_bytes = authority_bytes + uri.path_and_query().map_or(0, |url| url.as_str().len());
+        self.hold_bytes(REQUEST_BYTES + method.as_str().len() + url_bytes + info.query().memory_bytes())
     }
 
     fn hold_bytes(&self, bytes: usize) -> Option<HeldBytes> {
@@ -136,11 +137,11 @@ impl App {
 
     async fn respond(self: Arc<Self>, caller: Caller, request: Request<RequestBody>) -> Response<Body> {
         let id = audit_id::of(request.headers());
-        let method = request.method().clone();
+        let (is_get, is_head) = (request.method() == Method::GET, request.method() == Method::HEAD);
         let filtered = self.filtered(&caller, &id, request).instrument(tracing::debug_span!("filters"));
         let outcome = filtered.instrument(tracing::debug_span!("http")).await;
         let mut response = outcome.unwrap_or_else(|status| respond::status(&status));
-        if method == Method::GET && caller.reads_too_little() {
+        if is_get && caller.reads_too_little() {
             response = Rejected::IN_FLIGHT.response();
         }
         let headers = response.headers_mut();
@@ -148,7 +149,7 @@ impl App {
         if !headers.contains_key(CACHE_CONTROL) {
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
         }
-        if method == Method::HEAD { without_body(response) } else { response }
+        if is_head { without_body(response) } else { response }
     }
 
     /// Runs the filters in kube-apiserver's order, then the handler.
@@ -172,7 +173,7 @@ impl App {
             Err(error @ BadPath::SpecialVerbAlone) => return Ok(unreadable(uri.path(), &error)),
             Err(error) => return Err(Status::bad_request(error.to_string())),
         };
-        let _held = caller.hold(&uri, &info);
+        let _held = caller.hold(request.method(), &uri, &info);
         let user = match caller {
             Caller::Local(user) => Ok(Arc::clone(user)),
             Caller::Peer(peer) => self.authenticator.authenticate(peer, &info, request.headers_mut()).await,
@@ -181,7 +182,7 @@ impl App {
             let arrival = Arrival { id, uri: &uri, info: &info, headers: request.headers(), address: caller.address() };
             audit.begin(&arrival, user.as_ref().ok())
         });
-        // Dropped before the request waits again: the URL keeps its authority and an input buffer alive, which `hold` does not count.
+        // Dropped before the request waits again: the URL keeps an input buffer alive, which `hold` does not count.
         drop(uri);
         let count = |status: &Status| metrics::request(&info, Labels::default(), status.http_code(), None);
         let user = match user.inspect_err(count) {
