@@ -166,9 +166,19 @@ impl Connections {
     }
 
     /// Closes some connections because the system has no file descriptor for another one.
+    ///
+    /// Unauthenticated ones are closed if they exceed their usual share. Below it they are not preferred, because every new client
+    /// begins unauthenticated.
     pub(crate) fn close_some(&self) {
         let table = self.table.lock();
-        close_quiet(table.open.values(), table.open.len().div_ceil(SPARE_PART));
+        let count = table.open.len().div_ceil(SPARE_PART);
+        let share = table.open.len() * UNAUTHENTICATED_MAX / CONNECTIONS_MAX;
+        let unauthenticated = || table.open.values().filter(|open| open.usage.user().is_none());
+        if unauthenticated().count() > share {
+            close_quiet(unauthenticated(), count);
+        } else {
+            close_quiet(table.open.values(), count);
+        }
     }
 }
 

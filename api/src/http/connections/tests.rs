@@ -127,6 +127,18 @@ async fn a_stranger_with_many_addresses_cannot_close_the_connections_of_users() 
 }
 
 #[tokio::test]
+async fn without_file_descriptors_strangers_are_closed_first_unless_they_are_few() {
+    for (addresses, expected) in [(20u8, [0usize, 2]), (2, [2, 0])] {
+        let connections = Arc::new(Connections::default());
+        let user = open(&connections, address(0), Some("operator"), 40);
+        let stranger: Vec<Entry> =
+            (1..=addresses).flat_map(|last| open(&connections, address(last), None, 1)).collect();
+        connections.close_some();
+        assert_eq!([closed(&user), closed(&stranger)], expected, "{addresses} addresses");
+    }
+}
+
+#[tokio::test]
 async fn stalled_handshakes_do_not_block_other_clients_behind_the_same_address() {
     let connections = Arc::new(Connections::default());
     let stalled: Vec<_> = (0..HANDSHAKES_PER_ADDRESS_MAX).map(|_| connections.accept(address(1))).collect();
