@@ -219,7 +219,8 @@ impl Stored {
         if self.is_cached.load(Relaxed) {
             return 0;
         }
-        (self.envelope.len() + self.encodings.bytes()) / Arc::strong_count(self)
+        let view_bytes: usize = self.views.lock().iter().map(|(_, view)| view.kept_bytes()).sum();
+        (self.envelope.len() + self.encodings.bytes() + view_bytes) / Arc::strong_count(self)
     }
 
     /// A derived encoding. Made on the first call and then shared.

@@ -44,6 +44,19 @@ fn a_derived_encoding_is_made_once() {
 }
 
 #[test]
+fn an_old_version_counts_its_share_of_its_views() {
+    let object = stored(&pod(), 1);
+    let own_bytes = object.kept_bytes();
+    let view = object.add_view(1, &pod(), &Fields::new()).unwrap();
+    let view_bytes = view.envelope().len();
+    assert_eq!(object.kept_bytes(), own_bytes + view_bytes / 2);
+    drop(view);
+    assert_eq!(object.kept_bytes(), own_bytes + view_bytes);
+    object.set_cached(true);
+    assert_eq!(object.kept_bytes(), 0);
+}
+
+#[test]
 fn debug_output_never_shows_the_content() {
     let secret = stored(&json!({"metadata": {"name": "web"}, "data": {"password": "aHVudGVyMg=="}}), 3);
     assert_eq!(format!("{secret:?}"), "Stored(/registry/pods/default/web@3)");
