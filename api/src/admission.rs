@@ -313,10 +313,15 @@ async fn cluster_object(registry: &Registry, resource: &str, name: &str) -> Resu
 
 /// Runs `work`, which decodes the objects and compares each with that of the request. If they are many or large, it runs in the slow
 /// lane.
-pub(crate) async fn with_rules<T>(registry: &Registry, rules: &[Arc<Stored>], work: impl FnOnce() -> T) -> T {
+pub(crate) async fn with_rules<T>(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    rules: &[Arc<Stored>],
+    work: impl FnOnce() -> T,
+) -> T {
     let is_brief = rules.len() <= BRIEF_RULES_MAX
         && rules.iter().map(|stored| stored.json_bytes_max()).sum::<usize>() <= BRIEF_RULES_BYTES_MAX;
-    if is_brief { work() } else { registry.lane().run(work).await }
+    if is_brief { work() } else { registry.lane().run_for(cx.user, work).await }
 }
 
 /// The objects of a core kind in a namespace, from the watch cache. Costs next to nothing if there are none.

@@ -56,7 +56,7 @@ async fn for_each_range(
 ) -> Result<(), Status> {
     let ranges = super::stored_in(registry, RANGES.resource, cx.namespace).await?;
     let work = || ranges.iter().try_for_each(|range| apply(&range.decode().map_err(|error| error.status(RANGES, ""))?));
-    super::with_rules(registry, &ranges, work).await
+    super::with_rules(registry, cx, &ranges, work).await
 }
 
 /// `added_bytes` counts the length of the defaults of all LimitRanges in the pod.

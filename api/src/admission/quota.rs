@@ -103,19 +103,19 @@ pub(crate) async fn charge(
     };
     // The decoded quotas are dropped before the request waits for its turn.
     let is_free =
-        evaluate(registry, quotas, &cached, &request).await?.is_ok_and(|charged| cx.dry_run || charged.is_empty());
+        evaluate(registry, cx, quotas, &cached, &request).await?.is_ok_and(|charged| cx.dry_run || charged.is_empty());
     if is_free {
         return Ok(Charges::default());
     }
     let mut turn = registry.quotas().turn(cx.namespace).await?;
     let mut current = turn.update(super::stored_in(registry, "resourcequotas", cx.namespace).await?);
-    let mut charged = evaluate(registry, quotas, &current, &request).await?;
+    let mut charged = evaluate(registry, cx, quotas, &current, &request).await?;
     // A quota can have been raised or deleted, or its usage lowered, since the cache was updated.
     if charged.is_err() || std::mem::take(&mut turn.is_cache_old) {
         let options = ListOptions { namespace: Some(cx.namespace.to_owned()), ..ListOptions::default() };
         let listed = quotas.store()?.list(options).await.map_err(|error| quotas.status(&error, ""))?;
         current = turn.update(listed.items);
-        charged = evaluate(registry, quotas, &current, &request).await?;
+        charged = evaluate(registry, cx, quotas, &current, &request).await?;
     }
     let charged = charged.map_err(|why| Status::forbidden(kind.resource(), super::name_of(new), why))?;
     if cx.dry_run {
@@ -147,6 +147,7 @@ type Charged = (Arc<Stored>, Value, Amounts);
 /// The quotas that the request changes. The inner error is the reason to reject the request.
 async fn evaluate(
     registry: &Registry,
+    cx: &Cx<'_>,
     kind: &Kind,
     quotas: &[Arc<Stored>],
     request: &Request<'_>,
@@ -159,7 +160,7 @@ async fn evaluate(
             all.filter_map(|((stored, quota), used)| Some((Arc::clone(stored), quota, used?))).collect()
         }))
     };
-    super::with_rules(registry, quotas, work).await
+    super::with_rules(registry, cx, quotas, work).await
 }
 
 /// The change of a quota's `status.used`.

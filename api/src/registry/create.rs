@@ -141,7 +141,9 @@ impl Registry {
         if errors.is_empty() {
             errors.extend(unusable_name(meta::name(object)));
         }
-        errors.append(self.validated(kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await);
+        errors.append(
+            self.validated(cx.user, kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await,
+        );
         errors.extend(typed_size::validate(kind, object, None));
         if !errors.is_empty() {
             return Err(kind.invalid(meta::name(object), &errors));

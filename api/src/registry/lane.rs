@@ -5,6 +5,7 @@
 
 use super::{Kind, Registry};
 use crate::auth::UserInfo;
+use crate::outbound::turns::WatchTurns;
 use api_machinery::field::ErrorList;
 use api_storage::{StorageError, Stored};
 use serde_json::Value;
@@ -21,6 +22,8 @@ const CORES_PER_COMPUTATION: usize = 2;
 #[derive(Debug)]
 pub(crate) struct Lane {
     slots: Semaphore,
+    /// Lets only one request per user wait for a slot. Seats limit these queues.
+    user_turns: WatchTurns,
     /// Held by the one request without seats that may wait for a slot.
     unseated: Mutex<()>,
 }
@@ -28,7 +31,11 @@ pub(crate) struct Lane {
 impl Default for Lane {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { slots: Semaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)), unseated: Mutex::default() }
+        Self {
+            slots: Semaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)),
+            user_turns: WatchTurns::default(),
+            unseated: Mutex::default(),
+        }
     }
 }
 
@@ -36,10 +43,17 @@ impl Lane {
     /// Waits for a slot and runs `work`, while another thread takes over the tasks of this one.
     pub(crate) async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         let _slot = self.slots.acquire().await;
-        match Handle::current().runtime_flavor() {
-            RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
-            _ => work(),
-        }
+        compute(work)
+    }
+
+    /// As [`Self::run`], for callers that have no queue of their own. At most one waiting computation of the user is ahead of those
+    /// of other users. A user who is alone can still use all slots.
+    pub(crate) async fn run_for<T>(&self, user: &UserInfo, work: impl FnOnce() -> T) -> T {
+        // Boxed, because it would enlarge the futures of all writes.
+        let turn = Box::pin(self.user_turns.take(user, Duration::MAX)).await;
+        let _slot = self.slots.acquire().await;
+        drop(turn);
+        compute(work)
     }
 
     /// Waits until a request without seats may call [`Self::run`]. A user can have a thousand of them, which must not all be ahead
@@ -83,6 +97,7 @@ impl Registry {
     /// The result of `validate`, which validates `new`. The schema of a custom kind or CEL in the object can make this take long.
     pub(super) async fn validated(
         &self,
+        user: &UserInfo,
         kind: &Kind,
         part: super::Part,
         new: &Value,
@@ -90,13 +105,20 @@ impl Registry {
         validate: impl FnOnce() -> ErrorList,
     ) -> ErrorList {
         if kind.strategy.is_slow_to_validate(new, old) {
-            return self.lane.run(validate).await;
+            return self.lane.run_for(user, validate).await;
         }
         let Some(custom) = kind.custom() else { return validate() };
         match custom.validate_briefly(part, new, old) {
             Some(errors) => errors,
-            None => self.lane.run(validate).await,
+            None => self.lane.run_for(user, validate).await,
         }
+    }
+}
+
+fn compute<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        _ => work(),
     }
 }
 

@@ -243,15 +243,15 @@ impl Registry {
         let mut errors = validate_metadata(kind, new);
         errors.append(meta::validate_update(new, old, &Path::root("metadata")));
         match part {
-            Part::Main => {
-                errors.append(self.validated(kind, part, new, Some(old), || strategy.validate_update(new, old)).await)
-            }
+            Part::Main => errors.append(
+                self.validated(cx.user, kind, part, new, Some(old), || strategy.validate_update(new, old)).await,
+            ),
             Part::Status => {
                 if let Some(hooks) = strategy.hooks() {
                     hooks.check_status_update(cx, self, new, old).await?;
                 }
                 let validate = || strategy.validate_subresource_update(cx, new, old);
-                errors.append(self.validated(kind, part, new, Some(old), validate).await);
+                errors.append(self.validated(cx.user, kind, part, new, Some(old), validate).await);
                 errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
             }
             Part::Exact => {}

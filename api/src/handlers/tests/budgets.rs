@@ -2,6 +2,13 @@
 
 use super::{Server, pod};
 use crate::auth::UserInfo;
+use crate::filters::request_info::RequestInfo;
+use crate::http::{RequestBody, RequestContext};
+use ::http::Request;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http_body_util::Full;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,4 +125,32 @@ async fn an_eviction_may_have_the_version_v1beta1() {
     body["apiVersion"] = json!("policy/v1beta1");
     server.post(&format!("{PODS}/p/eviction"), &body).await.expect(201);
     assert!(server.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["deletionTimestamp"].is_string());
+}
+
+/// Evicts the pod `p`, and returns the user.
+async fn evict_as(server: &Server, user: &'static str) -> &'static str {
+    let body = Bytes::from(eviction("p", json!({})).to_string());
+    let request = Request::post(format!("{PODS}/p/eviction")).header("content-type", "application/json");
+    let request = request.body(RequestBody::boxed(Full::new(body))).expect("a request");
+    let info = RequestInfo::new(request.method(), request.uri()).expect("a path");
+    let cx = RequestContext::new(info, Arc::new(UserInfo::new(user, ["tenants"])));
+    assert_eq!(server.handlers.serve(&cx, request).await.status(), 201);
+    user
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_take_turns_in_the_slow_lane() {
+    let server = start(&["p"], 1).await;
+    // With two budgets, an eviction ends directly after the lane.
+    let mut large = budget("large");
+    large["metadata"]["annotations"] = json!({"a": "x".repeat(70_000)});
+    server.post(BUDGETS, &large).await.expect(201);
+    let mut slots = server.handlers.registry().lane().fill();
+    let mut evictions = FuturesUnordered::new();
+    for user in ["busy", "busy", "busy", "other"] {
+        evictions.push(evict_as(&server, user));
+        assert!(tokio::time::timeout(Duration::from_secs(1), evictions.next()).await.is_err());
+    }
+    drop(slots.split(1));
+    assert_eq!(evictions.collect::<Vec<_>>().await, ["busy", "other", "busy", "busy"]);
 }

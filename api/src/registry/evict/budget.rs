@@ -48,7 +48,7 @@ impl Registry {
             }
             Ok(budgets)
         };
-        admission::with_rules(self, &page.items, matching).await
+        admission::with_rules(self, cx, &page.items, matching).await
     }
 
     /// Reduces the allowed disruptions of a budget by this pod.
