@@ -401,6 +401,23 @@ async fn the_deletion_of_a_collection_ends_with_its_connection() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_deletion_of_a_collection_ends_after_a_minute() {
+    let server = Server::start().await;
+    create_large(&server, MAPS, map("")).await;
+    server.get(MAPS).await.expect(200);
+    let path = format!("{MAPS}?dryRun=All");
+    let mut deletion = Box::pin(server.delete(&path));
+    // The turn of each large object takes 40 s.
+    let reply = loop {
+        if let Some(reply) = futures::FutureExt::now_or_never(deletion.as_mut()) {
+            break reply;
+        }
+        tokio::time::advance(Duration::from_secs(40)).await;
+    };
+    assert_eq!(reply.code, 504);
+}
+
 #[tokio::test]
 async fn the_requests_of_a_user_parse_large_objects_in_turns() {
     const REQUESTS: usize = 25;
