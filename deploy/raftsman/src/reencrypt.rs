@@ -51,6 +51,9 @@ pub(crate) struct Resource {
     /// Objects that no key can decrypt.
     unreadable: usize,
     unreadable_keys: Vec<String>,
+    /// Absent in the response of an earlier version.
+    #[serde(default)]
+    too_large_keys: Vec<String>,
 }
 
 impl fmt::Display for Resource {
@@ -74,6 +77,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         resources.iter().flat_map(|resource| &resource.unreadable_keys).map(|key| &**key).collect();
     if !unreadable.is_empty() {
         bail!("the configuration lacks the keys of some objects, such as {}", unreadable.join(" "));
+    }
+    let too_large: Vec<&str> =
+        resources.iter().flat_map(|resource| &resource.too_large_keys).map(|key| &**key).collect();
+    if !too_large.is_empty() {
+        bail!(
+            "some objects are too large for the store with the current key; shrink or delete {}",
+            too_large.join(" ")
+        );
     }
     Ok(())
 }
@@ -139,6 +150,7 @@ async fn reencrypt(keys: &Keys, api: &Handle) -> Result<Vec<Resource>> {
         rewritten: done.rewritten,
         unreadable: done.unreadable,
         unreadable_keys: done.unreadable_keys,
+        too_large_keys: done.too_large_keys,
     });
     Ok(resources.collect())
 }

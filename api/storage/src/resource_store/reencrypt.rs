@@ -10,8 +10,8 @@ use store_types::{KeyRange, KeyValue};
 const PAGE_OBJECTS: i64 = 100;
 /// Maximum number of attempts to write an object. An attempt fails only because another write succeeded.
 const ATTEMPTS_MAX: u32 = 100;
-/// Maximum number of unreadable objects that are reported by their key.
-const UNREADABLE_MAX: usize = 20;
+/// Maximum number of unreadable objects, and of too large ones, that are reported by their key.
+const REPORTED_KEYS_MAX: usize = 20;
 
 /// Result of [`ResourceStore::reencrypt`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub struct Reencrypted {
     pub unreadable: usize,
     /// Keys in the store of the first unreadable objects.
     pub unreadable_keys: Vec<String>,
+    /// Keys of the first objects that would exceed the size limit of the store with the current key. They are left as they are.
+    pub too_large_keys: Vec<String>,
 }
 
 impl ResourceStore {
@@ -40,7 +42,11 @@ impl ResourceStore {
             // Each page is read at the current revision: objects that are created meanwhile have the current key.
             let page = self.hub.store.range(range_request(rest.clone(), PAGE_OBJECTS, 0)).await?;
             for kv in &page.kvs {
-                self.reencrypt_one(&transformer, kv, &mut done).await?;
+                let outcome = self.reencrypt_one(&transformer, kv, &mut done).await;
+                match outcome {
+                    Err(error) if error.is_too_large() => report(&mut done.too_large_keys, kv),
+                    outcome => outcome?,
+                }
             }
             match page.kvs.last() {
                 Some(last) if page.more => rest = after(&rest, &last.key),
@@ -68,9 +74,7 @@ impl ResourceStore {
                 Ok((envelope, _)) => envelope,
                 Err(_) => {
                     done.unreadable += 1;
-                    if done.unreadable_keys.len() < UNREADABLE_MAX {
-                        done.unreadable_keys.push(String::from_utf8_lossy(&kv.key).into_owned());
-                    }
+                    report(&mut done.unreadable_keys, kv);
                     return Ok(());
                 }
             };
@@ -85,5 +89,11 @@ impl ResourceStore {
         }
         let key = String::from_utf8_lossy(&read.key).into_owned();
         Err(StorageError::Contended { key, attempts: ATTEMPTS_MAX })
+    }
+}
+
+fn report(keys: &mut Vec<String>, kv: &KeyValue) {
+    if keys.len() < REPORTED_KEYS_MAX {
+        keys.push(String::from_utf8_lossy(&kv.key).into_owned());
     }
 }

@@ -149,3 +149,33 @@ async fn an_object_whose_key_is_missing_fails_alone_until_the_key_is_back() {
     assert_eq!(names(&server).await, ["lost", "fine"]);
     assert!(server.pods.check_consistency().await.unwrap().is_consistent());
 }
+
+/// Creates a pod of the largest size that the store accepts.
+async fn create_largest(fixture: &Fixture, name: &str) {
+    let mut value = pod(NAMESPACE, name, "", json!({}));
+    let mut bytes = 0;
+    for bit in (0..22).rev() {
+        let tried: usize = bytes + (1 << bit);
+        value["padding"] = json!("x".repeat(tried));
+        let new = NewObject { value: &value, fields: Default::default() };
+        if fixture.pods.create(Some(NAMESPACE), name, new, None).await.is_ok() {
+            bytes = tried;
+            fixture.delete(name).await;
+        }
+    }
+    value["padding"] = json!("x".repeat(bytes));
+    let new = NewObject { value: &value, fields: Default::default() };
+    fixture.pods.create(Some(NAMESPACE), name, new, None).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_is_too_large_to_encrypt_does_not_stop_the_encryption_of_others() {
+    let plain = Fixture::cached();
+    create_largest(&plain, "large").await;
+    plain.create("small").await;
+    let (server, _) = server(&plain, &["a"]);
+    let done = server.pods.reencrypt().await.unwrap();
+    assert_eq!(done.rewritten, 1);
+    assert_eq!(done.too_large_keys, ["/registry/pods/default/large"]);
+    assert!(is_encrypted_with(&server, "a", "small").await);
+}
