@@ -163,3 +163,18 @@ async fn the_node_ports_of_an_external_name_are_not_allocated() {
     let message = server.patch(&format!("{SERVICES}/a"), "merge-patch", &change).await.rejection().2;
     assert!(message.ends_with("provided port is already allocated"), "{message}");
 }
+
+#[tokio::test]
+async fn the_repair_of_claims_yields_between_large_services() {
+    const COUNT: usize = 20;
+    let server = Server::start().await;
+    for number in 0..COUNT {
+        let mut large = service(&format!("s{number}"), json!({}));
+        large["metadata"]["annotations"] = json!({"a": "x".repeat(140_000)});
+        server.post(SERVICES, &large).await.expect(201);
+    }
+    let mut repair = crate::registry::alloc::repair::Repair::default();
+    let (dropped, polls) = super::count_polls(repair.run(server.handlers.registry())).await;
+    assert_eq!(dropped.expect("compared"), 0);
+    assert!(polls >= COUNT, "{polls}");
+}

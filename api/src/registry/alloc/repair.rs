@@ -18,6 +18,8 @@ use tokio::time::Instant;
 /// Time after which a claim without a service is dropped. Longer than any write takes, including one that timed out at
 /// a member without a quorum.
 const UNOWNED_MAX: Duration = Duration::from_secs(180);
+/// Length of the services that are decoded before the task yields.
+const TURN_BYTES: usize = 128 * 1024;
 
 /// State of the repair loop; call [`Self::run`] every few minutes.
 #[derive(Debug, Default)]
@@ -46,7 +48,13 @@ impl Repair {
         let ports = registry.node_ports().claims();
         let (taken_addresses, taken_ports) = (addresses.all().await.map_err(fail)?, ports.all().await.map_err(fail)?);
         let (mut address_owners, mut port_owners) = (Owners::new(), Owners::new());
+        let mut turn_bytes = 0;
         for stored in services.store()?.list(ListOptions::default()).await.map_err(fail)?.items {
+            turn_bytes += stored.json_bytes_max();
+            if turn_bytes >= TURN_BYTES {
+                turn_bytes = 0;
+                tokio::task::yield_now().await;
+            }
             let service = stored.decode().map_err(fail)?;
             let owner = format!("{}/{}", meta::namespace(&service), meta::name(&service));
             for address in addresses_of(&service["spec"]) {
