@@ -6,6 +6,8 @@ const SECONDS_A_MINUTE: i64 = 60;
 const SECONDS_AN_HOUR: i64 = 60 * SECONDS_A_MINUTE;
 const SECONDS_A_DAY: i64 = 24 * SECONDS_AN_HOUR;
 const NANOS_A_SECOND: i64 = 1_000_000_000;
+/// Magnitude of the most negative duration of Go, about 292 years. Longer durations are invalid.
+const MAGNITUDE_NANOS_MAX: u64 = i64::MIN.unsigned_abs();
 
 /// Units of the format `duration` in schemas: their symbols, the prefix of their longer names, and their nanoseconds.
 const UNITS: &[(&[&str], &str, i64)] = &[
@@ -58,32 +60,62 @@ pub fn human(seconds: i64) -> String {
 
 /// Parses a duration like Go's `time.ParseDuration`, but without a sign.
 pub fn parse(text: &str) -> Option<Duration> {
+    magnitude(text).filter(|nanos| *nanos < MAGNITUDE_NANOS_MAX).map(Duration::from_nanos)
+}
+
+/// The nanoseconds of a duration that may have a sign. Rules check this value and operators use that of Go, so both must be equal.
+pub(crate) fn parse_signed(text: &str) -> Option<i64> {
+    let nanos = i128::from(magnitude(text.strip_prefix(['-', '+']).unwrap_or(text))?);
+    i64::try_from(if text.starts_with('-') { -nanos } else { nanos }).ok()
+}
+
+/// The nanoseconds of the text after the sign.
+fn magnitude(text: &str) -> Option<u64> {
     if text == "0" {
-        return Some(Duration::ZERO);
+        return Some(0);
     }
-    let mut rest = text;
-    let mut seconds = 0f64;
-    if rest.is_empty() {
+    let is_numeric = |one: char| one.is_ascii_digit() || one == '.';
+    let (mut rest, mut sum) = (text, 0_u64);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|one: char| !is_numeric(one))?);
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        // In Go, too, the sum of two parts of the greatest magnitude is 0.
+        sum = in_range(sum.wrapping_add(part_nanos(number, unit)?))?;
+        if after.is_empty() {
+            return Some(sum);
+        }
+        rest = after;
+    }
+}
+
+/// The nanoseconds of a part such as `1.5h`, rounded down. The number consists of digits and dots.
+fn part_nanos(number: &str, unit: &str) -> Option<u64> {
+    let unit = match unit {
+        // The micro sign and the Greek letter mu.
+        "\u{b5}s" | "\u{3bc}s" => "us",
+        "ns" | "us" | "ms" | "s" | "m" | "h" => unit,
+        _ => return None,
+    };
+    let unit = unit_nanos(unit)?.unsigned_abs();
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if matches!(number, "" | ".") || fraction.contains('.') {
         return None;
     }
-    while !rest.is_empty() {
-        let digits = rest.find(|char: char| !char.is_ascii_digit() && char != '.').filter(|at| *at > 0)?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let unit = rest.find(|char: char| char.is_ascii_digit() || char == '.').unwrap_or(rest.len());
-        let scale = match &rest[..unit] {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        seconds += number * scale;
-        rest = &rest[unit..];
+    let (mut numerator, mut denominator) = (0_u64, 1_f64);
+    for digit in fraction.bytes() {
+        let Some(longer) = append_digit(numerator, digit) else { break };
+        (numerator, denominator) = (longer, denominator * 10.0);
     }
-    Duration::try_from_secs_f64(seconds).ok()
+    let fraction_nanos = (numerator as f64 * (unit as f64 / denominator)) as u64;
+    in_range(whole.bytes().try_fold(0_u64, append_digit)?.checked_mul(unit)?.checked_add(fraction_nanos)?)
+}
+
+fn append_digit(number: u64, digit: u8) -> Option<u64> {
+    in_range(number.checked_mul(10)?.checked_add(u64::from(digit - b'0'))?)
+}
+
+fn in_range(number: u64) -> Option<u64> {
+    (number <= MAGNITUDE_NANOS_MAX).then_some(number)
 }
 
 /// The nanoseconds of a text such as `1 week 2d`, saturated; `None` if no number has a unit. Signs and all other text are ignored.

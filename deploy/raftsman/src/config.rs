@@ -283,9 +283,7 @@ pub(crate) fn list(text: &str) -> Vec<String> {
 /// The text is no duration; the error names the flag.
 pub(crate) fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
     let unit = if text.bytes().all(|byte| byte.is_ascii_digit()) { "h" } else { "" };
-    // Longer durations could overflow when they are added to a time.
     api_machinery::duration::parse(&format!("{text}{unit}"))
-        .filter(|duration| u64::try_from(duration.as_nanos()).is_ok())
         .with_context(|| format!("{flag}: {text:?} is not a duration such as 5m"))
 }
 

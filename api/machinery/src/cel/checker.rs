@@ -3,7 +3,7 @@
 //! It accepts a little more than cel-go: lists with items of different types, and comparisons of any value with null.
 
 use super::ast::{Call, Entry, Expr, Loop, Macro, Node, Selection};
-use super::library::{self, time};
+use super::library;
 use super::literal::Literal;
 use super::types::{DYN, SCALARS, Type, unescape};
 use super::{Allowance, Error, Program};
@@ -149,7 +149,7 @@ impl Checker<'_> {
         let Some(argument) = call.arguments.get(usize::from(has_pattern)) else { return Ok(()) };
         let Node::Literal(Literal::String(text)) = &*argument.node else { return Ok(()) };
         let is_valid = match &*call.function {
-            "duration" => time::parse_duration(text).is_some(),
+            "duration" => crate::duration::parse_signed(text).is_some(),
             "timestamp" => crate::time::parse_clamped(text).is_some(),
             _ if has_pattern => self.allowance.compile(text).map(|kept| call.pattern = kept.map(Box::new)).is_ok(),
             _ => true,

@@ -221,3 +221,20 @@ fn a_duration_field_is_the_sum_of_its_parts() {
         assert_eq!(result, Ok(Some(true)), "{text}");
     }
 }
+
+#[test]
+fn a_duration_field_has_the_value_that_go_reads() {
+    for (text, want) in [
+        ("1s99000000000\u{3bc}s", 99_001_000_000_000),
+        ("-1s1\u{3bc}s", -1_000_001_000),
+        ("9223372036.0s854775807ns", i64::MAX),
+        ("-9223372036854775808ns", i64::MIN),
+        ("9223372036854775808ns9223372036854775808ns", 0),
+        ("0.9ns0.9ns", 0),
+        ("1.s.5000000000000000000000001s", 1_500_000_000),
+    ] {
+        let (value, of) = (json!(text), Type::Duration);
+        let found = Val::typed(&value, &of);
+        assert!(matches!(found, Val::Duration(nanos) if nanos == want), "{text}: {found:?}");
+    }
+}

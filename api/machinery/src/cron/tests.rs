@@ -77,7 +77,7 @@ fn a_schedule_that_never_matches_has_no_times() {
     }
     let far = Timestamp::MAX;
     assert_eq!(parse("* * * * *").unwrap().next(far, &TimeZone::UTC), None);
-    assert_eq!(parse("@every 9999999h").unwrap().next(far, &TimeZone::UTC), None);
+    assert_eq!(parse("@every 2562047h").unwrap().next(far, &TimeZone::UTC), None);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::convert::unconvertible;
 use super::{Args, Table};
 use crate::cel::{Outcome, Type, Val, failed, no_overload};
+use crate::duration;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 
@@ -15,7 +16,7 @@ const ZONE_COST: usize = 100;
 
 pub(super) const TABLE: Table = &[
     ("duration(string) duration", |a| {
-        parse_duration(a.str(0)?).map(Val::Duration).ok_or_else(|| unconvertible(Type::Duration.name()))
+        duration::parse_signed(a.str(0)?).map(Val::Duration).ok_or_else(|| unconvertible(Type::Duration.name()))
     }),
     ("timestamp(string) timestamp", |a| {
         crate::time::parse_clamped(a.str(0)?).map(Val::Timestamp).ok_or_else(|| unconvertible(Type::Timestamp.name()))
@@ -31,16 +32,9 @@ pub(super) const TABLE: Table = &[
     ("duration.getMilliseconds() int", |a| in_units(a, SECOND / 1000)),
 ];
 
-/// Parses a duration like Go's `time.ParseDuration`.
-pub(in crate::cel) fn parse_duration(text: &str) -> Option<i64> {
-    let nanos =
-        i64::try_from(crate::duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text))?.as_nanos()).ok()?;
-    Some(if text.starts_with('-') { -nanos } else { nanos })
-}
-
 /// Parses a field with the format `duration`: in the syntax of Go, or else with units such as `3 days`.
 pub(in crate::cel) fn parse_duration_field(text: &str) -> Option<i64> {
-    parse_duration(text).or_else(|| crate::duration::sum_of_parts(text))
+    duration::parse_signed(text).or_else(|| duration::sum_of_parts(text))
 }
 
 pub(in crate::cel) fn format_duration(nanos: i64) -> String {
