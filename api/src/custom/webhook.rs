@@ -11,8 +11,10 @@ use std::time::Duration;
 
 /// Time for one call; kube-apiserver's value.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Length of a response: a batch that ends with the largest object, which may grow. The conversion fails beyond it.
+/// Length of a response without escapes: a batch that ends with the largest object, which may grow. The conversion fails beyond it.
 const RESPONSE_BYTES_MAX: usize = 6 * 1024 * 1024;
+/// Further length for each byte of the request. Go escapes `<`, `>` and `&` with six bytes, while they are stored and sent as one.
+const ESCAPE_BYTES_MAX: usize = 5;
 
 pub(super) struct Webhook {
     config: Value,
@@ -45,7 +47,7 @@ impl Webhook {
         let request = review.request(objects);
         let client = self.client.get_or_init(|| outbound::Client::of(&self.config));
         let response = client
-            .post(registry, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX)
+            .post(registry, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX + ESCAPE_BYTES_MAX * request.len())
             .await
             .map_err(|error| format!("failed: {error}"))?;
         review.accept(&request, &response, objects)

@@ -129,3 +129,19 @@ async fn watches_of_all_users_share_one_conversion_even_if_the_first_is_not_read
     }
     assert_eq!(webhook.take().len(), 1);
 }
+
+/// Responds with the length that results in Go, which writes each `<` as six bytes.
+fn convert_with_escapes(path: &str, review: &Value) -> Value {
+    let text = review["request"]["objects"][0]["spec"]["open"]["text"].as_str().unwrap();
+    let mut response = convert(path, review);
+    response["padding"] = "x".repeat(5 * text.len()).into();
+    response
+}
+
+#[tokio::test]
+async fn an_object_that_a_webhook_escapes_does_not_break_lists() {
+    let webhook = testing::Server::start(convert_with_escapes).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    server.post(HATS, &hat("a", json!({"open": {"text": "<".repeat(1_100_000)}}))).await.expect(201);
+    server.get(HATS_V2).await.expect(200);
+}
