@@ -210,7 +210,7 @@ impl Registry {
             storage.prepare_schema(self.lane()).await;
             // Reads of this version set no defaults, such as that of a status which the create has dropped.
             if !storage.with_structure(|root| root.has_defaults(&object) || root.set_defaults(object.to_mut())) {
-                return Err(Status::request_entity_too_large("the object is too large with its defaults"));
+                return Err(too_many_defaults());
             }
             if value::depth(&object) > DEPTH_MAX {
                 return Err(Status::bad_request(format!(
@@ -220,6 +220,10 @@ impl Registry {
         }
         Ok(object)
     }
+}
+
+pub(super) fn too_many_defaults() -> Status {
+    Status::request_entity_too_large("the object is too large with its defaults")
 }
 
 fn unknown_version(direction: &str, api_version: &str) -> Status {

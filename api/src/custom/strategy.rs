@@ -1,5 +1,6 @@
 //! The rules of a custom kind in one version.
 
+use super::convert::too_many_defaults;
 use super::resource::{FIELD_KEYS, Resource, Version, at_path};
 use crate::registry::strategy::{Claim, REPLICAS_PATHS, Reservation, SelectableFields, keep_all_but_status};
 use crate::registry::{Cx, Hooks, KindInfo, Part, Registry, Strategy};
@@ -72,6 +73,13 @@ impl Custom {
     pub(crate) fn field_key(&self, label: &str) -> Option<&'static str> {
         let position = self.version.spec().selectable_fields.iter().position(|field| field.label() == label)?;
         FIELD_KEYS.get(position).copied()
+    }
+
+    /// Sets all defaults, or returns 413. A write must not continue with some of them: it can drop the large part later, and the
+    /// others would then be stored without validation.
+    pub(crate) fn set_defaults(&self, object: &mut Value) -> Result<(), Status> {
+        let is_complete = self.version.with_structure(|structure| structure.set_defaults(object));
+        if is_complete { Ok(()) } else { Err(too_many_defaults()) }
     }
 
     fn has_status(&self) -> bool {

@@ -80,7 +80,7 @@ impl Registry {
         }
         set_scope(kind, cx.namespace, object)?;
         metadata::fill_for_create(object, cx.now);
-        kind.strategy.default(object);
+        kind.set_defaults(object)?;
         kind.record(cx, Part::Main, None, object);
         let memory = admission::create(self, kind, cx, object).await?;
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {

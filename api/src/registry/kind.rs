@@ -90,6 +90,18 @@ impl Kind {
         }
     }
 
+    /// Sets the defaults of an object that is being written.
+    ///
+    /// # Errors
+    /// 413 if those of a custom object exceed their limit.
+    pub(crate) fn set_defaults(&self, object: &mut serde_json::Value) -> Result<(), Status> {
+        if let Some(custom) = self.custom() {
+            return custom.set_defaults(object);
+        }
+        self.strategy.default(object);
+        Ok(())
+    }
+
     /// The strategy, if the kind is a custom one.
     pub fn custom(&self) -> Option<&Custom> {
         match &self.strategy {

@@ -188,7 +188,7 @@ impl Registry {
         check_revision(kind, name, &mut new, old)?;
         set_scope(kind, cx.namespace, &mut new)?;
         if part != Part::Exact {
-            kind.strategy.default(&mut new);
+            kind.set_defaults(&mut new)?;
         }
         kind.record(cx, part, Some(old), &mut new);
         if part != Part::Exact {

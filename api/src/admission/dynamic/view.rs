@@ -82,7 +82,7 @@ impl<'a> View<'a> {
     /// Replaces the object with a changed one. It is checked, pruned and defaulted like the body of a request.
     ///
     /// # Errors
-    /// 500 if it is no object of the kind, or exceeds the size or depth of a request body.
+    /// 500 if it is no object of the kind, or exceeds the size or depth of a request body; 413 if its defaults are too large.
     pub(super) fn replace(&mut self, mut changed: Value) -> Result<(), Status> {
         if !changed.is_object() || value::encoded_bytes(&changed) > OBJECT_BYTES_MAX {
             return Err(Status::internal_error("the result of the patch is no object, or is too large"));
@@ -99,7 +99,7 @@ impl<'a> View<'a> {
         if let Some(definition) = self.definition(&schema) {
             definition.conform(&schema, &mut changed).map_err(Status::internal_error)?;
             if foreign_body(self.request).is_none() && self.kind.strategy.form().is_none() {
-                self.kind.strategy.default(&mut changed);
+                self.kind.set_defaults(&mut changed)?;
             }
         }
         if !apply::has_readable_owners(&changed) {

@@ -129,3 +129,20 @@ async fn only_long_policies_wait_for_the_slow_lane() {
     server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
     expect_slow_lane(&server, Method::POST, HATS).await;
 }
+
+#[tokio::test]
+async fn defaults_in_a_dropped_part_cannot_hide_other_defaults_from_rules() {
+    let item = json!({"type": "object", "properties": {"text": {"type": "string", "default": "x".repeat(4000)}}});
+    let mut definition = definition("example.com", "hats");
+    let parts = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
+    parts["spec"]["properties"]["list"] = json!({"type": "array", "items": item});
+    parts["status"]["properties"]["color"]["default"] = json!("red");
+    parts["status"]["x-kubernetes-validations"] = json!([{"rule": "!has(self.color) || !has(self.size)"}]);
+    let server = Server::start().await;
+    server.define(&definition).await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for (items, code) in [(1, 422), (1000, 413)] {
+        let patch = json!({"spec": {"list": vec![json!({}); items]}, "status": {"size": 1}});
+        server.patch(&format!("{HAT}/status"), "merge-patch", &patch).await.expect(code);
+    }
+}
