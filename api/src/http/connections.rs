@@ -130,13 +130,14 @@ impl Connections {
 
     /// Closes connections if a limit is exceeded.
     ///
-    /// The limits for unauthenticated connections come first, and closed connections do not count toward those for all clients.
-    /// Otherwise a stranger could exceed these with many addresses, each of which uses less than a user.
+    /// The limits for unauthenticated connections come first, and closed connections do not count.
+    /// Otherwise a stranger could exceed the limits for all clients with many addresses, each of which uses less than a user.
     pub(crate) fn enforce(&self) {
         let table = self.table.lock();
         let excess = |count: usize, max: usize| if count > max { count - max + max / SPARE_PART } else { 0 };
+        let open = || table.open.values().filter(|open| !open.usage.is_closed());
 
-        let unauthenticated = || table.open.values().filter(|open| open.usage.user().is_none());
+        let unauthenticated = || open().filter(|open| open.usage.user().is_none());
         close_quiet(unauthenticated(), excess(unauthenticated().count(), self.limits.unauthenticated));
         let limit_unauthenticated = |measure: fn(&Usage) -> usize, max: usize| {
             let used: usize = unauthenticated().map(|open| measure(&open.usage)).sum();
@@ -145,7 +146,6 @@ impl Connections {
         limit_unauthenticated(Usage::running, self.limits.requests / UNAUTHENTICATED_REQUESTS_PART);
         limit_unauthenticated(Usage::memory_bytes, self.limits.unauthenticated_memory_bytes);
 
-        let open = || table.open.values().filter(|open| !open.usage.is_closed());
         close_quiet(open(), excess(open().count(), self.limits.connections));
         let sum = |measure: fn(&Usage) -> usize| open().map(|open| measure(&open.usage)).sum();
         close_largest(open(), excess(sum(Usage::running), self.limits.requests), Usage::running);
@@ -203,6 +203,7 @@ fn close_largest<'a>(open: impl Iterator<Item = &'a Open>, amount: usize, measur
         return;
     }
     let mut open = measured(open, measure);
+    open.retain(|one| one.used > 0);
     open.sort_by_key(|one| (Reverse(one.of_client), Reverse(one.used)));
     let mut closed = 0;
     for Measured { open, used, .. } in open {

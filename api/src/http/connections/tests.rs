@@ -127,6 +127,28 @@ async fn a_stranger_with_many_addresses_cannot_close_the_connections_of_users() 
 }
 
 #[tokio::test]
+async fn closed_connections_do_not_count_toward_the_limits_for_strangers() {
+    let connections = Arc::new(Connections::new(LIMITS));
+    let [ending, other] = [1, 2].map(|last| open(&connections, address(last), None, 1));
+    ending[0].usage().hold(200);
+    ending[0].usage().close();
+    other[0].usage().hold(400);
+    connections.enforce();
+    assert_eq!(closed(&other), 0);
+}
+
+#[tokio::test]
+async fn connections_that_use_no_memory_are_not_closed_to_release_some() {
+    let connections = Arc::new(Connections::new(LIMITS));
+    let users = ["a", "b", "c"].map(|name| open(&connections, address(1), Some(name), 2));
+    for entries in &users {
+        entries[0].usage().hold(600);
+    }
+    connections.enforce();
+    assert_eq!(users.iter().map(|entries| closed(entries)).sum::<usize>(), 2);
+}
+
+#[tokio::test]
 async fn without_file_descriptors_strangers_are_closed_first_unless_they_are_few() {
     for (addresses, expected) in [(20u8, [0usize, 2]), (2, [2, 0])] {
         let connections = Arc::new(Connections::default());
