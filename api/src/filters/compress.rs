@@ -47,9 +47,9 @@ pub(crate) fn apply(wanted: bool, verb: Verb, response: Response<Body>, cache: &
     head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     let bytes = body.occupied_bytes() + ENCODER_BYTES;
-    let kept = body.kept();
-    let compressed = Body::boxed(Gzip::new(body, Arc::clone(cache)));
-    Response::from_parts(head, compressed.occupying(bytes).keeping(kept))
+    let gzip = Gzip::new(body, Arc::clone(cache));
+    let kept = Some(gzip.kept());
+    Response::from_parts(head, Body::boxed(gzip).occupying(bytes).keeping(kept))
 }
 
 #[cfg(test)]
@@ -136,5 +136,17 @@ mod tests {
             polls += 1;
         }
         assert!(polls >= STEPS, "{polls}");
+    }
+
+    #[tokio::test]
+    async fn the_frame_that_is_being_compressed_counts_as_memory() {
+        let text: Vec<u8> = (0..150_000u32).flat_map(|number| number.to_string().into_bytes()).collect();
+        let text_bytes = text.len();
+        let mut body = respond(Verb::Get, Body::full(text)).into_body();
+        let kept_bytes = |body: &Body| body.kept().and_then(|kept| kept.upgrade()).map_or(0, |kept| kept.kept_bytes());
+        body.frame().await.expect("a frame").expect("in memory");
+        assert_eq!(kept_bytes(&body), text_bytes);
+        while body.frame().await.is_some() {}
+        assert_eq!(kept_bytes(&body), 0);
     }
 }

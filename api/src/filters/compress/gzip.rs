@@ -4,13 +4,15 @@
 //! into one deflate stream. One gzip member per segment would be simpler, but some clients read only the first member.
 
 use super::cache::{Compressed, SegmentCache};
+use crate::http::body::Kept;
 use crate::http::segments::SegmentKey;
 use crate::http::{Body, BoxError};
 use bytes::{BufMut, Bytes};
 use flate2::{Compress, CompressError, Compression, FlushCompress};
 use http_body::Frame;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 /// The fastest level at which zlib-rs adapts its codes to the data, as kube-apiserver's level 1 does.
@@ -40,6 +42,21 @@ pub(super) struct Gzip {
     checksum: crc32fast::Hasher,
     content_bytes: u64,
     has_ended: bool,
+    memory: Arc<InputMemory>,
+}
+
+/// Memory of the uncompressed content.
+struct InputMemory {
+    /// Length of the current frame. 0 for a segment, which is compressed without waiting for the client.
+    frame_bytes: AtomicUsize,
+    of_body: Option<Weak<dyn Kept>>,
+}
+
+impl Kept for InputMemory {
+    fn kept_bytes(&self) -> usize {
+        let of_body = self.of_body.as_ref().and_then(Weak::upgrade).map_or(0, |kept| kept.kept_bytes());
+        self.frame_bytes.load(Relaxed) + of_body
+    }
 }
 
 /// A segment that is being compressed.
@@ -53,6 +70,7 @@ struct NewSegment {
 
 impl Gzip {
     pub(super) fn new(inner: Body, cache: Arc<SegmentCache>) -> Self {
+        let memory = Arc::new(InputMemory { frame_bytes: AtomicUsize::new(0), of_body: inner.kept() });
         Self {
             inner,
             cache,
@@ -63,7 +81,12 @@ impl Gzip {
             checksum: crc32fast::Hasher::new(),
             content_bytes: 0,
             has_ended: false,
+            memory,
         }
+    }
+
+    pub(super) fn kept(&self) -> Weak<dyn Kept> {
+        Arc::<InputMemory>::downgrade(&self.memory)
     }
 
     /// Takes the next frame as input, or copies it from the cache to the output, or ends the output.
@@ -94,6 +117,9 @@ impl Gzip {
         self.add_content(&checksum, content.len());
         self.segment =
             key.map(|key| NewSegment { key, start: self.output.len(), checksum, content_bytes: content.len() });
+        if self.segment.is_none() {
+            self.memory.frame_bytes.store(content.len(), Relaxed);
+        }
         self.input = content;
     }
 
@@ -105,6 +131,7 @@ impl Gzip {
     fn compress_step(&mut self) -> Result<(), CompressError> {
         let is_last = self.input.len() <= STEP_BYTES;
         let (step, flush) = if is_last {
+            self.memory.frame_bytes.store(0, Relaxed);
             (std::mem::take(&mut self.input), FlushCompress::Sync)
         } else {
             (self.input.split_to(STEP_BYTES), FlushCompress::None)
