@@ -241,7 +241,9 @@ impl Usage {
     /// Counts the headers of a request until the returned value is dropped.
     pub(crate) fn hold_headers(self: &Arc<Self>, headers: &HeaderMap) -> HeldBytes {
         let texts: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-        self.hold_until_dropped(texts + headers.capacity() * HEADER_OVERHEAD_BYTES)
+        // The capacity covers only the first value of each name.
+        let slots = headers.capacity() + headers.len() - headers.keys_len();
+        self.hold_until_dropped(texts + slots * HEADER_OVERHEAD_BYTES)
     }
 
     pub(crate) fn hold_until_dropped(self: &Arc<Self>, bytes: usize) -> HeldBytes {
@@ -414,5 +416,16 @@ mod tests {
         let usage = Arc::new(Usage::default());
         let _held = usage.hold_headers(&HeaderMap::from_iter([(name, HeaderValue::from_static("v"))]));
         assert!(usage.memory_bytes() > 60_000);
+    }
+
+    #[test]
+    fn each_value_of_a_repeated_header_counts_as_memory() {
+        let mut headers = HeaderMap::new();
+        for _ in 0..3_000 {
+            headers.append("age", HeaderValue::from_static(""));
+        }
+        let usage = Arc::new(Usage::default());
+        let _held = usage.hold_headers(&headers);
+        assert!(usage.memory_bytes() > 3_000 * size_of::<HeaderValue>());
     }
 }
