@@ -8,14 +8,13 @@
 
 use crate::http::connection::HEADER_BYTES_MAX;
 use daemon::frames::{
-    CONTINUATION, DATA, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, TABLE_ENTRIES_MAX,
+    CONTINUATION, DATA, END_STREAM, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, TABLE_ENTRIES_MAX,
 };
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 
 /// Trailers that a client may send on one connection. More end the connection.
 pub(crate) const TRAILER_BYTES_MAX: usize = 4 * 1024;
 
-const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// Maximum number of headers that h2 keeps for a block. HPACK adds 32 bytes to the size of each.
 const HEADERS_MAX: usize = HEADER_BYTES_MAX as usize / 32;
@@ -28,10 +27,6 @@ const SLOT_BYTES: usize = 512;
 #[derive(Debug, Default)]
 pub(crate) struct FrameCounters {
     frames: Frames,
-    newest_stream: u32,
-    /// True if the latest header block is not the first one of its stream.
-    is_trailer: bool,
-    trailer_bytes: usize,
     newest_stream_with_data: u32,
     short_frames: usize,
     /// Bytes of CONTINUATION frames: in the current header block, in the largest block, and in all blocks.
@@ -54,7 +49,7 @@ impl FrameCounters {
         if self.frames.is_payload_complete() {
             self.end_frame();
         }
-        self.trailer_bytes
+        self.frames.trailer_bytes()
     }
 
     /// See [`Frames::table_bytes`].
@@ -62,11 +57,12 @@ impl FrameCounters {
         self.frames.table_bytes()
     }
 
-    /// Memory that h2 may keep for the short frames and large header blocks so far, and for an incomplete block. Only the last
+    /// Memory that h2 may keep for the trailers, short frames and large header blocks so far, and for an incomplete block. Only the last
     /// part decreases, because the client decides when an entry leaves the HPACK table.
     pub(crate) fn retained_bytes(&self) -> usize {
         let block_bytes = self.continued_bytes_total.min(TABLE_ENTRIES_MAX * self.continued_bytes_max);
-        let decoded_bytes = self.incomplete_block_bytes.min(HEADERS_MAX) * HEADER_OVERHEAD_BYTES;
+        let incomplete_bytes = self.incomplete_block_bytes.min(HEADERS_MAX) * HEADER_OVERHEAD_BYTES;
+        let decoded_bytes = incomplete_bytes + self.frames.decoded_trailer_bytes();
         self.short_frames * SLOT_BYTES + block_bytes * MEMORY_PER_INPUT_BYTE + decoded_bytes
     }
 
@@ -87,19 +83,12 @@ impl FrameCounters {
             self.short_frames += usize::from(is_inner && (1..LONG_FRAME_BYTES_MIN).contains(&payload_bytes));
             self.newest_stream_with_data = stream.max(self.newest_stream_with_data);
         }
-        if kind == HEADERS {
-            self.is_trailer = stream <= self.newest_stream;
-            self.newest_stream = stream.max(self.newest_stream);
-        }
         if kind == CONTINUATION {
             self.continued_bytes += payload_bytes;
             self.continued_bytes_max = self.continued_bytes.max(self.continued_bytes_max);
             self.continued_bytes_total += payload_bytes;
         } else {
             self.continued_bytes = 0;
-        }
-        if self.is_trailer && matches!(kind, HEADERS | CONTINUATION) {
-            self.trailer_bytes += payload_bytes;
         }
     }
 }
@@ -111,7 +100,7 @@ mod tests {
 
     fn frame(kind: u8, stream: u32, bytes: usize) -> Vec<u8> {
         let length = u32::try_from(bytes).expect("short").to_be_bytes();
-        [&length[1..], &[kind, 0], &stream.to_be_bytes(), &vec![HEADERS; bytes]].concat()
+        [&length[1..], &[kind, END_STREAM], &stream.to_be_bytes(), &vec![HEADERS; bytes]].concat()
     }
 
     #[test]

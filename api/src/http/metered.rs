@@ -185,4 +185,18 @@ mod tests {
         assert!(full_table < 256 * 1024, "{full_table}");
         assert_eq!(memory_after(&long_token.repeat(400)).await, full_table);
     }
+
+    #[test]
+    fn trailers_count_with_their_decoded_size() {
+        const END_STREAM: u8 = 1;
+        let usage = Arc::new(Usage::default());
+        let mut server = Metered::new((), Arc::clone(&usage), true);
+        let mut input = daemon::frames::PREFACE.to_vec();
+        input.extend([0, 0, 0, HEADERS, END_HEADERS, 0, 0, 0, 1]);
+        input.extend([0, 0x0e, 0, HEADERS, END_HEADERS | END_STREAM, 0, 0, 0, 1]);
+        // Each byte is a whole header from the static table of HPACK.
+        input.extend([0x95_u8; 0x0e00]);
+        server.received(&input).expect("the input is within the limits");
+        assert!(usage.memory_bytes() > 300_000);
+    }
 }

@@ -3,6 +3,8 @@
 //! h2 does not copy the values of pseudo-headers such as `:path`, so each entry of the table can keep the whole buffer in which it
 //! arrived. Announcing a smaller table does not help, because h2 shrinks its table only when the client asks for it.
 
+use crate::unsent::HEADER_OVERHEAD_BYTES;
+
 /// The beginning of every HTTP/2 connection.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const PREFACE_BYTES: usize = PREFACE.len();
@@ -12,6 +14,8 @@ pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
 pub const PUSH_PROMISE: u8 = 5;
 pub const CONTINUATION: u8 = 9;
+/// The flag of the last frame of a request.
+pub const END_STREAM: u8 = 1;
 /// Maximum number of entries in the HPACK table, which has 4 KiB. The smallest pseudo-header, an empty `:path`, takes 37 bytes.
 pub const TABLE_ENTRIES_MAX: usize = 4096 / 37;
 /// Estimated memory per byte of input. Buffers grow by doubling, and Huffman decoding expands by up to 8/5.
@@ -45,6 +49,10 @@ pub struct Frames {
     buffer_bytes: usize,
     /// Memory of all buffers in which headers have arrived.
     header_buffers_bytes: usize,
+    newest_stream: u32,
+    /// True if the latest header block ends a stream that an earlier one has opened.
+    is_trailer: bool,
+    trailer_bytes: usize,
 }
 
 impl Default for Frames {
@@ -57,6 +65,9 @@ impl Default for Frames {
             block_bytes: 0,
             buffer_bytes: BUFFER_BYTES_MIN,
             header_buffers_bytes: 0,
+            newest_stream: 0,
+            is_trailer: false,
+            trailer_bytes: 0,
         }
     }
 }
@@ -78,7 +89,9 @@ impl Frames {
         let payload_bytes = length.into_iter().fold(0_usize, |length, byte| length << 8 | usize::from(byte));
         (self.head_bytes, self.skipped_bytes) = (0, payload_bytes);
         self.count(kind, payload_bytes);
-        Some(Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes })
+        let head = Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes };
+        self.count_trailers(head);
+        Some(head)
     }
 
     /// True if the whole payload of the latest frame has been consumed.
@@ -90,6 +103,27 @@ impl Frames {
     /// sends many large requests has the same result as a hostile one, although it keeps far less.
     pub fn table_bytes(&self) -> usize {
         self.header_buffers_bytes.min(TABLE_ENTRIES_MAX * self.buffer_bytes)
+    }
+
+    /// The encoded size of all trailers so far.
+    pub fn trailer_bytes(&self) -> usize {
+        self.trailer_bytes
+    }
+
+    /// The most memory that these trailers need: each byte can be a whole header. h2 keeps them until the response has been sent, even
+    /// if the body of the request was dropped.
+    pub fn decoded_trailer_bytes(&self) -> usize {
+        self.trailer_bytes * HEADER_OVERHEAD_BYTES
+    }
+
+    fn count_trailers(&mut self, Head { kind, flags, stream, payload_bytes }: Head) {
+        if kind == HEADERS {
+            self.is_trailer = stream <= self.newest_stream && flags & END_STREAM != 0;
+            self.newest_stream = stream.max(self.newest_stream);
+        }
+        if self.is_trailer && matches!(kind, HEADERS | CONTINUATION) {
+            self.trailer_bytes += payload_bytes;
+        }
     }
 
     fn count(&mut self, kind: u8, payload_bytes: usize) {

@@ -188,7 +188,7 @@ fn limit_buffers(
         while let Some(head) = frames.next_head(&mut input) {
             unread.count(head);
         }
-        let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes());
+        let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes() + frames.decoded_trailer_bytes());
         // The count includes discarded frames, but flow control limits the others.
         let all_bytes = table_bytes + body_bytes + unread.payload_bytes().min(WINDOW_BYTES as usize);
         let below_drain = shares.drain.resize(all_bytes, &drain);
@@ -307,5 +307,24 @@ mod tests {
             (read, drain.is_cancelled())
         });
         assert_eq!(uploads.iter().position(|one| one.1), Some(5));
+    }
+
+    #[test]
+    fn a_connection_ends_before_its_trailers_keep_megabytes() {
+        const END_HEADERS: u8 = 4;
+        const END_STREAM: u8 = 1;
+        let close = CancellationToken::new();
+        let shares = Budgets::new().shares([192, 0, 2, 1].into());
+        let mut read = limit_buffers(Unread::default(), shares, close.child_token(), close.clone());
+        read(&[0; PREFACE_BYTES]);
+        // The first block of each stream is its request, the second one its trailers.
+        for (flags, is_closed) in [(END_HEADERS, false), (END_HEADERS | END_STREAM, true)] {
+            for stream in (1..200_u8).step_by(2) {
+                read(&[0, 1, 0x80, HEADERS, flags, 0, 0, 0, stream]);
+                // Each byte is a whole header from the static table of HPACK.
+                read(&[0x95; 0x180]);
+            }
+            assert_eq!(close.is_cancelled(), is_closed);
+        }
     }
 }
