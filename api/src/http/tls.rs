@@ -3,6 +3,7 @@
 //! An untrusted client certificate must get 401, as from kube-apiserver, but rustls would end the handshake. So the
 //! handshake accepts any certificate whose private key the client holds, and the authentication filter verifies the chain.
 
+use daemon::certificates::check_lengths;
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -124,9 +125,10 @@ impl ClientCertVerifier for AnyClient {
     fn verify_client_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        check_lengths(intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -150,5 +152,19 @@ impl ClientCertVerifier for AnyClient {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chain_of_empty_certificates_ends_the_handshake() {
+        let verifier = AnyClient { hints: Vec::new(), provider: Arc::new(crate::http::ciphers::provider()) };
+        let leaf = CertificateDer::from(vec![0_u8; 300]);
+        assert!(verifier.verify_client_cert(&leaf, &vec![leaf.clone(); 200], UnixTime::now()).is_ok());
+        let empty = vec![CertificateDer::from(Vec::<u8>::new()); 20_000];
+        assert!(verifier.verify_client_cert(&leaf, &empty, UnixTime::now()).is_err());
     }
 }

@@ -13,6 +13,21 @@ pub use roots::Roots;
 pub const INTERMEDIATES_MAX: usize = 4;
 /// Total length of the intermediates that are used. A real one has up to 2 KiB.
 const INTERMEDIATES_BYTES_MAX: usize = 16 * 1024;
+/// No valid certificate is shorter: the smallest key and signature alone have this length.
+const CERTIFICATE_BYTES_MIN: usize = 96;
+
+/// Rejects a chain with entries that are too short for a certificate. Go's TLS rejects them, too.
+///
+/// rustls keeps the chain until the connection ends and limits only its encoded size, which allows 21,000 empty entries.
+///
+/// # Errors
+/// An entry is too short.
+pub fn check_lengths<T: AsRef<[u8]>>(intermediates: &[T]) -> Result<(), rustls::Error> {
+    if intermediates.iter().any(|certificate| certificate.as_ref().len() < CERTIFICATE_BYTES_MIN) {
+        return Err(rustls::CertificateError::BadEncoding.into());
+    }
+    Ok(())
+}
 
 /// The first intermediates of a peer, as far as they are within the limits. Only these may be passed to a verifier.
 ///

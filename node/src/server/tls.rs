@@ -2,7 +2,7 @@
 
 use super::access::Subject;
 use crate::options::{CertificateSource, Certificates};
-use daemon::certificates::{ClientVerifier, InvalidCa};
+use daemon::certificates::{ClientVerifier, InvalidCa, check_lengths};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -108,9 +108,10 @@ impl ClientCertVerifier for AcceptAnyCertificate {
     fn verify_client_cert(
         &self,
         _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        check_lengths(intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -354,5 +355,14 @@ pub(crate) mod tests {
             let leaf = params.signed_by(&key, &Issuer::from_params(&own.0, &own.1)).unwrap();
             assert_eq!(ask(&own, Some((leaf.pem(), key.serialize_pem()))).await, want);
         }
+    }
+
+    #[test]
+    fn a_chain_of_empty_certificates_ends_the_handshake() {
+        let verifier = AcceptAnyCertificate(super::acceptor(&certificates(&Authority::new())).unwrap().verifier);
+        let leaf = CertificateDer::from(vec![0_u8; 300]);
+        assert!(verifier.verify_client_cert(&leaf, &vec![leaf.clone(); 200], UnixTime::now()).is_ok());
+        let empty = vec![CertificateDer::from(Vec::<u8>::new()); 20_000];
+        assert!(verifier.verify_client_cert(&leaf, &empty, UnixTime::now()).is_err());
     }
 }

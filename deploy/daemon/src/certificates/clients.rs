@@ -1,7 +1,7 @@
 //! The verifier of client certificates that all servers share.
 
 use super::roots::{Roots, end_seconds};
-use super::usable_intermediates;
+use super::{check_lengths, usable_intermediates};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -65,6 +65,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        check_lengths(intermediates)?;
         self.with_unexpired_roots(now)?.verify_client_cert(leaf, usable_intermediates(intermediates), now)
     }
 
