@@ -199,12 +199,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
         let mut out = Map::new();
         while let Some(name) = fields.next_key_seed(Key)? {
+            // Before the value, because a YAML alias can repeat a long name at each level.
+            self.findings.within(self.findings.budget.text(name.len()))?;
             let place = Place { parent: self.at, step: Step::Field(&name) };
             if value::find(&out, &name).is_some() {
                 self.findings.duplicate(&place);
             }
             let value = fields.next_value_seed(self.below(&place)?)?;
-            self.findings.within(self.findings.budget.insert(&mut out, name, value))?;
+            self.findings.within(self.findings.budget.insert_counted(&mut out, name, value))?;
         }
         Ok(Value::Object(out))
     }

@@ -283,3 +283,13 @@ fn messages_about_duplicates_count_toward_the_memory_of_a_body() {
     let message_bytes: usize = decoded.duplicates.iter().map(String::len).sum();
     assert!(decoded.memory_bytes > message_bytes, "{} bytes counted, {message_bytes} kept", decoded.memory_bytes);
 }
+
+#[test]
+fn the_name_of_a_field_counts_before_its_value_is_decoded() {
+    let limit = budget::Budget::of(100);
+    let findings = build::Findings::new(&limit);
+    let without_value = format!("{{\"{}\":", "a".repeat(200));
+    let mut parser = serde_json::Deserializer::from_str(&without_value);
+    assert!(serde::de::DeserializeSeed::deserialize(findings.seed(), &mut parser).is_err());
+    assert_eq!(findings.stopped(), Some(build::Stop::Memory));
+}
