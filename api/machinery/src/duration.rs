@@ -118,20 +118,33 @@ fn in_range(number: u64) -> Option<u64> {
     (number <= MAGNITUDE_NANOS_MAX).then_some(number)
 }
 
-/// The nanoseconds of a text such as `1 week 2d`, saturated; `None` if no number has a unit. Signs and all other text are ignored.
-pub(crate) fn sum_of_parts(text: &str) -> Option<i64> {
-    let text = text.to_lowercase();
+/// Parses a field with the format `duration`: in the syntax of Go, or else with units such as `3 days`.
+pub(crate) fn parse_field(text: &str) -> Option<i64> {
+    parse_signed(text).or_else(|| sum_of_parts(text))
+}
+
+/// The nanoseconds of a text such as `1 week 2d`, saturated. Signs and all other text are ignored. `None` if no number has a
+/// unit, or if a number before a word exceeds 63 bits.
+fn sum_of_parts(text: &str) -> Option<i64> {
+    let text = text.to_ascii_lowercase();
     let numbers = text.split(|one: char| !one.is_ascii_digit()).filter(|digits| !digits.is_empty());
     let gaps = text.split(|one: char| one.is_ascii_digit()).skip(1).filter(|gap| !gap.is_empty());
-    let parts = numbers.zip(gaps).filter_map(|(digits, gap)| {
-        let word = gap.trim_start().split(|one: char| !one.is_ascii_alphabetic() && one != 'µ').next()?;
-        Some(digits.parse::<i64>().unwrap_or(i64::MAX).saturating_mul(unit_nanos(word)?))
-    });
-    parts.reduce(i64::saturating_add)
+    let mut sum: Option<i64> = None;
+    for (digits, gap) in numbers.zip(gaps) {
+        let word = gap.trim_ascii_start().split(|one: char| !one.is_ascii_alphabetic() && one != 'µ').next()?;
+        if word.is_empty() {
+            continue;
+        }
+        let count: i64 = digits.parse().ok()?;
+        if let Some(unit) = unit_nanos(word) {
+            sum = Some(sum.unwrap_or(0).saturating_add(count.saturating_mul(unit)));
+        }
+    }
+    sum
 }
 
 /// The length of a unit of the format `duration`, whose name is in lower case.
-pub(crate) fn unit_nanos(word: &str) -> Option<i64> {
+fn unit_nanos(word: &str) -> Option<i64> {
     UNITS
         .iter()
         .find(|(symbols, prefix, _)| symbols.contains(&word) || word.starts_with(*prefix))

@@ -3,6 +3,8 @@
 use crate::time;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
+use regex::Regex;
+use std::sync::LazyLock;
 
 /// Accepts what Go's `base64.StdEncoding` accepts: the unused bits of the last character can have any value.
 pub(crate) const GO_BASE64: GeneralPurpose =
@@ -38,6 +40,12 @@ pub(crate) fn is_date(text: &str) -> bool {
     time::parse_date(text).is_some()
 }
 
+/// As in kube-apiserver, any character can begin the fraction, offsets have no limit, and text from a second `T` on is ignored.
 pub(crate) fn is_datetime(text: &str) -> bool {
-    time::parse_clamped(&text.to_ascii_uppercase()).is_some()
+    static TIME: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new("^(?:[01][0-9]|2[0-3])(?::[0-5][0-9]){2}(?:.[0-9]+)?(?:[Zz]|[-+][0-9]{2}:[0-9]{2})$")
+            .expect("the pattern is valid")
+    });
+    let mut parts = text.split(['T', 't']);
+    parts.next().is_some_and(is_date) && parts.next().is_some_and(|time| TIME.is_match(time))
 }

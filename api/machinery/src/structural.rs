@@ -9,6 +9,7 @@
 mod check;
 mod constraint;
 mod definitions;
+mod email;
 mod format;
 mod normalize;
 mod pattern;

@@ -66,7 +66,7 @@ impl<'a> Val<'a> {
                     .or_else(|_| URL_SAFE.decode(text))
                     .ok()
                     .map(|bytes| Self::Bytes(bytes.into())),
-                Type::Duration => time::parse_duration_field(text).map(Self::Duration),
+                Type::Duration => crate::duration::parse_field(text).map(Self::Duration),
                 Type::Timestamp => {
                     crate::time::parse_clamped(text).or_else(|| crate::time::parse_date(text)).map(Self::Timestamp)
                 }

@@ -1,12 +1,22 @@
 //! The formats of strings that kube-apiserver checks. All others are ignored.
 
+use super::email::is_email;
 use crate::formats::{Cost, is_base64, is_date, is_datetime, is_uuid};
 use crate::url::Url;
 use crate::value::{items_at, str_or_empty};
 use crate::{duration, names};
+use regex::Regex;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::Ipv6Addr;
+use std::sync::LazyLock;
+
+/// As in kube-apiserver, a name without dots can have a hyphen only as its second character, and the last of several labels
+/// has only letters.
+static HOST: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r"^(?:[#]-?[#]*|(?:[#](?:-*[#])*\.)+\pL{2,})$".replace('#', r"0-9\pL\pS");
+    Regex::new(&pattern).expect("the pattern is valid")
+});
 
 /// Returns true if a string has the format.
 pub(super) type Check = fn(&str) -> bool;
@@ -20,13 +30,11 @@ pub(super) fn check_of(format: &str) -> Option<(Check, Cost)> {
         "creditcard" => is_card,
         "date" => is_date,
         "datetime" => is_datetime,
-        "duration" => is_duration,
-        "email" => |text| {
-            text.rsplit_once('@').is_some_and(|(user, host)| !user.is_empty() && is_host(host.trim_end_matches('>')))
-        },
+        "duration" => |text| duration::parse_field(text).is_some(),
+        "email" => return Some((is_email as Check, Cost::Parse)),
         "hexcolor" => |text| [3, 6].into_iter().any(|digits| is_hex(text.strip_prefix('#').unwrap_or(text), digits)),
-        "hostname" => is_host,
-        "ipv4" => |text| is_ipv4(text) || text.contains('.') && text.parse::<IpAddr>().is_ok(),
+        "hostname" => return Some((is_host as Check, Cost::Parse)),
+        "ipv4" => |text| is_ipv4(text) || text.contains('.') && is_padded_ipv6(text),
         "ipv6" => |text| text.parse::<Ipv6Addr>().is_ok(),
         "isbn" => |text| is_isbn10(text) || is_isbn13(text),
         "isbn10" => is_isbn10,
@@ -84,36 +92,39 @@ fn is_ipv4(text: &str) -> bool {
     text.split('.').map(|part| octet(part).is_some()).eq([true; 4])
 }
 
+/// An IPv6 address whose numbers can have any number of leading zeros.
+fn is_padded_ipv6(text: &str) -> bool {
+    let mut address = String::new();
+    for mut part in text.split_inclusive([':', '.']) {
+        while matches!(part.as_bytes(), [b'0', next, ..] if next.is_ascii_hexdigit()) {
+            part = &part[1..];
+        }
+        address.push_str(part);
+    }
+    address.parse::<Ipv6Addr>().is_ok()
+}
+
 fn is_cidr(text: &str) -> bool {
     let Some((address, bits)) = text.split_once('/') else { return false };
-    octet(bits).is_some_and(|bits| bits <= 32 && is_ipv4(address) || bits <= 128 && address.parse::<Ipv6Addr>().is_ok())
+    octet(bits).is_some_and(|bits| bits <= 32 && is_ipv4(address) || bits <= 128 && is_padded_ipv6(address))
 }
 
 fn is_host(text: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.chars().all(|c| c.is_alphanumeric() || c == '-')
-    };
-    text.len() <= 255 && text.split('.').all(is_label)
+    text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && HOST.is_match(text)
 }
 
 fn is_mac(text: &str) -> bool {
-    [(':', 2), ('-', 2), ('.', 4)].into_iter().any(|(separator, digits)| {
+    // The last form is a single group without separators.
+    [(':', 2), ('-', 2), ('.', 4), (':', text.len())].into_iter().any(|(separator, digits)| {
         text.split(separator).all(|part| is_hex(part, digits))
             && [12, 16, 40].contains(&(text.split(separator).count() * digits))
     })
 }
 
-fn is_duration(text: &str) -> bool {
-    let is_unit = |word: &str| duration::unit_nanos(word).is_some();
-    duration::parse(text).is_some()
-        || text.to_lowercase().split(|c: char| c.is_ascii_digit()).skip(1).map(str::trim).any(is_unit)
-}
-
 fn is_rgb(text: &str) -> bool {
+    let is_channel = |part: &str| part == "0" || !part.starts_with('0') && octet(part).is_some();
     let parts = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
-    parts.is_some_and(|parts| parts.split(',').map(|part| octet(part.trim()).is_some()).eq([true; 3]))
+    parts.is_some_and(|parts| parts.split(',').map(|part| is_channel(part.trim_ascii())).eq([true; 3]))
 }
 
 fn uuid_version(text: &str) -> Option<char> {
@@ -127,10 +138,15 @@ fn has_standard_variant(uuid: &str) -> bool {
 
 /// The digits of a number with separators; none if it has other characters.
 fn digits(text: &str) -> Vec<u32> {
-    text.chars().filter(|c| !"- ".contains(*c)).map(|c| c.to_digit(10)).collect::<Option<_>>().unwrap_or_default()
+    text.chars().filter(|c| !is_separator(*c)).map(|c| c.to_digit(10)).collect::<Option<_>>().unwrap_or_default()
+}
+
+fn is_separator(c: char) -> bool {
+    c == '-' || c.is_ascii_whitespace()
 }
 
 fn is_isbn10(text: &str) -> bool {
+    let text = text.trim_end_matches(is_separator);
     let digits = text.strip_suffix('X').map_or_else(|| digits(text), |rest| [digits(rest), vec![10]].concat());
     digits.len() == 10 && digits.iter().zip(1..).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(11)
 }
@@ -141,10 +157,17 @@ fn is_isbn13(text: &str) -> bool {
         && digits.iter().zip([1, 3].repeat(7)).map(|(digit, weight)| digit * weight).sum::<u32>().is_multiple_of(10)
 }
 
-/// The checksum of Luhn.
+/// Checks the prefix and length of the issuer, and the checksum of Luhn. All characters but digits are ignored.
 fn is_card(text: &str) -> bool {
-    let digits = digits(text);
+    let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(10)).collect();
+    let prefix = digits.iter().take(4).fold(0_u32, |number, digit| number * 10 + digit);
+    let has_issuer = match digits.len() {
+        13 => matches!(prefix, 4000..=4999),
+        14 => matches!(prefix, 3000..=3059 | 3600..=3699 | 3800..=3899),
+        15 => matches!(prefix, 1800 | 2131 | 3400..=3499 | 3700..=3799),
+        16 => matches!(prefix, 3500..=3599 | 4000..=4999 | 5100..=5599 | 6011 | 6500..=6599),
+        _ => false,
+    };
     let products = digits.iter().rev().zip([1_u32, 2].repeat(8)).map(|(digit, weight)| digit * weight);
-    (13..=16).contains(&digits.len())
-        && products.map(|product| product / 10 + product % 10).sum::<u32>().is_multiple_of(10)
+    has_issuer && products.map(|product| product / 10 + product % 10).sum::<u32>().is_multiple_of(10)
 }

@@ -237,3 +237,32 @@ fn formats_accept_the_same_strings_as_in_cel() {
     let with_rule = r#"{type: string, format: byte, x-validations: [{rule: "self == b'a'"}]}"#;
     assert_eq!(errors(with_rule, "'YR=='", None), "");
 }
+
+fn accepts(schema: &Value, value: &Value) -> bool {
+    Node::root(&json!({"properties": {"f": schema}})).validate(&json!({"f": value}), None).is_empty()
+}
+
+#[test]
+fn formats_accept_the_same_strings_as_in_kube_apiserver() {
+    let cases: &[(&str, &[&str], &[&str])] = &[
+        ("email", &["a@b", "ä+1@b_c", r#""a,\"b"@c"#], &["a,b@c", "a\r\nBcc: b@c", "a@b@c", "a..b@c", r#"""@c"#]),
+        ("email", &["A. (b) \"c\" <d@e>", " <a@b> ", "a@b (c (d))"], &["a@b>", "<a@b", "a b@c", "a@b (c", "(a) <b@c>"]),
+        ("email", &["a@[::1]", "team: a@b;"], &["a@[b]", "team: a@b, c@d;", "team:;", ""]),
+        ("hostname", &["a", "1", "a-b", "ab-c.de", "☃.net"], &["10.0.0.1", "ab-c", "a.b", "a.b1", "a-.de", "a.de."]),
+        ("date-time", &["2020-01-01t00:00:00,1234567891z"], &["2016-12-31T23:59:60Z", "2020-01-01T00:00:00.Z"]),
+        ("date-time", &["2020-01-01T00:00:00+99:99"], &["2020-01-01T24:00:00Z", "2020-01-01T00:00:00"]),
+        ("duration", &["-0", "1\td", "1d!"], &["1\u{a0}d", "1wee\u{212a}", "99999999999999999999d"]),
+        ("cidr", &["::00001/64", "::ffff:01.0.0.0/120"], &["::10000/64"]),
+        ("ipv4", &["::ffff:01.2.3.4"], &["::1"]),
+        ("mac", &["00005e005301"], &["00005e0053"]),
+        ("rgbcolor", &["rgb(0, 10, 255)"], &["rgb(01,2,3)", "rgb(1,\u{a0}2,3)"]),
+        ("isbn10", &["0-8044\t2957-X "], &["0-8044.2957-X"]),
+        ("creditcard", &["4111.1111.1111.1111", "378282246310005"], &["0000000000000000", "4111111111111112"]),
+    ];
+    for (format, valid, invalid) in cases {
+        let schema = json!({"type": "string", "format": format});
+        for text in valid.iter().chain(invalid.iter()) {
+            assert_eq!(accepts(&schema, &json!(text)), valid.contains(text), "{format} {text:?}");
+        }
+    }
+}

@@ -32,11 +32,6 @@ pub(super) const TABLE: Table = &[
     ("duration.getMilliseconds() int", |a| in_units(a, SECOND / 1000)),
 ];
 
-/// Parses a field with the format `duration`: in the syntax of Go, or else with units such as `3 days`.
-pub(in crate::cel) fn parse_duration_field(text: &str) -> Option<i64> {
-    duration::parse_signed(text).or_else(|| duration::sum_of_parts(text))
-}
-
 pub(in crate::cel) fn format_duration(nanos: i64) -> String {
     format!("{}s", nanos as f64 / SECOND as f64)
 }
