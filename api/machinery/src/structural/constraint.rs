@@ -1,17 +1,21 @@
 //! The keywords of OpenAPI that restrict values.
 
+use super::normalize::WHOLE_MAX;
 use super::pattern::{Pattern, Patterns};
 use super::{At, Node, format, texts};
 use crate::field::Error;
 use crate::formats::Cost;
 use crate::gotext::quote;
 use crate::value::{items_at, str_or_empty};
-use serde_json::Value;
+use serde_json::{Number, Value};
+use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// Relative error up to which a quotient of doubles counts as whole.
-const MULTIPLE_TOLERANCE: f64 = 1e-12;
+const MULTIPLE_TOLERANCE: f64 = 1e-9;
+/// Limit of the format `float`. Numbers up to half a step above the greatest `f32` are rounded to it.
+const FLOAT_MAX: f64 = f32::MAX as f64 + (1_u128 << 103) as f64;
 
 #[derive(Debug)]
 pub(super) enum Constraint {
@@ -25,6 +29,7 @@ pub(super) enum Constraint {
     Pattern(Arc<Pattern>, RangeInclusive<u64>),
     Format(String, format::Check, Cost),
     Int32,
+    Float,
     MultipleOf(f64),
     Minimum {
         limit: f64,
@@ -66,6 +71,7 @@ impl Constraint {
                     Some(Self::Pattern(patterns.get(text), min.unwrap_or(0)..=max.unwrap_or(u64::MAX)))
                 }
                 "format" if text == "int32" && schema["type"] == "integer" => Some(Self::Int32),
+                "format" if text == "float" && schema["type"] == "number" => Some(Self::Float),
                 "format" => format::check_of(text).map(|(check, cost)| Self::Format(text.to_owned(), check, cost)),
                 "multipleOf" => number.map(Self::MultipleOf),
                 "minimum" => {
@@ -129,37 +135,62 @@ impl Constraint {
             (Self::Required(name), Value::Object(fields)) if !fields.contains_key(&**name) => {
                 Error::required(&At::Field(at, name).dotted_path(), "")
             }
+            // In kube-apiserver, null does not even match a null in the list.
             (Self::Enum(values), _)
-                if !values.iter().any(|one| one == value || one.is_f64() && one.as_f64() == value.as_f64()) =>
+                if value.is_null()
+                    || !values.iter().any(|one| one == value || one.is_f64() && one.as_f64() == value.as_f64()) =>
             {
                 let texts: Vec<String> =
                     values.iter().map(|one| one.as_str().map_or_else(|| one.to_string(), String::from)).collect();
                 Error::not_supported(&path(), value.clone(), &texts.iter().map(String::as_str).collect::<Vec<_>>())
             }
             (Self::Int32, Value::Number(number)) if i32::try_from(number.as_i64()?).is_err() => {
-                let text = format!("Checked value must be of type integer with format int32 in {}", at.dotted());
-                Error::invalid(&At::Root.path(), "", text)
+                out_of_range(at, "integer", "int32")
             }
-            (_, Value::Number(number)) => invalid(value.clone(), self.check_number(number.as_f64()?)?),
+            (Self::Float, Value::Number(number)) if number.as_f64()?.abs() > FLOAT_MAX => {
+                out_of_range(at, "number", "float")
+            }
+            (Self::MultipleOf(factor), Value::Number(_)) if *factor <= 0.0 => {
+                let text = format!("factor MultipleOf declared for {} must be positive: {factor}", at.dotted());
+                Error::invalid(&path(), Value::from(*factor), text)
+            }
+            (_, Value::Number(number)) => invalid(value.clone(), self.check_number(number)?),
             _ => return None,
         })
     }
 
-    fn check_number(&self, number: f64) -> Option<String> {
-        let (is_valid, relation, limit) = match *self {
-            Self::Minimum { limit, is_exclusive: true } => (number > limit, "greater than", limit),
-            Self::Minimum { limit, .. } => (number >= limit, "greater than or equal to", limit),
-            Self::Maximum { limit, is_exclusive: true } => (number < limit, "less than", limit),
-            Self::Maximum { limit, .. } => (number <= limit, "less than or equal to", limit),
-            Self::MultipleOf(factor) if factor.fract() == 0.0 => (number % factor == 0.0, "a multiple of", factor),
-            Self::MultipleOf(factor) => {
-                let quotient = number / factor;
-                ((quotient - quotient.round()).abs() <= quotient.abs() * MULTIPLE_TOLERANCE, "a multiple of", factor)
-            }
+    /// kube-apiserver checks `1` against the whole part of a limit, and `1.0` against the limit itself. Both are integers after
+    /// pruning, so either check suffices if the limit has a fraction.
+    fn check_number(&self, number: &Number) -> Option<String> {
+        let (relation, limit) = match *self {
+            Self::Minimum { limit, is_exclusive: true } => ("greater than", limit),
+            Self::Minimum { limit, .. } => ("greater than or equal to", limit),
+            Self::Maximum { limit, is_exclusive: true } => ("less than", limit),
+            Self::Maximum { limit, .. } => ("less than or equal to", limit),
+            Self::MultipleOf(factor) => ("a multiple of", factor),
             _ => return None,
         };
+        let (integer, double, whole) = (number.as_i64().map(i128::from), number.as_f64()?, limit as i128);
+        let (fits_as_integer, fits_as_double) = match *self {
+            Self::Minimum { is_exclusive, .. } | Self::Maximum { is_exclusive, .. } => {
+                let inside = if matches!(self, Self::Minimum { .. }) { Ordering::Greater } else { Ordering::Less };
+                let fits = |order: Ordering| order == inside || order.is_eq() && !is_exclusive;
+                (integer.is_some_and(|integer| fits(integer.cmp(&whole))), fits(double.partial_cmp(&limit)?))
+            }
+            _ => (integer.is_some_and(|integer| integer.checked_rem(whole) == Some(0)), is_whole(double / limit)),
+        };
+        let is_valid = fits_as_integer || fits_as_double && (integer.is_none() || limit.fract() != 0.0);
         (!is_valid).then(|| format!("should be {relation} {limit}"))
     }
+}
+
+fn is_whole(quotient: f64) -> bool {
+    quotient.abs() < WHOLE_MAX && (quotient - quotient.round()).abs() <= quotient.round().abs() * MULTIPLE_TOLERANCE
+}
+
+fn out_of_range(at: &At<'_>, type_name: &str, format: &str) -> Error {
+    let text = format!("Checked value must be of type {type_name} with format {format} in {}", at.dotted());
+    Error::invalid(&At::Root.path(), "", text)
 }
 
 /// The error for a value of another type or format.

@@ -13,7 +13,7 @@ const DEFAULTS_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Maximum number of non-empty maps in an object with defaults. Each takes more than 512 bytes, so no request has that many.
 const MAPS_MAX: usize = DECODED_BYTES_MAX / 512;
 /// Doubles represent all integers up to this one exactly.
-const WHOLE_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+pub(super) const WHOLE_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 impl Node {
     /// Removes unknown fields, and nulls that are neither allowed nor replaced by a default. Returns messages about the unknown

@@ -266,3 +266,22 @@ fn formats_accept_the_same_strings_as_in_kube_apiserver() {
         }
     }
 }
+
+#[test]
+fn numbers_and_nulls_are_checked_as_in_kube_apiserver() {
+    let large = 1_i64 << 53;
+    for (schema, valid, invalid) in [
+        (json!({"type": "number", "format": "float"}), json!(3.4028235e38), json!(-3.5e38)),
+        (json!({"type": "integer", "maximum": large}), json!(large), json!(large + 1)),
+        (json!({"type": "integer", "minimum": large, "exclusiveMinimum": true}), json!(large + 1), json!(large)),
+        (json!({"type": "integer", "multipleOf": 2}), json!(large + 2), json!(large + 1)),
+        (json!({"type": "number", "multipleOf": 0.1}), json!(0.30000000001), json!(1e30)),
+        (json!({"type": "number", "minimum": 1.5}), json!(1), json!(1.25)),
+        (json!({"multipleOf": -2}), json!("a"), json!(4)),
+        (json!({"type": "string", "nullable": true, "enum": ["a", null]}), json!("a"), Value::Null),
+        (json!({"type": "string", "nullable": true, "allOf": [{"enum": ["a"]}]}), Value::Null, json!("b")),
+    ] {
+        assert!(accepts(&schema, &valid), "{schema}");
+        assert!(!accepts(&schema, &invalid), "{schema}");
+    }
+}

@@ -104,12 +104,13 @@ impl<'a> Walk<'a> {
     }
 
     fn value(&mut self, node: &Node, at: &At<'_>, value: &Value, old: Option<&Value>) {
-        if self.is_over() || old == Some(value) || value.is_null() && (node.is_nullable || node.type_name.is_empty()) {
+        if self.is_over() || old == Some(value) {
             return;
         }
         *self.steps += 1 + value.as_object().map_or(0, |fields| fields.len());
         match (node.type_name, type_name(value)) {
             ("", _) | ("number", "integer") | (INTEGER_OR_STRING, "integer" | "string") => {}
+            _ if value.is_null() && node.is_nullable => {}
             (expected, found) if expected == found => {}
             (expected, found) => self.fail(wrong_type(at, expected, found)),
         }
@@ -136,6 +137,7 @@ impl<'a> Walk<'a> {
         };
         let nodes = match constraint {
             _ if self.is_over() => return,
+            _ if value.is_null() && !matches!(constraint, Constraint::Enum(_)) => return,
             Constraint::AllOf(nodes) | Constraint::AnyOf(nodes) | Constraint::OneOf(nodes) => &nodes[..],
             Constraint::Not(node) => std::slice::from_ref(&**node),
             _ => return constraint.check(at, value).into_iter().for_each(|error| self.fail(error)),
