@@ -35,6 +35,29 @@ pub(crate) fn parse_date(text: &str) -> Option<Timestamp> {
     parse_clamped(&format!("{text}T00:00:00Z"))
 }
 
+/// Parses a field with the format `date` or `date-time` as kube-apiserver does for CEL. Beyond RFC 3339, it accepts the empty
+/// string, an hour with one digit, a decimal comma, a missing offset, and offsets up to `24:60`.
+pub(crate) fn parse_field(text: &str) -> Option<Timestamp> {
+    if text.is_empty() {
+        return Some(Timestamp::UNIX_EPOCH);
+    }
+    let Some((date, rest)) = text.split_once('T') else { return parse_date(text) };
+    let (clock, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
+    let (clock, fraction) = clock.split_once(['.', ',']).unwrap_or((clock, "0"));
+    let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    let number = |part: &str, max: u8| part.parse::<u8>().ok().filter(|number| *number <= max && is_digits(part));
+    let (sign, hours, minutes) = match zone.as_bytes() {
+        [] | [b'Z'] => ("+", 0, 0),
+        [b'+' | b'-', _, _, b':', _, _] => (&zone[..1], number(&zone[1..3], 24)?, number(&zone[4..], 60)?),
+        _ => return None,
+    };
+    // jiff accepts leap seconds, Go does not.
+    if clock.len() < "0:00:00".len() || clock.ends_with("60") || !is_digits(fraction) {
+        return None;
+    }
+    parse_clamped(&format!("{date}T{clock:0>8}.{fraction:.9}{sign}{:02}:{:02}", hours + minutes / 60, minutes % 60))
+}
+
 /// Parses a timestamp and returns its Unix time in seconds.
 pub fn parse_seconds(text: &str) -> Option<i64> {
     parse(text).map(Timestamp::as_second)

@@ -97,6 +97,7 @@ impl<'a> Machine<'_, 'a> {
             Node::Object(_, entries) => self.map(entries, |_, name| Ok(Val::Str(name))),
             Node::Loop(each) => self.eval(&each.range).and_then(|range| self.each(each, range)),
         }?;
+        value.check_parsed(self.meter)?;
         if value.depth() > VALUE_DEPTH_MAX { Err(failed("max recursion depth exceeded")) } else { Ok(value) }
     }
 
@@ -129,6 +130,9 @@ impl<'a> Machine<'_, 'a> {
 
     fn select(&self, operand: &Val<'a>, key: &Val<'a>, how: Selection) -> Outcome<Val<'a>> {
         let found = self.find(operand, key)?;
+        if let Some(value) = &found {
+            value.check_parsed(self.meter)?;
+        }
         match (how, operand) {
             (Selection::Test, _) => Ok(found.is_some().into()),
             (Selection::Optional, _) | (_, Val::Optional(_)) => Ok(Val::optional(found)),

@@ -7,7 +7,7 @@ use super::types::{DYN, ESCAPED, Type};
 use super::{EvalError, Outcome, failed, no_overload};
 use crate::formats::GO_BASE64;
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::rc::Rc;
@@ -36,6 +36,8 @@ pub enum Val<'a> {
     Opaque(Rc<Opaque>),
     /// An object whose fields the [`Host`](super::Host) computes.
     Variables,
+    /// A string that cannot be parsed as the type of its format. It equals no value, and an expression that reads it fails.
+    Unparsable(&'a String, &'a Type),
 }
 
 impl<'a> Val<'a> {
@@ -49,7 +51,7 @@ impl<'a> Val<'a> {
         Self::typed(value, &ESCAPED)
     }
 
-    /// JSON with the type of its schema. A value that does not fit the type keeps its type in JSON.
+    /// JSON with the type of its schema. A value of another type of JSON keeps that type.
     pub fn typed(value: &'a Value, of: &'a Type) -> Self {
         match value {
             Value::Null => Self::Null,
@@ -63,16 +65,14 @@ impl<'a> Val<'a> {
             Value::String(text) => match of {
                 Type::Bytes => GO_BASE64
                     .decode(text)
-                    .or_else(|_| URL_SAFE.decode(text))
+                    .or_else(|_| GO_BASE64.decode(text.replace('-', "+").replace('_', "/").replace(['\r', '\n'], "")))
                     .ok()
                     .map(|bytes| Self::Bytes(bytes.into())),
                 Type::Duration => crate::duration::parse_field(text).map(Self::Duration),
-                Type::Timestamp => {
-                    crate::time::parse_clamped(text).or_else(|| crate::time::parse_date(text)).map(Self::Timestamp)
-                }
-                _ => None,
+                Type::Timestamp => crate::time::parse_field(text).map(Self::Timestamp),
+                _ => Some(Self::Str(text)),
             }
-            .unwrap_or(Self::Str(text)),
+            .unwrap_or(Self::Unparsable(text, of)),
             Value::Array(items) => Self::List(List::Json(items, of)),
             Value::Object(fields) => Self::Map(Map::Json(fields, of)),
         }
@@ -84,6 +84,17 @@ impl<'a> Val<'a> {
             meter.bytes(text.len())?;
         }
         Ok(Self::typed(value, of))
+    }
+
+    /// Fails for [`Self::Unparsable`]. Charges the message, because a loop can ignore this error many times.
+    pub(super) fn check_parsed(&self, meter: &Meter) -> Outcome<()> {
+        let Self::Unparsable(text, of) = self else { return Ok(()) };
+        meter.bytes(text.len())?;
+        Err(failed(match of {
+            Type::Duration => format!("Invalid duration {text}"),
+            Type::Bytes => format!("Invalid byte formatted string {text}"),
+            _ => format!("Invalid date-time formatted string {text}"),
+        }))
     }
 
     pub fn optional(value: Option<Self>) -> Self {
@@ -126,6 +137,7 @@ impl<'a> Val<'a> {
             Self::Map(_) | Self::Variables => "map",
             Self::Optional(_) => "optional_type",
             Self::Type(_) => "type",
+            Self::Unparsable(..) => "error",
             Self::Opaque(value) => value.type_name(),
         }
     }
@@ -154,6 +166,7 @@ impl<'a> Val<'a> {
             Self::Uint(number) => (*number).into(),
             Self::Double(number) => (*number).into(),
             Self::Str(_) | Self::String(_) => self.as_str().into(),
+            Self::Unparsable(text, _) => meter.bytes(text.len()).map(|()| text.as_str())?.into(),
             Self::Bytes(bytes) => meter.bytes(bytes.len()).map(|()| STANDARD.encode(bytes))?.into(),
             Self::Duration(nanos) => time::format_duration(*nanos).into(),
             Self::Timestamp(time) => time.to_string().into(),

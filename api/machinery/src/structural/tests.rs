@@ -285,3 +285,26 @@ fn numbers_and_nulls_are_checked_as_in_kube_apiserver() {
         assert!(!accepts(&schema, &invalid), "{schema}");
     }
 }
+
+#[test]
+fn a_rule_fails_if_it_reads_an_unparsable_timestamp() {
+    let time = json!({"type": "string", "format": "date-time"});
+    let map = json!({"type": "object", "additionalProperties": time});
+    let list = json!({"type": "array", "items": time});
+    // The format allows lower case, but Go's parser does not.
+    let (good, bad) = ("2020-01-01T00:00:00Z", "2020-01-01t00:00:00z");
+    for (schema, rule, value, is_valid) in [
+        (&time, "self != TIME", json!(bad), false),
+        (&time, "self != TIME || true", json!(bad), true),
+        (&time, "self == TIME", json!("2020-01-01T01:00:00,0000000009+00:60"), true),
+        (&map, "self[?'a'] != optional.of(TIME)", json!({"a": bad}), false),
+        (&map, "self.all(key, key == 'a')", json!({"a": bad}), true),
+        (&list, "self.all(one, one != TIME)", json!([bad]), false),
+        (&list, "!(TIME in self)", json!([bad]), false),
+        (&list, "TIME in self", json!([bad, good]), true),
+    ] {
+        let mut schema = schema.clone();
+        schema[VALIDATIONS] = json!([{"rule": rule.replace("TIME", &format!("timestamp('{good}')"))}]);
+        assert_eq!(accepts(&schema, &value), is_valid, "{rule}");
+    }
+}

@@ -26,7 +26,7 @@ pub(super) const TABLE: Table = &[
         Ok(Val::Bytes(parts.concat().into()))
     }),
     ("_+_([T], [T]) [T]", concatenate),
-    ("@in(T, [T]) bool", |a| Ok(super::lists::position(a, &a.items(1)?, &a.values[0])?.is_some().into())),
+    ("@in(T, [T]) bool", is_in_list),
     ("@in(T, {T}) bool", |a| match &a.values[1] {
         Val::Map(map) => Ok(map.select(&a.values[0], a.meter)?.is_some().into()),
         _ => Err(no_overload()),
@@ -53,6 +53,16 @@ fn compare<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
         "_>_" => order.is_gt(),
         _ => order.is_ge(),
     }))
+}
+
+/// An unparsable item is an error unless another item matches.
+fn is_in_list<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
+    let items = a.items(1)?;
+    let is_found = super::lists::position(a, &items, &a.values[0])?.is_some();
+    if !is_found {
+        items.iter().try_for_each(|item| item.check_parsed(a.meter))?;
+    }
+    Ok(is_found.into())
 }
 
 fn calculate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
