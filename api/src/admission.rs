@@ -317,11 +317,11 @@ pub(crate) async fn with_rules<T>(
     registry: &Registry,
     cx: &Cx<'_>,
     rules: &[Arc<Stored>],
-    work: impl FnOnce() -> T,
-) -> T {
+    work: impl FnOnce() -> Result<T, Status>,
+) -> Result<T, Status> {
     let is_brief = rules.len() <= BRIEF_RULES_MAX
         && rules.iter().map(|stored| stored.json_bytes_max()).sum::<usize>() <= BRIEF_RULES_BYTES_MAX;
-    if is_brief { work() } else { registry.lane().run_for(cx.user, work).await }
+    if is_brief { work() } else { registry.lane().run_for_write(cx, work).await? }
 }
 
 /// The objects of a core kind in a namespace, from the watch cache. Costs next to nothing if there are none.

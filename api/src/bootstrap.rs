@@ -22,6 +22,7 @@ mod token_tracking;
 use crate::auth::UserInfo;
 use crate::auth::authz::Rule;
 use crate::auth::user::MASTERS;
+use crate::filters::deadline::Deadline;
 use crate::registry::{Cx, FieldManager, Kind, Registry};
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
@@ -110,6 +111,7 @@ pub(crate) fn own_write<'a>(user: &'a UserInfo, namespace: &'a str) -> Cx<'a> {
         dry_run: false,
         manager: MANAGER,
         request: None,
+        deadline: Deadline::NONE,
     }
 }
 

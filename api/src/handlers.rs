@@ -45,6 +45,7 @@ use self::negotiate::Output;
 use crate::admission::dynamic::{self, Dynamic};
 use crate::auth::tokens::Tokens;
 use crate::custom;
+use crate::filters::deadline::Deadline;
 use crate::filters::request_info::Verb;
 use crate::http::forward::Forwarded;
 use crate::http::{Body, Query, RequestBody, RequestContext, respond};
@@ -338,6 +339,7 @@ impl Call<'_> {
             subresource: Some(self.cx.info.subresource()).filter(|name| !name.is_empty()),
             dry_run,
             request: Some(self.cx),
+            deadline: Deadline::start(),
             manager: FieldManager {
                 name: self.manager.get_or_init(|| self.read_manager()),
                 api_version: self.form.map(|_| self.shown.api_version.as_str()),

@@ -47,7 +47,7 @@ pub(super) async fn create(
         let why = format!("error looking up service account {}/{name}: {why}", cx.namespace);
         Status::forbidden(kind.resource(), super::name_of(pod), why)
     })?;
-    let (account, memory) = registry.decode(cx.user, accounts, &account).await?;
+    let (account, memory) = registry.decode(cx, accounts, &account).await?;
     let automount = value::bool_at(pod, &["spec", "automountServiceAccountToken"])
         .or_else(|| value::bool_at(&account, &["automountServiceAccountToken"]))
         .unwrap_or(true);
@@ -100,7 +100,7 @@ async fn enforcing_account(
     let account = find(accounts, cx.namespace, name)
         .await
         .map_err(|why| forbidden(format!("error looking up service account {}/{name}: {why}", cx.namespace)))?;
-    let (account, memory) = registry.decode(cx.user, accounts, &account).await?;
+    let (account, memory) = registry.decode(cx, accounts, &account).await?;
     Ok(mountable::is_enforced(&account).then_some((account, memory)))
 }
 

@@ -137,15 +137,7 @@ async fn delete(store: &ResourceStore, item: &Stored) -> Result<(), StorageError
 /// Changes a definition, unless it has changed since it was loaded.
 async fn update(registry: &Registry, definition: &Definition, change: &(dyn Fn(&mut Value) + Sync)) {
     let (user, name) = (bootstrap::server(), definition.stored.name());
-    let cx = Cx {
-        now: Timestamp::now(),
-        user: &user,
-        namespace: "",
-        subresource: Some("status"),
-        dry_run: false,
-        manager: bootstrap::MANAGER,
-        request: None,
-    };
+    let cx = Cx { subresource: Some("status"), ..bootstrap::own_write(&user, "") };
     let Ok(kind) = registry.kind_of_definitions() else { return };
     let changed = |old: &Value| {
         let mut new = old.clone();

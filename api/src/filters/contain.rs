@@ -30,7 +30,8 @@ pub async fn read(limit: Option<Duration>, handler: impl Future<Output = Respons
     }
 }
 
-/// Runs a write as one of `tasks` and waits for its response until `end`. The write itself has no deadline.
+/// Runs a write as one of `tasks` and waits for its response until `end`. The write is not cancelled; it checks a
+/// [`deadline::Deadline`] between its steps.
 pub async fn write(
     end: Instant,
     tasks: &TaskTracker,

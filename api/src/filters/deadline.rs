@@ -7,9 +7,33 @@ use ::http::Response;
 use api_machinery::duration;
 use api_machinery::status::Status;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// A request that is not long-running gets 504 after this time (kube-apiserver's default). `?timeout=` can shorten it.
 pub const REQUEST_SECONDS_MAX: u64 = 60;
+
+/// The time after which a write begins no further step, so that it releases its seats and claims. Its client has got 504 by then.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline(Option<Instant>);
+
+impl Deadline {
+    /// For writes of the server itself.
+    pub const NONE: Self = Self(None);
+
+    /// The deadline of a write that begins now.
+    pub(crate) fn start() -> Self {
+        Self(Some(Instant::now() + Duration::from_secs(REQUEST_SECONDS_MAX)))
+    }
+
+    pub(crate) fn time_left(self) -> Duration {
+        self.0.map_or(Duration::MAX, |end| end.saturating_duration_since(Instant::now()))
+    }
+
+    /// Returns 504 if the deadline has passed.
+    pub(crate) fn check(self) -> Result<(), Status> {
+        if self.time_left().is_zero() { Err(timed_out()) } else { Ok(()) }
+    }
+}
 
 /// The time that this request may take; `None` for no limit.
 ///
@@ -38,7 +62,11 @@ pub fn of(info: &RequestInfo) -> Result<Option<Duration>, Status> {
 /// kube-apiserver's response to a request that exceeded its deadline.
 pub fn exceeded() -> Response<Body> {
     metrics::terminated(504);
-    respond::status(&Status::timeout("request did not complete within the allotted timeout", 0))
+    respond::status(&timed_out())
+}
+
+pub(crate) fn timed_out() -> Status {
+    Status::timeout("request did not complete within the allotted timeout", 0)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod budgets;
 mod certificates;
 mod compression;
 mod custom;
+mod deadlines;
 mod deletes;
 mod events;
 mod kinds;

@@ -142,7 +142,7 @@ impl Registry {
             errors.extend(unusable_name(meta::name(object)));
         }
         errors.append(
-            self.validated(cx.user, kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await,
+            self.validated(cx, kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await?,
         );
         errors.extend(typed_size::validate(kind, object, None));
         if !errors.is_empty() {
@@ -186,6 +186,8 @@ impl Registry {
         drop(storable);
         for _ in 0..CHARGES_MAX {
             let mut charges = admission::charge(self, kind, cx, object, None).await?;
+            // The repair loop may have released the claims of a late write.
+            cx.deadline.check()?;
             if is_easy_to_restore {
                 *object = Value::Null;
             }

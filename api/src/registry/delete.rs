@@ -55,7 +55,7 @@ impl Registry {
         let mut can_mark = true;
         loop {
             let stored = self.show(kind, Arc::clone(edit.current())).await?;
-            let (object, memory) = self.decode(cx.user, kind, &stored).await?;
+            let (object, memory) = self.decode(cx, kind, &stored).await?;
             let decision = consider(self, kind, cx, options, &stored, object).await;
             if cx.dry_run || decision.is_err() {
                 // The result can be that of an old state.

@@ -4,14 +4,12 @@ use super::Registry;
 use super::kind::Kind;
 use super::options::DeleteOptions;
 use super::strategy::Cx;
-use crate::filters::deadline::REQUEST_SECONDS_MAX;
 use crate::http::usage::{WorkingBytes, unless_closed};
 use api_machinery::status::{Status, reason};
 use api_storage::{ListOptions, ListPage, ListRevision, Predicate, Stored};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Objects per page.
 const PAGE_OBJECTS: usize = 500;
@@ -25,7 +23,7 @@ impl Registry {
     /// # Errors
     /// The first failed deletion; earlier ones are not undone. Objects that are already gone are skipped.
     /// 504, as in kube-apiserver, if the connection of the client is closed before the end, which releases the listed objects.
-    /// Also 504 after [`REQUEST_SECONDS_MAX`], which releases the seats.
+    /// Also 504 after the deadline, which releases the seats.
     pub async fn delete_collection(
         &self,
         kind: &Kind,
@@ -68,7 +66,7 @@ impl Registry {
                 }
             }
         };
-        let limit = Duration::from_secs(REQUEST_SECONDS_MAX);
+        let limit = cx.deadline.time_left();
         let outcome =
             tokio::time::timeout(limit, unless_closed(connection, Box::pin(delete_pages))).await.ok().flatten();
         // No deletion stops half way.

@@ -10,15 +10,12 @@ use super::options::DeleteOptions;
 use super::strategy::Cx;
 use super::update::Part;
 use crate::admission::{self, Operation};
-use crate::filters::deadline::REQUEST_SECONDS_MAX;
 use api_machinery::meta;
 use api_machinery::status::{Details, Status, reason};
 use api_machinery::value;
 use api_storage::{ReadRevision, Stored};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// Attempts to evict a pod that changes at the same time.
 const ATTEMPTS_MAX: u32 = 20;
@@ -30,11 +27,11 @@ impl Registry {
     /// # Errors
     /// 429 if the budget does not allow the eviction now; otherwise the Status that kube-apiserver returns in the same case.
     pub async fn evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str, options: &DeleteOptions) -> Result<Status, Status> {
-        let end = Instant::now() + Duration::from_secs(REQUEST_SECONDS_MAX);
         for attempt in 1.. {
             let stored = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;
             let stored = stored.map_err(|error| kind.status(&error, name))?;
             self.wait_to_parse(cx.user, &stored).await;
+            cx.deadline.check()?;
             let pod = Pod::admit(kind, cx, stored)?;
             if pod.state == State::Running {
                 return self.evict_guarded(kind, cx, name, &pod, options).await;
@@ -42,7 +39,7 @@ impl Registry {
             // A pod that is still pending may become ready, and then its budget applies.
             let pinned = if pod.state == State::Over { options.clone() } else { pinned(options, &pod) };
             match self.disrupt(kind, cx, name, &pinned).await {
-                Err(status) if can_retry(&status, options) && attempt < ATTEMPTS_MAX && Instant::now() < end => {}
+                Err(status) if can_retry(&status, options) && attempt < ATTEMPTS_MAX => {}
                 outcome => return outcome.map(|()| success()),
             }
         }

@@ -3,10 +3,12 @@
 //! The runtime cannot interrupt a task. With a few such requests per core, a client would delay all others, the controllers and the
 //! health checks. So a computation is first tried with a small budget, and repeated in the lane if that is not enough.
 
-use super::{Kind, Registry};
+use super::{Cx, Kind, Registry};
 use crate::auth::UserInfo;
+use crate::filters::deadline;
 use crate::outbound::turns::WatchTurns;
 use api_machinery::field::ErrorList;
+use api_machinery::status::Status;
 use api_storage::{StorageError, Stored};
 use serde_json::Value;
 use std::time::Duration;
@@ -49,11 +51,18 @@ impl Lane {
     /// As [`Self::run`], for callers that have no queue of their own. At most one waiting computation of the user is ahead of those
     /// of other users. A user who is alone can still use all slots.
     pub(crate) async fn run_for<T>(&self, user: &UserInfo, work: impl FnOnce() -> T) -> T {
-        // Boxed, because it would enlarge the futures of all writes.
-        let turn = Box::pin(self.user_turns.take(user, Duration::MAX)).await;
+        let turn = self.user_turns.take(user, Duration::MAX).await;
         let _slot = self.slots.acquire().await;
         drop(turn);
         compute(work)
+    }
+
+    /// As [`Self::run_for`], but returns 504 if `work` has not begun at the deadline. Unlike reads, writes are not cancelled.
+    pub(crate) async fn run_for_write<T>(&self, cx: &Cx<'_>, work: impl FnOnce() -> T) -> Result<T, Status> {
+        let end = cx.deadline;
+        // Boxed, because it would enlarge the futures of all writes.
+        let run = Box::pin(self.run_for(cx.user, move || end.check().map(|()| work())));
+        tokio::time::timeout(end.time_left(), run).await.map_err(|_| deadline::timed_out())?
     }
 
     /// Waits until a request without seats may call [`Self::run`]. A user can have a thousand of them, which must not all be ahead
@@ -97,20 +106,20 @@ impl Registry {
     /// The result of `validate`, which validates `new`. The schema of a custom kind or CEL in the object can make this take long.
     pub(super) async fn validated(
         &self,
-        user: &UserInfo,
+        cx: &Cx<'_>,
         kind: &Kind,
         part: super::Part,
         new: &Value,
         old: Option<&Value>,
         validate: impl FnOnce() -> ErrorList,
-    ) -> ErrorList {
+    ) -> Result<ErrorList, Status> {
         if kind.strategy.is_slow_to_validate(new, old) {
-            return self.lane.run_for(user, validate).await;
+            return self.lane.run_for_write(cx, validate).await;
         }
-        let Some(custom) = kind.custom() else { return validate() };
+        let Some(custom) = kind.custom() else { return Ok(validate()) };
         match custom.validate_briefly(part, new, old) {
-            Some(errors) => errors,
-            None => self.lane.run_for(user, validate).await,
+            Some(errors) => Ok(errors),
+            None => self.lane.run_for_write(cx, validate).await,
         }
     }
 }

@@ -1,8 +1,7 @@
 //! Bounds the total memory of the decoded objects that requests keep while they wait for the store. A decoded object can
 //! occupy more than ten times its length, so a request of a few bytes can make the server decode tens of megabytes.
 
-use super::{Kind, Registry};
-use crate::auth::UserInfo;
+use super::{Cx, Kind, Registry};
 use api_machinery::codec::DECODED_BYTES_MAX;
 use api_machinery::status::Status;
 use api_storage::Stored;
@@ -21,7 +20,7 @@ const LITTLE_BYTES_MAX: usize = SPARE_BYTES / 4;
 /// Smaller objects are not counted: the limit on requests in flight bounds them.
 const COUNTED_BYTES_MIN: usize = 256 * 1024;
 
-/// Counts the memory of decoded objects by their owner; see [`UserInfo::owner`].
+/// Counts the memory of decoded objects by their owner; see [`crate::auth::UserInfo::owner`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory(Arc<Mutex<HashMap<String, usize>>>);
 
@@ -54,15 +53,11 @@ impl Registry {
     /// Decodes a stored object that a request keeps while it waits. Reserves twice its memory, because a write also has the new state.
     ///
     /// # Errors
-    /// 429 if the objects of other requests use all of the memory.
-    pub(crate) async fn decode(
-        &self,
-        user: &UserInfo,
-        kind: &Kind,
-        stored: &Stored,
-    ) -> Result<(Value, Reserved), Status> {
-        self.wait_to_parse(user, stored).await;
-        self.decode_measured(user.owner(), kind, stored).map(|(object, _, memory)| (object, memory))
+    /// 429 if the objects of other requests use all of the memory. 504 after the deadline, which ends the retries of a write.
+    pub(crate) async fn decode(&self, cx: &Cx<'_>, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
+        self.wait_to_parse(cx.user, stored).await;
+        cx.deadline.check()?;
+        self.decode_measured(cx.user.owner(), kind, stored).map(|(object, _, memory)| (object, memory))
     }
 
     /// As [`Self::decode`], without waiting for a turn. Also returns the approximate memory in bytes that the object uses.

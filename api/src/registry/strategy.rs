@@ -11,6 +11,7 @@
 
 use crate::auth::UserInfo;
 use crate::auth::authz::Authorizer;
+use crate::filters::deadline::Deadline;
 use crate::registry::Registry;
 use crate::registry::form::Form;
 use api_machinery::field::ErrorList;
@@ -191,6 +192,7 @@ pub struct Cx<'a> {
     pub manager: FieldManager<'a>,
     /// The request that asks for this write. `None` for writes of the server itself, which webhooks and policies do not see.
     pub request: Option<&'a crate::http::RequestContext>,
+    pub deadline: Deadline,
 }
 
 /// Origin of a change, as recorded in `metadata.managedFields`.

@@ -89,7 +89,7 @@ impl Registry {
             if patch_cost.is_some_and(|cost| cost.is_high(current.json_bytes_max())) {
                 Box::pin(self.wait_for_turn(cx.user)).await;
             }
-            let (old, memory) = self.decode(cx.user, kind, &current).await?;
+            let (old, memory) = self.decode(cx, kind, &current).await?;
             let wanted = admission::touch(kind, cx, Operation::Update, &old).and_then(|()| change(&old));
             let next = match wanted {
                 Ok(wanted) => self.next(kind, cx, name, part, wanted, &old).await,
@@ -243,15 +243,14 @@ impl Registry {
         let mut errors = validate_metadata(kind, new);
         errors.append(meta::validate_update(new, old, &Path::root("metadata")));
         match part {
-            Part::Main => errors.append(
-                self.validated(cx.user, kind, part, new, Some(old), || strategy.validate_update(new, old)).await,
-            ),
+            Part::Main => errors
+                .append(self.validated(cx, kind, part, new, Some(old), || strategy.validate_update(new, old)).await?),
             Part::Status => {
                 if let Some(hooks) = strategy.hooks() {
                     hooks.check_status_update(cx, self, new, old).await?;
                 }
                 let validate = || strategy.validate_subresource_update(cx, new, old);
-                errors.append(self.validated(cx.user, kind, part, new, Some(old), validate).await);
+                errors.append(self.validated(cx, kind, part, new, Some(old), validate).await?);
                 errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
             }
             Part::Exact => {}
@@ -277,6 +276,8 @@ impl Registry {
             return Ok((Vec::new(), Charges::default()));
         }
         let charges = admission::charge(self, kind, cx, new, Some(old)).await?;
+        // The repair loop may have released the claims of a late write.
+        cx.deadline.check()?;
         let mut warnings = if part == Part::Main { strategy.warnings(new, Some(old)) } else { Vec::new() };
         warnings.extend(admitted);
         Ok((warnings, charges))

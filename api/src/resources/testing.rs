@@ -1,6 +1,7 @@
 //! Shared functions for tests of kinds.
 
 use crate::auth::UserInfo;
+use crate::filters::deadline::Deadline;
 use crate::registry::FieldManager;
 use crate::registry::strategy::{Cx, Strategy};
 use api_machinery::field::ErrorList;
@@ -22,6 +23,7 @@ pub(crate) fn with_cx<R>(act: impl FnOnce(&Cx<'_>) -> R) -> R {
         subresource: None,
         dry_run: false,
         request: None,
+        deadline: Deadline::NONE,
         manager: FieldManager::default(),
     })
 }

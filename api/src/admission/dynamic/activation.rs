@@ -91,9 +91,7 @@ impl Scope {
             let checks = decided.len() + usize::from(self.needs.authorizer);
             let brief = cel::BRIEF_COST_MAX + (checks * cel::CHECK_COST) as u64;
             let undecided = match attempt(&decided, brief.min(cost_max)) {
-                (None, true) => {
-                    view.request.registry.lane().run_for(view.request.cx.user, || attempt(&decided, cost_max)).await.0
-                }
+                (None, true) => registry.lane().run_for_write(view.request.cx, || attempt(&decided, cost_max)).await?.0,
                 (undecided, _) => undecided,
             };
             if started.elapsed() > TURN {

@@ -55,7 +55,7 @@ pub(super) struct Param<'a> {
 /// Failure to read a parameter.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ParamError {
-    /// The memory is used up. This ends the request whatever the failure policy is, because any user can cause it.
+    /// The memory or the time is used up. This ends the request whatever the failure policy is, because any user can cause it.
     #[error("{0}")]
     Overloaded(Status),
     /// The failure policy applies.
@@ -65,7 +65,7 @@ pub(super) enum ParamError {
 
 impl From<Status> for ParamError {
     fn from(status: Status) -> Self {
-        if status.code == 429 { Self::Overloaded(status) } else { Self::Unreadable(status) }
+        if matches!(status.code, 429 | 504) { Self::Overloaded(status) } else { Self::Unreadable(status) }
     }
 }
 
@@ -212,7 +212,7 @@ impl Param<'_> {
             tokio::task::yield_now().await;
         }
         let shown = request.registry.show(kind, Arc::clone(stored)).await?;
-        let (mut object, memory) = request.registry.decode(request.cx.user, kind, &shown).await?;
+        let (mut object, memory) = request.registry.decode(request.cx, kind, &shown).await?;
         if let Some(form) = kind.strategy.form() {
             form.show(&mut object, kind);
         }

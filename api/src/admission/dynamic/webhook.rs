@@ -134,6 +134,7 @@ impl Webhook {
     /// Sends the review and applies the failure policy. Returns the patch, if there is one.
     async fn call(&self, view: &View<'_>, position: Position) -> Result<Option<Value>, Status> {
         let (request, name) = (view.request, &self.name);
+        request.cx.deadline.check()?;
         if request.cx.dry_run && self.has_side_effects {
             return Err(Status::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }

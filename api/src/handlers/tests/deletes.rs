@@ -2,6 +2,7 @@
 
 use super::watches::Events;
 use super::{MAPS, Server, map, pod};
+use crate::filters::deadline::Deadline;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, FieldManager};
 use api_machinery::codec::DECODED_BYTES_MAX;
@@ -220,6 +221,7 @@ async fn a_repeated_deletion_keeps_the_policy_during_the_grace_period_and_sets_n
         dry_run: false,
         manager: FieldManager::default(),
         request: None,
+        deadline: Deadline::NONE,
     };
     let registry = server.handlers.registry();
     let pods = registry.kinds().stored("", "pods").expect("pods");

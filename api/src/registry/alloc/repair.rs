@@ -15,8 +15,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time after which a claim without a service is dropped. Longer than any write takes, including one that timed out at
-/// a member without a quorum.
+/// Time after which a claim without a service is dropped. Longer than the deadline of a write plus its last call of the store,
+/// including one that timed out at a member without a quorum.
 const UNOWNED_MAX: Duration = Duration::from_secs(180);
 /// Length of the services that are decoded before the task yields.
 const TURN_BYTES: usize = 128 * 1024;

@@ -10,13 +10,10 @@ use crate::stored::Stored;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Maximum number of attempts of an edit; then the client gets a conflict. An attempt fails only because another write
 /// succeeded, so ordinary contention stays far below this limit.
 const ATTEMPTS_MAX: u32 = 100;
-/// Time after which a failed attempt is the last one. No client waits longer, but a write keeps its seats until it ends.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A running read-modify-write.
 ///
@@ -31,8 +28,7 @@ pub struct Edit<'a> {
     current: Arc<Stored>,
     /// False if the state is from the cache and may be old.
     is_fresh: bool,
-    attempts: u32,
-    started: Instant,
+    attempts_left: u32,
 }
 
 impl ResourceStore {
@@ -47,7 +43,7 @@ impl ResourceStore {
                 None => return Err(StorageError::NotFound { key: display_key }),
             },
         };
-        Ok(Edit { store: self, key, display_key, current, is_fresh, attempts: 0, started: Instant::now() })
+        Ok(Edit { store: self, key, display_key, current, is_fresh, attempts_left: ATTEMPTS_MAX })
     }
 }
 
@@ -132,9 +128,9 @@ impl Edit<'_> {
         let found = self.store.found(found)?;
         self.current = found.ok_or_else(|| StorageError::NotFound { key: self.display_key.clone() })?;
         self.is_fresh = true;
-        self.attempts += 1;
-        if self.attempts == ATTEMPTS_MAX || self.started.elapsed() >= RETRY_TIME_MAX {
-            return Err(StorageError::Contended { key: self.display_key.clone(), attempts: self.attempts });
+        self.attempts_left -= 1;
+        if self.attempts_left == 0 {
+            return Err(StorageError::Contended { key: self.display_key.clone(), attempts: ATTEMPTS_MAX });
         }
         Ok(None)
     }

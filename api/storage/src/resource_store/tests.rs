@@ -118,20 +118,3 @@ async fn the_average_size_follows_the_cached_objects() {
     objects.delete(small.key());
     assert_eq!(objects.average_bytes(), 0);
 }
-
-#[tokio::test(start_paused = true)]
-async fn an_edit_is_not_repeated_after_a_minute() {
-    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
-    let nodes = storage.resource(Resource::new("", "v1", "nodes", "Node", false));
-    let node = |spec: u64| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "spec": spec});
-    let change = |spec: u64| crate::Change::Write { value: node(spec), fields: Fields::new() };
-    nodes.create(None, "a", NewObject { value: &node(0), fields: Fields::new() }, None).await.expect("created");
-    let mut slow = nodes.edit(None, "a").await.expect("it exists");
-    for (round, has_ended) in [(1, false), (2, true)] {
-        let mut other = nodes.edit(None, "a").await.expect("it exists");
-        assert!(other.write(change(round), None).await.expect("no error").is_some());
-        tokio::time::advance(std::time::Duration::from_secs(40)).await;
-        let written = slow.write(change(9), None).await;
-        assert_eq!(matches!(written, Err(StorageError::Contended { .. })), has_ended, "round {round}");
-    }
-}

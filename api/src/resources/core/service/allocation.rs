@@ -257,6 +257,7 @@ impl Write<'_> {
     }
 
     async fn claim_any_port(&mut self) -> Result<u16, Status> {
+        self.cx.deadline.check()?;
         match self.registry.node_ports().claim_any(&self.own, &self.ports, &mut self.free_ports, self.cx.dry_run).await
         {
             Ok((number, claim)) => {
@@ -269,6 +270,7 @@ impl Write<'_> {
     }
 
     async fn claim_port(&mut self, number: u16, path: &Path) -> Result<(), Status> {
+        self.cx.deadline.check()?;
         match self.registry.node_ports().claim(number, &self.own, self.cx.dry_run).await {
             Ok(claim) => {
                 self.ports.insert(number);

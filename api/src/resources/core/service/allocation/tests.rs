@@ -6,6 +6,7 @@ use crate::auth::user::MASTERS;
 use crate::bootstrap::Keeper;
 use crate::bootstrap::hooks::{Hook, Hooks};
 use crate::bootstrap::identity::Identity;
+use crate::filters::deadline::Deadline;
 use crate::registry::alloc::repair::Repair;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, FieldManager, Part, Registry, Settings};
@@ -59,6 +60,7 @@ impl Services {
             subresource: None,
             dry_run,
             request: None,
+            deadline: Deadline::NONE,
             manager: FieldManager::default(),
         }
     }

@@ -1,0 +1,89 @@
+//! Writes that are still running when their client has got a timeout.
+
+use super::webhooks::DEPLOYMENTS;
+use super::{MAPS, Reply, Server, deployment, map};
+use crate::registry::alloc::repair::Repair;
+use futures::FutureExt;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{advance, timeout};
+
+const SERVICES: &str = "/api/v1/namespaces/default/services";
+
+fn large(name: &str) -> Value {
+    json!({"metadata": {"name": name, "annotations": {"a": "x".repeat(70_000)}}})
+}
+
+fn service() -> Value {
+    json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "10.96.0.77", "ports": [{"port": 80}]}})
+}
+
+/// A server on which creates in the namespace `default` need the slow lane.
+async fn with_large_quota() -> Server {
+    let server = Server::start().await;
+    server.post("/api/v1/namespaces/default/resourcequotas", &large("q")).await.expect(201);
+    server
+}
+
+/// Runs a request, each of whose waits takes this time.
+async fn with_waits_of(seconds: u64, request: impl Future<Output = Reply>) -> Reply {
+    let mut request = Box::pin(request);
+    loop {
+        if let Some(reply) = request.as_mut().now_or_never() {
+            return reply;
+        }
+        advance(Duration::from_secs(seconds)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_write_leaves_the_queue_of_the_slow_lane() {
+    let (server, service) = (with_large_quota().await, service());
+    let slots = server.handlers.registry().lane().fill();
+    let reply = timeout(Duration::from_secs(61), server.post(SERVICES, &service)).await;
+    assert_eq!(reply.expect("the write has ended").code, 504);
+    drop(slots);
+    // The address was released.
+    server.post(SERVICES, &service).await.expect(201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_write_does_not_store_the_address_of_another_service() {
+    let (server, service) = (with_large_quota().await, service());
+    let (registry, mut repair) = (server.handlers.registry(), Repair::default());
+    let slots = registry.lane().fill();
+    let mut late = Box::pin(server.post(SERVICES, &service));
+    assert!(timeout(Duration::from_secs(1), &mut late).await.is_err());
+    repair.run(registry).await.expect("compared");
+    advance(Duration::from_secs(180)).await;
+    assert_eq!(repair.run(registry).await.expect("compared"), 1);
+    server.post("/api/v1/namespaces/kube-public/services", &service).await.expect(201);
+    drop(slots);
+    assert_eq!(late.await.code, 504);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_update_or_deletion_begins_no_attempt() {
+    let (server, path) = (Server::start().await, format!("{MAPS}/m"));
+    server.post(MAPS, &large("m")).await.expect(201);
+    let patch = json!({"data": {"k": "v"}});
+    assert_eq!(with_waits_of(61, server.patch(&path, "merge-patch", &patch)).await.code, 504);
+    assert_eq!(with_waits_of(61, server.delete(&path)).await.code, 504);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_write_reads_no_further_parameters_whatever_the_failure_policy() {
+    let server = Server::start().await;
+    for index in 0..20 {
+        server.post(MAPS, &map(&format!("m{index}"))).await.expect(201);
+    }
+    let spec = json!({"failurePolicy": "Ignore", "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+        "validations": [{"expression": "true"}]});
+    let binding =
+        json!({"validationActions": ["Deny"], "paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}});
+    server.policy("validating", spec, binding).await;
+    let (path, object) = (format!("{DEPLOYMENTS}?dryRun=All"), deployment("d"));
+    // Starts the watch caches, so that only the parameters cause waits.
+    server.post(&path, &object).await.expect(201);
+    assert_eq!(with_waits_of(10, server.post(&path, &object)).await.code, 504);
+}
