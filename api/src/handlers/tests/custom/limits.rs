@@ -146,3 +146,25 @@ async fn defaults_in_a_dropped_part_cannot_hide_other_defaults_from_rules() {
         server.patch(&format!("{HAT}/status"), "merge-patch", &patch).await.expect(code);
     }
 }
+
+#[tokio::test]
+async fn an_object_that_cannot_be_marked_does_not_delay_the_deletion_in_other_namespaces() {
+    const OTHERS: &str = "/apis/example.com/v1/namespaces/kube-public/hats";
+    let server = Server::with_hats().await;
+    server.post(HATS, &json!({"metadata": {"name": "a", "finalizers": ["example.com/a"]}})).await.expect(201);
+    // Grows the object until a `deletionTimestamp` no longer fits.
+    let mut bytes = 0_usize;
+    for bit in (5..21).rev() {
+        let patch = json!({"spec": {"open": {"text": "x".repeat(bytes + (1 << bit))}}});
+        if server.patch(HAT, "merge-patch", &patch).await.code == 200 {
+            bytes += 1 << bit;
+        }
+    }
+    for number in 0..100 {
+        server.post(OTHERS, &hat(&format!("h{number}"), json!({}))).await.expect(201);
+    }
+    server.delete(DEFINITION).await.expect(200);
+    server.sync_definitions().await;
+    assert_eq!(reason(&server.get(DEFINITION).await.json(), "Terminating"), "InstanceDeletionFailed");
+    assert_eq!(server.get(OTHERS).await.expect(200)["items"], json!([]));
+}
