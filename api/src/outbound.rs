@@ -265,7 +265,7 @@ impl Client {
         let connect = async {
             let addresses = self.resolver.resolve(host, *port).await.map_err(failed)?;
             if let (Some(registry), Some(node), [address]) = (registry, node, &addresses[..])
-                && let Some(tunneled) = registry.tunnels.dial(node, address.to_string()).await
+                && let Some(tunneled) = registry.tunnels.dial(self.authority(), node, address.to_string()).await
             {
                 return connector.connect(name, tunneled.map_err(failed)?).await.map_err(Error::Tls);
             }

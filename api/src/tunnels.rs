@@ -11,6 +11,7 @@
 
 use crate::auth::UserInfo;
 use crate::http::{Body, upgrade};
+use crate::outbound::turns::Turns;
 use ::http::header::{CONNECTION, HeaderValue, UPGRADE};
 use ::http::request::Parts;
 use ::http::{HeaderMap, Response};
@@ -23,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 pub const PATH: &str = "/raftsman/tunnel";
@@ -52,6 +53,8 @@ pub(crate) struct Tunnels(Mutex<HashMap<String, Arc<Agent>>>);
 #[derive(Debug)]
 struct Agent {
     orders: mpsc::Sender<Order>,
+    /// Lets each owner queue one order. The limits of forwarded requests and of calls bound the others.
+    turns: Turns<1, { usize::MAX }>,
     /// The spare connections take turns.
     waiting: tokio::sync::Mutex<mpsc::Receiver<Order>>,
     /// Each spare connection holds a clone.
@@ -60,8 +63,8 @@ struct Agent {
     used_at: Mutex<Option<Instant>>,
 }
 
-/// The target, and the receiver of the connection or of the agent's error.
-type Order = (String, oneshot::Sender<io::Result<Io>>);
+/// The target, the receiver of the connection or of the agent's error, and the turn of the owner.
+type Order = (String, oneshot::Sender<io::Result<Io>>, OwnedSemaphorePermit);
 
 impl Tunnels {
     /// Takes over the connection of an authorized request for [`PATH`].
@@ -77,11 +80,15 @@ impl Tunnels {
     }
 
     /// Connects to a target on a node. `None` if the node has no tunnel that works.
-    pub(crate) async fn dial(&self, node: &str, target: String) -> Option<io::Result<Io>> {
+    ///
+    /// Connections are made one after another, and their owners take turns. An owner is a user ([`UserInfo::owner`]), a webhook or an
+    /// extension API server.
+    pub(crate) async fn dial(&self, owner: &str, node: &str, target: String) -> Option<io::Result<Io>> {
         let agent = self.0.lock().get(node).filter(|agent| agent.is_present()).cloned()?;
         let (sender, connection) = oneshot::channel();
         let dialed = async {
-            agent.orders.send((target, sender)).await.ok()?;
+            let turn = agent.turns.take_by_key(owner, Duration::MAX).await.ok()?;
+            agent.orders.send((target, sender, turn)).await.ok()?;
             connection.await.ok()
         };
         timeout(DIAL_TIMEOUT, dialed).await.ok()?
@@ -94,7 +101,13 @@ impl Tunnels {
         }
         Arc::clone(agents.entry(node.to_owned()).or_insert_with(|| {
             let (orders, waiting) = mpsc::channel(ORDERS_MAX);
-            Arc::new(Agent { orders, waiting: waiting.into(), spares: Arc::default(), used_at: Mutex::default() })
+            Arc::new(Agent {
+                orders,
+                turns: Turns::default(),
+                waiting: waiting.into(),
+                spares: Arc::default(),
+                used_at: Mutex::default(),
+            })
         }))
     }
 }
@@ -107,7 +120,7 @@ impl Agent {
 
     async fn serve(self: Arc<Self>, mut tunnel: Io) -> io::Result<()> {
         let spare = Arc::clone(&self.spares);
-        let (target, caller) = loop {
+        let (target, caller, turn) = loop {
             tokio::select! {
                 biased;
                 // The agent sends nothing by itself, so this is the end of the connection.
@@ -120,7 +133,7 @@ impl Agent {
             }
         };
         *self.used_at.lock() = Some(Instant::now());
-        drop(spare);
+        drop((spare, turn));
         write_line(&mut tunnel, &target).await?;
         let error = read_line(&mut tunnel).await?;
         if !error.is_empty() {
@@ -171,7 +184,7 @@ mod tests {
             }
         };
         let dialed = async {
-            Some(match tunnels.dial(node, KUBELET.to_owned()).await? {
+            Some(match tunnels.dial("user", node, KUBELET.to_owned()).await? {
                 Ok(mut connection) => Ok(read_line(&mut connection).await.unwrap()),
                 Err(error) => Err(error.to_string()),
             })
@@ -185,7 +198,7 @@ mod tests {
         let (server, agent) = tokio::io::duplex(1024);
         drop(agent);
         tunnels.register("a").serve(Box::new(server)).await.unwrap();
-        assert!(tunnels.dial("a", KUBELET.to_owned()).await.is_none());
+        assert!(tunnels.dial("user", "a", KUBELET.to_owned()).await.is_none());
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
@@ -196,6 +209,28 @@ mod tests {
         assert_eq!(dial("b", "\nhello\n").await, None);
         assert_eq!(dial("a", "").await, None);
         assert_eq!(dial("a", &("x".repeat(LINE_BYTES_MAX) + "\n")).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn users_take_turns_for_the_connections_to_a_node() {
+        let tunnels = Tunnels::default();
+        let agent = tunnels.register("a");
+        let _present = Arc::clone(&agent.spares);
+        let dials = ["busy", "busy", "busy", "other"].map(|owner| tunnels.dial(owner, "a", owner.to_owned()));
+        let mut targets = Vec::new();
+        let serve_all = async {
+            for _ in 0..4 {
+                let (server, node) = tokio::io::duplex(1024);
+                let mut node: Io = Box::new(node);
+                let reject = async {
+                    targets.push(read_line(&mut node).await.unwrap());
+                    write_line(&mut node, "refused").await.unwrap();
+                };
+                tokio::join!(Arc::clone(&agent).serve(Box::new(server)), reject).0.unwrap();
+            }
+        };
+        tokio::join!(futures::future::join_all(dials), serve_all);
+        assert_eq!(targets, ["busy", "other", "busy", "busy"]);
     }
 
     #[test]

@@ -138,9 +138,11 @@ impl Call<'_> {
         let request = Request::builder().method(method).uri(path).body(Default::default());
         let mut request = request.map_err(|error| Status::bad_request(error.to_string()))?;
         *request.headers_mut() = headers;
-        self.kubelets()?.send(kubelet, request, Some(RESPONSE_TIMEOUT)).await.map_err(|error| match error {
-            AskError::Http(error) => Status::failure(500, "", error.to_string()),
-            error => Status::failure(500, "", format!("error dialing backend: {error}")),
+        self.kubelets()?.send(self.cx.user.owner(), kubelet, request, Some(RESPONSE_TIMEOUT)).await.map_err(|error| {
+            match error {
+                AskError::Http(error) => Status::failure(500, "", error.to_string()),
+                error => Status::failure(500, "", format!("error dialing backend: {error}")),
+            }
         })
     }
 }

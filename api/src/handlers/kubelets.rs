@@ -189,34 +189,37 @@ impl Kubelets {
     /// Sends a GET request; see [`Self::send`].
     pub(crate) async fn get(
         &self,
+        owner: &str,
         endpoint: &Endpoint,
         path_and_query: &str,
         response_time: Option<Duration>,
     ) -> Result<Response<client::Body>, AskError> {
         let request = Request::get(path_and_query).body(client::RequestBody::default())?;
-        match self.send(endpoint, request, response_time).await? {
+        match self.send(owner, endpoint, request, response_time).await? {
             Reply::Response(response) => Ok(response),
             Reply::Upgraded(..) => Err(client::Error::Upgrade(101).into()),
         }
     }
 
     /// Sends a request on a new connection. The response must begin within `response_time`, if that is set.
+    /// `owner` selects the queue in [`Tunnels::dial`].
     pub(crate) async fn send(
         &self,
+        owner: &str,
         endpoint: &Endpoint,
         mut request: Request<client::RequestBody>,
         response_time: Option<Duration>,
     ) -> Result<Reply, AskError> {
         let host = HeaderValue::try_from(endpoint.to_string()).map_err(::http::Error::from)?;
         request.headers_mut().entry(HOST).or_insert(host);
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(endpoint))).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(owner, endpoint))).await;
         let io = connected.map_err(|_| AskError::Timeout(endpoint.to_string()))??;
         let reply = tokio::time::timeout(response_time.unwrap_or(Duration::MAX), client::send(io, request)).await;
         Ok(reply.map_err(|_| AskError::NoResponse)??)
     }
 
-    async fn connect(&self, endpoint: &Endpoint) -> Result<Io, AskError> {
-        let io = self.dial(endpoint).await?;
+    async fn connect(&self, owner: &str, endpoint: &Endpoint) -> Result<Io, AskError> {
+        let io = self.dial(owner, endpoint).await?;
         let tls = match endpoint.protocol {
             Protocol::Kubelet if self.is_verified(endpoint) => self.tls.read().verifying.clone(),
             Protocol::Kubelet => self.tls.read().insecure.clone(),
@@ -229,7 +232,7 @@ impl Kubelets {
     }
 
     /// Opens the byte stream below TLS. All connections to nodes and their pods are made here.
-    async fn dial(&self, endpoint: &Endpoint) -> Result<Io, AskError> {
+    async fn dial(&self, owner: &str, endpoint: &Endpoint) -> Result<Io, AskError> {
         let failed = |error| endpoint.failed(error);
         // Resolved once, so that the checked address is also the one that is connected to.
         let resolved = self.resolver.resolve(&endpoint.host, endpoint.port).await.map_err(failed)?;
@@ -241,7 +244,7 @@ impl Kubelets {
         }
         let target =
             if endpoint.protocol == Protocol::Kubelet { tunnels::KUBELET.to_owned() } else { resolved.to_string() };
-        if let Some(tunneled) = self.tunnels.dial(&endpoint.node, target).await {
+        if let Some(tunneled) = self.tunnels.dial(owner, &endpoint.node, target).await {
             return tunneled.map_err(failed);
         }
         let tcp = TcpStream::connect(resolved).await.map_err(failed)?;
@@ -282,7 +285,7 @@ mod tests {
         assert!(strict.is_verified(&at("192.0.2.1")) && !insecure.is_verified(&at("192.0.2.1")));
         assert!(insecure.is_verified(&Endpoint { name: Some("agent".to_owned()), ..at("192.0.2.1") }));
         assert!(insecure.is_verified(&at("127.0.0.1")));
-        assert!(matches!(insecure.dial(&at("::ffff:127.0.0.1")).await, Err(AskError::Forbidden(_))));
+        assert!(matches!(insecure.dial("user", &at("::ffff:127.0.0.1")).await, Err(AskError::Forbidden(_))));
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl Call<'_> {
         let path = format!("/containerLogs/{}/{}/{container}{query}", self.namespace(), self.name());
         // The kubelet of Kubernetes responds when it has the first line, which can take any time if it follows the log.
         let response_time = (self.query().flag("follow") != Some(true)).then_some(RESPONSE_TIMEOUT);
-        let reply = self.kubelets()?.get(&kubelet, &path, response_time).await;
+        let reply = self.kubelets()?.get(self.cx.user.owner(), &kubelet, &path, response_time).await;
         // kube-apiserver returns these errors unchanged, without a reason.
         let reply = reply.map_err(|error| Status::failure(500, "", format!("Get \"{path}\": {error}")))?;
         if !(200..=206).contains(&reply.status().as_u16()) {

@@ -52,10 +52,11 @@ impl Call<'_> {
             // Links in compressed pages are not rewritten.
             request.headers_mut().remove(ACCEPT_ENCODING);
         }
-        let reply = self.kubelets()?.send(&target, request, None).await.map_err(|error| match error {
-            AskError::Forbidden(_) => target::not_allowed(),
-            error => forward::unreachable(error),
-        })?;
+        let reply =
+            self.kubelets()?.send(self.cx.user.owner(), &target, request, None).await.map_err(|error| match error {
+                AskError::Forbidden(_) => target::not_allowed(),
+                error => forward::unreachable(error),
+            })?;
         let mut response = upgrade::relay(self.head, reply)?;
         if info.resource() == "nodes" {
             response = forward::without_redirect(response);

@@ -154,7 +154,8 @@ fn reachable_kubelet(node: &Stored) -> Option<Endpoint> {
 }
 
 async fn read(kubelets: &Kubelets, kubelet: &Endpoint) -> Result<Arc<Summary>, String> {
-    let response = kubelets.get(kubelet, "/stats/summary?only_cpu_and_memory=true", None).await;
+    // All users share the result, so it has no owner.
+    let response = kubelets.get("", kubelet, "/stats/summary?only_cpu_and_memory=true", None).await;
     let response = response.map_err(|error| error.to_string())?;
     if response.status() != StatusCode::OK {
         return Err(response.status().to_string());
