@@ -93,6 +93,14 @@ pub(crate) fn encode(
     Ok(out.freeze())
 }
 
+/// Number of bytes that are processed to read a value from the store: its header, or all of it if it is encrypted.
+pub(crate) fn read_cost_bytes(value: &[u8]) -> usize {
+    match *value {
+        [VERSION, _, a, b, c, d, ..] => value.len().min(u32::from_le_bytes([a, b, c, d]) as usize),
+        _ => value.len(),
+    }
+}
+
 /// The newest layout version that every server of the cluster can read.
 fn version_to_write(written_since: &[(u8, u8)], cluster_version: u8) -> u8 {
     let allowed = written_since.iter().rev().find(|(_, since)| *since <= cluster_version);

@@ -22,6 +22,8 @@ pub(crate) struct Hub {
     pub(crate) progress: Arc<Progress>,
     pub(crate) continue_key: ContinueKey,
     pub(crate) lists: StoreLists,
+    /// The queue of watches that have a costly event from the store's history.
+    pub(crate) history_turns: Arc<tokio::sync::Mutex<()>>,
     pub(crate) encryption: Arc<Encryption>,
     registry: Mutex<Registry>,
     feeds: Mutex<JoinSet<()>>,
@@ -44,6 +46,7 @@ impl Hub {
             store,
             continue_key,
             lists: StoreLists::default(),
+            history_turns: Arc::default(),
             encryption,
             registry: Mutex::default(),
             feeds: Mutex::new(JoinSet::new()),

@@ -144,7 +144,8 @@ impl Watch {
             }
         }
         for _ in 0..FRUITLESS_STEPS_MAX {
-            if self.turn_conditions >= TURN_CONDITIONS_MAX {
+            let must_yield = matches!(&self.state, State::History(history) if history.must_yield());
+            if must_yield || self.turn_conditions >= TURN_CONDITIONS_MAX {
                 break;
             }
             let goes_on = std::task::ready!(self.step(context, items));
@@ -234,7 +235,11 @@ impl Watch {
             return Poll::Ready(true);
         };
         let before = items.len();
-        match std::task::ready!(history.poll(context, &self.source, self.revision, items)) {
+        let Poll::Ready(step) = history.poll(context, &self.source, self.revision, items) else {
+            self.unshared_bytes = history.waiting_bytes();
+            return Poll::Pending;
+        };
+        match step {
             Ok(Step::Delivered { revision, bytes }) => {
                 self.revision = revision.max(self.revision);
                 if items.len() > before {

@@ -3,6 +3,7 @@
 use super::ResourceStore;
 use crate::cache::{Cache, Snapshot};
 use crate::continue_token::{self, LATEST, Position};
+use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::options::{ListOptions, ListPage, ListRevision};
 use crate::scope::Scope;
@@ -18,6 +19,8 @@ const CHUNK_OBJECTS_MAX: i64 = 10_000;
 
 /// Number of objects that are visited before the task yields. Each condition of a selector counts as another object.
 pub(super) const TURN_OBJECTS: usize = 4_096;
+/// An object from the store counts as another object per this many [`read_cost_bytes`].
+const VISIT_BYTES: usize = 64;
 
 /// A list request after its token and revision have been decoded.
 struct Query<'a> {
@@ -182,6 +185,7 @@ impl ResourceStore {
                 reading.add(response.kvs.iter().map(|kv| kv.value.len()).sum())?;
             }
             for (index, kv) in response.kvs.iter().enumerate() {
+                visits += read_cost_bytes(&kv.value) / VISIT_BYTES;
                 query.count_visit(&mut visits).await;
                 let object = reader.read(kv)?;
                 if !query.scope.predicate.matches(&object) {

@@ -118,3 +118,43 @@ async fn the_average_size_follows_the_cached_objects() {
     objects.delete(small.key());
     assert_eq!(objects.average_bytes(), 0);
 }
+
+/// Four nodes with a header of 500 kB, and a selector that matches none of them.
+async fn nodes_with_many_labels() -> (ResourceStore, Predicate) {
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let nodes = storage.resource(Resource::new("", "v1", "nodes", "Node", false).uncached());
+    let labels: serde_json::Map<_, _> = (0..8_000).map(|number| (format!("{number:060}"), json!(""))).collect();
+    for name in ["a", "b", "c", "d"] {
+        let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}});
+        nodes.create(None, name, NewObject { value: &value, fields: Fields::new() }, None).await.expect("created");
+    }
+    (nodes, Predicate::labels(LabelSelector::parse("absent").expect("valid")))
+}
+
+#[tokio::test]
+async fn a_list_from_the_store_yields_for_each_object_with_many_labels() {
+    let (nodes, predicate) = nodes_with_many_labels().await;
+    let mut list = std::pin::pin!(nodes.list(ListOptions { predicate, ..Default::default() }));
+    for _ in 0..4 {
+        assert!(futures::poll!(&mut list).is_pending());
+        tokio::task::yield_now().await;
+    }
+    assert!(list.await.expect("a list").items.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_of_the_history_waits_for_a_turn_to_read_many_labels() {
+    let (nodes, predicate) = nodes_with_many_labels().await;
+    let options = WatchOptions { predicate, start: WatchStart::From(1), ..Default::default() };
+    let mut unread = nodes.watch(options.clone()).await.expect("a watch");
+    assert!(futures::poll!(tokio::task::unconstrained(unread.next())).is_pending());
+    assert_eq!(unread.revision(), 1);
+    assert!(unread.unshared_bytes() > 1 << 20);
+
+    // A watch that is not polled keeps no turn.
+    let mut other = nodes.watch(WatchOptions { predicate: Predicate::everything(), ..options }).await.expect("a watch");
+    for name in ["a", "b", "c", "d"] {
+        let event = tokio::time::timeout(std::time::Duration::from_secs(1), other.next()).await.expect("a turn");
+        assert_eq!(event.expect("an event").object().expect("an object").name(), name);
+    }
+}

@@ -3,6 +3,7 @@
 use super::Source;
 use crate::cache::change::ObjectChange;
 use crate::encryption::Reader;
+use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::hub::Hub;
 use crate::item::WatchItem;
@@ -15,12 +16,16 @@ use std::time::Duration;
 use store_client::{WatchEvent, WatchHandle};
 use store_types::mvccpb::event::EventType;
 use store_types::{Event, KeyRange};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Pause between attempts to open a watch.
 const RETRY: Duration = Duration::from_millis(200);
 /// Maximum number of attempts to open a watch; then the client gets an error and has to retry.
 const ATTEMPTS_MAX: u32 = 25;
+/// Limit for the [`cost_bytes`] of events between two yields of the task. A single event above it waits in a queue of all watches,
+/// because each watch reads its own copy, and open watches have no seats.
+const TURN_BYTES_MAX: usize = 128 * 1024;
 
 pub(crate) struct Opening(BoxFuture<'static, Result<History, StorageError>>);
 
@@ -36,7 +41,8 @@ impl Opening {
             loop {
                 match store.watch(watch_request(range.clone(), revision.saturating_add(1), true)).await {
                     Ok(handle) => {
-                        let history = History { handle, marks: progress.is_trusted(&*store).await, is_shared: false };
+                        let marks = progress.is_trusted(&*store).await;
+                        let history = History { handle, marks, is_shared: false, turn_bytes: 0, waiting: None };
                         // The progress mark arrives after the history and shows that the watch has caught up.
                         history.request_progress();
                         return Ok(history);
@@ -61,6 +67,10 @@ pub(crate) struct History {
     marks: bool,
     /// True if events since the last [`Self::end_turn`] came from the recent history that the store keeps for all watches.
     is_shared: bool,
+    /// The [`cost_bytes`] of the events since the last [`Self::end_turn`].
+    turn_bytes: usize,
+    /// A response with a costly event, and the task that waits for its turn. A watch that is not polled would block the queue.
+    waiting: Option<(WatchEvent, JoinSet<()>)>,
 }
 
 /// Result of [`History::poll`].
@@ -80,8 +90,20 @@ impl History {
         }
     }
 
+    pub(crate) fn must_yield(&self) -> bool {
+        self.turn_bytes > TURN_BYTES_MAX
+    }
+
+    /// This watch's share of the memory of the events that wait for a turn.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        let Some((response, _)) = &self.waiting else { return 0 };
+        let WatchEvent::Events { events, .. } = response else { return 0 };
+        (response.memory_bytes() + self.handle.buffered_bytes()) / Arc::strong_count(events)
+    }
+
     /// Called when the watch yields. Returns the memory of the events that the store has read ahead only for this watch.
     pub(crate) fn end_turn(&mut self) -> usize {
+        self.turn_bytes = 0;
         if std::mem::take(&mut self.is_shared) { 0 } else { self.handle.buffered_bytes() }
     }
 
@@ -93,7 +115,7 @@ impl History {
         delivered: i64,
         items: &mut Vec<Arc<WatchItem>>,
     ) -> Poll<Result<Step, StorageError>> {
-        let response = std::task::ready!(self.handle.poll_next_unpin(context));
+        let response = std::task::ready!(self.poll_response(context, &source.hub));
         let bytes = response.as_ref().map_or(0, WatchEvent::memory_bytes) + self.handle.buffered_bytes();
         let step = match response {
             None => Step::Broken,
@@ -110,6 +132,7 @@ impl History {
                 let mut last = delivered;
                 let reader = source.hub.encryption.reader(&source.resource);
                 for event in events.iter() {
+                    self.turn_bytes += cost_bytes(event);
                     let change = match change(&reader, event, now) {
                         Ok(change) => change,
                         Err(error) => return Poll::Ready(Err(error)),
@@ -124,6 +147,40 @@ impl History {
         };
         Poll::Ready(Ok(step))
     }
+
+    /// The next response of the store, after a turn if it has a costly event.
+    fn poll_response(&mut self, context: &mut Context<'_>, hub: &Hub) -> Poll<Option<WatchEvent>> {
+        if self.waiting.is_none() {
+            match std::task::ready!(self.handle.poll_next_unpin(context)) {
+                Some(response) if is_costly(&response) => self.waiting = Some((response, wait_for_turn(hub))),
+                response => return Poll::Ready(response),
+            }
+        }
+        if self.waiting.as_mut().is_some_and(|(_, turn)| turn.poll_join_next(context).is_pending()) {
+            return Poll::Pending;
+        }
+        Poll::Ready(self.waiting.take().map(|(response, _)| response))
+    }
+}
+
+/// Starts a task that ends after those of earlier calls. Other tasks and the network are served between two of them.
+fn wait_for_turn(hub: &Hub) -> JoinSet<()> {
+    let (turns, mut task) = (Arc::clone(&hub.history_turns), JoinSet::new());
+    task.spawn(async move {
+        let _turn = turns.lock().await;
+        tokio::task::yield_now().await;
+    });
+    task
+}
+
+fn is_costly(response: &WatchEvent) -> bool {
+    let WatchEvent::Events { events, .. } = response else { return false };
+    events.iter().any(|event| cost_bytes(event) > TURN_BYTES_MAX)
+}
+
+/// The [`read_cost_bytes`] of both states.
+fn cost_bytes(event: &Event) -> usize {
+    event.kv.iter().chain(&event.prev_kv).map(|kv| read_cost_bytes(&kv.value)).sum()
 }
 
 /// Converts an event of the store.
