@@ -7,6 +7,7 @@ use super::Custom;
 use super::resource::FINGERPRINT_KEY;
 use crate::auth::UserInfo;
 use crate::outbound::turns::NoTurn;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Object, Registry};
 use api_machinery::codec::NESTING_DEPTH_MAX;
@@ -29,6 +30,13 @@ const BATCH_DECODED_BYTES: usize = 4 * 1024 * 1024;
 const TURN_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Nesting of a stored object. It can still be decoded as a part of a ConversionReview.
 const DEPTH_MAX: usize = NESTING_DEPTH_MAX - 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Request,
+    /// Holds turns that the watches of other users wait for, so it must not wait behind the requests of its user.
+    Watch,
+}
 
 /// Objects that are converted together.
 #[derive(Default)]
@@ -88,17 +96,23 @@ impl Registry {
     ///
     /// # Errors
     /// 500 if the conversion fails, 429 without memory for it.
-    pub(crate) async fn show(&self, kind: &Kind, stored: Arc<Stored>) -> Result<Arc<Stored>, Status> {
+    pub(crate) async fn show(&self, user: &UserInfo, kind: &Kind, stored: Arc<Stored>) -> Result<Arc<Stored>, Status> {
         let mut one = [stored];
-        self.show_all(kind, &mut one).await?;
+        self.show_all(user, Caller::Request, kind, &mut one).await?;
         let [shown] = one;
         Ok(shown)
     }
 
     /// As [`Self::show`], for the result of a write.
-    pub(crate) async fn show_result(&self, kind: &Kind, object: Object, is_dry_run: bool) -> Result<Object, Status> {
+    pub(crate) async fn show_result(
+        &self,
+        user: &UserInfo,
+        kind: &Kind,
+        object: Object,
+        is_dry_run: bool,
+    ) -> Result<Object, Status> {
         match object {
-            Object::Stored(stored) => self.show(kind, stored).await.map(Object::Stored),
+            Object::Stored(stored) => self.show(user, kind, stored).await.map(Object::Stored),
             // A dry run returns the object as a later read would.
             Object::Unstored(object) => match kind.custom() {
                 Some(custom) if is_dry_run => {
@@ -112,8 +126,14 @@ impl Registry {
     }
 
     /// As [`Self::show`], for a page. Keeps the converted objects that `selected` matches.
-    pub(crate) async fn show_page(&self, kind: &Kind, page: &mut ListPage, selected: &Predicate) -> Result<(), Status> {
-        self.show_all(kind, &mut page.items).await?;
+    pub(crate) async fn show_page(
+        &self,
+        user: &UserInfo,
+        kind: &Kind,
+        page: &mut ListPage,
+        selected: &Predicate,
+    ) -> Result<(), Status> {
+        self.show_all(user, Caller::Request, kind, &mut page.items).await?;
         if !selected.matches_all() {
             page.items.retain(|item| selected.matches(item));
             page.remaining_item_count = None;
@@ -139,7 +159,7 @@ impl Registry {
             let turns = custom.turns(&user, &items).await;
             let _turns =
                 turns.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?;
-            registry.show_all(&kind, &mut items).await?;
+            registry.show_all(&user, Caller::Watch, &kind, &mut items).await?;
             Ok(items)
         });
         let outcome = task.join_next().await.expect("the set has a task");
@@ -147,13 +167,26 @@ impl Registry {
     }
 
     /// As [`Self::show`], in place.
-    async fn show_all(&self, kind: &Kind, items: &mut [Arc<Stored>]) -> Result<(), Status> {
+    async fn show_all(
+        &self,
+        user: &UserInfo,
+        caller: Caller,
+        kind: &Kind,
+        items: &mut [Arc<Stored>],
+    ) -> Result<(), Status> {
         let Some(custom) = kind.custom() else { return Ok(()) };
         let (mut batch, count) = (Batch::default(), items.len());
         for (at, item) in items.iter_mut().enumerate() {
+            if caller == Caller::Request
+                && item.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
+                && custom.shown(item).is_none()
+            {
+                // Another request may convert the object meanwhile.
+                self.wait_to_parse(user, item).await;
+            }
             match custom.shown(item) {
                 Some(shown) => *item = shown,
-                None => self.add_to(&mut batch, kind, custom, item).await?,
+                None => self.add_to(&mut batch, user, kind, custom, item).await?,
             }
             let is_full = batch.bytes >= BATCH_BYTES || batch.decoded_bytes >= BATCH_DECODED_BYTES;
             if is_full || at + 1 == count && !batch.items.is_empty() {
@@ -167,12 +200,12 @@ impl Registry {
     async fn add_to<'a>(
         &self,
         batch: &mut Batch<'a>,
+        user: &UserInfo,
         kind: &Kind,
         custom: &Custom,
         stored: &'a mut Arc<Stored>,
     ) -> Result<(), Status> {
-        // All users share the result, so conversions count as one owner.
-        let (mut object, decoded_bytes, reserved) = self.decode_measured("", kind, stored)?;
+        let (mut object, decoded_bytes, reserved) = self.decode_measured(user.owner(), kind, stored)?;
         let own = meta::api_version(&object);
         let version = custom.resource.version(own).ok_or_else(|| unknown_version("from", own))?;
         version.prepare_schema(self.lane()).await;

@@ -22,7 +22,7 @@ impl Call<'_> {
         };
         let read = self.kind.store()?.get(self.scope(), self.name(), revision).await;
         let stored = read.map_err(|error| self.kind.status(&error, self.name()))?;
-        let stored = self.registry().show(self.kind, stored).await?;
+        let stored = self.registry().show(&self.cx.user, self.kind, stored).await?;
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
         let is_converted = output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty();
         if is_scale || is_converted || self.form.is_some() {

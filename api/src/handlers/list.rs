@@ -27,7 +27,7 @@ impl Call<'_> {
         let _counted = WorkingBytes::new(self.cx.connection.as_deref(), page.kept_bytes());
         let selected = self.custom_predicate()?;
         if !matches!(output.view, View::PartialList(_)) || !selected.matches_all() {
-            self.registry().show_page(self.kind, &mut page, &selected).await?;
+            self.registry().show_page(&self.cx.user, self.kind, &mut page, &selected).await?;
         }
         self.page(output, page).await
     }

@@ -110,7 +110,7 @@ impl Registry {
         finish_claims(claims, outcome).await;
         let stored = stored.map_err(|failure| failure.status)?;
         kind.wait_for_admission_cache(&stored).await;
-        Ok(Written { warnings, object: self.show_result(kind, stored.object, cx.dry_run).await?, ..stored })
+        Ok(Written { warnings, object: self.show_result(cx.user, kind, stored.object, cx.dry_run).await?, ..stored })
     }
 
     /// Claims what a new object needs, and validates it. Also returns the warnings for the client.

@@ -54,7 +54,7 @@ impl Registry {
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         let mut can_mark = true;
         loop {
-            let stored = self.show(kind, Arc::clone(edit.current())).await?;
+            let stored = self.show(cx.user, kind, Arc::clone(edit.current())).await?;
             let (object, memory) = self.decode(cx, kind, &stored).await?;
             let decision = consider(self, kind, cx, options, &stored, object).await;
             if cx.dry_run || decision.is_err() {
@@ -90,7 +90,9 @@ impl Registry {
                     return Ok(gone(kind, updated.object, last));
                 }
                 Some(updated) if must_mark => return self.remove_marked(kind, updated.object).await,
-                Some(updated) => return Ok(Deleted::Pending(Object::Stored(self.show(kind, updated.object).await?))),
+                Some(updated) => {
+                    return Ok(Deleted::Pending(Object::Stored(self.show(cx.user, kind, updated.object).await?)));
+                }
             }
         }
     }

@@ -42,7 +42,7 @@ impl Registry {
             loop {
                 let mut page = store.list(list.clone()).await.map_err(|error| kind.status(&error, ""))?;
                 counted.add(page.kept_bytes());
-                self.show_page(kind, &mut page, selected).await?;
+                self.show_page(cx.user, kind, &mut page, selected).await?;
                 for item in &page.items {
                     if deletions.len() >= DELETIONS_MAX {
                         deletions.next().await.unwrap_or(Ok(()))?;

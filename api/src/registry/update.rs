@@ -84,7 +84,7 @@ impl Registry {
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         let mut has_owners = true;
         loop {
-            let current = self.show(kind, Arc::clone(edit.current())).await?;
+            let current = self.show(cx.user, kind, Arc::clone(edit.current())).await?;
             let patch_cost = cx.request.and_then(|request| request.patch_cost.get());
             if patch_cost.is_some_and(|cost| cost.is_high(current.json_bytes_max())) {
                 Box::pin(self.wait_for_turn(cx.user)).await;
@@ -112,7 +112,7 @@ impl Registry {
                 if edit.refresh().await.map_err(fail)? {
                     continue;
                 }
-                let object = self.show_result(kind, super::Object::Unstored(value), true).await?;
+                let object = self.show_result(cx.user, kind, super::Object::Unstored(value), true).await?;
                 return Ok(Written { object, warnings, created: false });
             }
             if !has_owners {
@@ -139,7 +139,7 @@ impl Registry {
                     kind.wait_for_admission_cache(&written).await;
                     return Ok(Written {
                         warnings,
-                        object: self.show_result(kind, written.object, false).await?,
+                        object: self.show_result(cx.user, kind, written.object, false).await?,
                         ..written
                     });
                 }

@@ -211,7 +211,7 @@ impl Param<'_> {
         if !self.is_first {
             tokio::task::yield_now().await;
         }
-        let shown = request.registry.show(kind, Arc::clone(stored)).await?;
+        let shown = request.registry.show(request.cx.user, kind, Arc::clone(stored)).await?;
         let (mut object, memory) = request.registry.decode(request.cx, kind, &shown).await?;
         if let Some(form) = kind.strategy.form() {
             form.show(&mut object, kind);

@@ -168,3 +168,27 @@ async fn an_object_that_cannot_be_marked_does_not_delay_the_deletion_in_other_na
     assert_eq!(reason(&server.get(DEFINITION).await.json(), "Terminating"), "InstanceDeletionFailed");
     assert_eq!(server.get(OTHERS).await.expect(200)["items"], json!([]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_list_converts_large_objects_in_turns_of_its_user() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"open": {"text": "x".repeat(40_000)}}))).await.expect(201);
+    // Keeps the turn until it is polled again.
+    let mut turn = Box::pin(tokio::task::unconstrained(server.handlers.registry().wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    server.get(HATS).await.expect(200);
+    let mut list = Box::pin(server.get(HATS_V2));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut list).await.is_err());
+    drop(turn);
+    list.await.expect(200);
+}
+
+#[tokio::test]
+async fn a_conversion_counts_as_memory_of_its_user() {
+    let mut server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"open": {"text": "x".repeat(300_000)}}))).await.expect(201);
+    let _all = server.handlers.registry().memory().reserve(server.user.owner(), 128 << 20).unwrap();
+    server.get(HATS_V2).await.expect(429);
+    server.user = Arc::new(crate::auth::UserInfo::new("jane", ["dev"]));
+    server.get(HATS_V2).await.expect(200);
+}
