@@ -105,17 +105,16 @@ async fn delete_objects(registry: &Registry, definition: &Definition, objects: &
     }
     let is_empty = items.is_empty() && !has_creates;
     items.retain(|item| !item.is_deleting() || !item.has_finalizers());
-    items.truncate(DELETIONS_MAX);
-    let mut result = Ok(is_empty);
-    while !items.is_empty() {
-        let chunk: Vec<Arc<Stored>> = items.drain(..items.len().min(WRITES_MAX)).collect();
+    let (mut rest, mut result) = (items.into_iter().peekable(), Ok(is_empty));
+    for _ in 0..DELETIONS_MAX / WRITES_MAX {
+        let chunk: Vec<Arc<Stored>> = rest.by_ref().take(WRITES_MAX).collect();
         let outcomes = join_all(chunk.iter().map(|item| delete(&objects.store, item))).await;
         for (item, outcome) in chunk.iter().zip(outcomes) {
             match outcome {
                 Ok(()) | Err(StorageError::NotFound { .. }) => {}
                 // The mark does not fit into the object. As in kube-apiserver, only the rest of its namespace is skipped.
                 Err(error) if error.is_too_large() => {
-                    items.retain(|other| other.namespace() != item.namespace());
+                    while rest.next_if(|next| next.namespace() == item.namespace()).is_some() {}
                     result = Err(error);
                 }
                 Err(error) => return Err(error),

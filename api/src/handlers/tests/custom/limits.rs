@@ -160,6 +160,10 @@ async fn an_object_that_cannot_be_marked_does_not_delay_the_deletion_in_other_na
             bytes += 1 << bit;
         }
     }
+    // More than one sync deletes.
+    for number in 0..2_100 {
+        server.post(HATS, &hat(&format!("h{number}"), json!({}))).await.expect(201);
+    }
     for number in 0..100 {
         server.post(OTHERS, &hat(&format!("h{number}"), json!({}))).await.expect(201);
     }
