@@ -176,13 +176,12 @@ impl Registry {
     ) -> Result<(), Status> {
         let Some(custom) = kind.custom() else { return Ok(()) };
         let (mut batch, count) = (Batch::default(), items.len());
+        let bytes: usize = items.iter().map(|item| item.json_bytes_max()).sum();
+        let takes_turns = caller == Caller::Request && bytes > BRIEF_OBJECT_BYTES_MAX;
         for (at, item) in items.iter_mut().enumerate() {
-            if caller == Caller::Request
-                && item.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
-                && custom.shown(item).is_none()
-            {
-                // Another request may convert the object meanwhile.
-                self.wait_to_parse(user, item).await;
+            // Waits only between batches, so that it keeps no decoded objects. Another request may convert the object meanwhile.
+            if takes_turns && batch.items.is_empty() && custom.shown(item).is_none() {
+                Box::pin(self.wait_for_turn(user)).await;
             }
             match custom.shown(item) {
                 Some(shown) => *item = shown,

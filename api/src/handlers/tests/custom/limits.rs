@@ -196,3 +196,22 @@ async fn a_conversion_counts_as_memory_of_its_user() {
     server.user = Arc::new(crate::auth::UserInfo::new("jane", ["dev"]));
     server.get(HATS_V2).await.expect(200);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_list_waits_for_its_turn_before_it_decodes_a_batch() {
+    // The second object is large in itself, or only together with the first one.
+    for bytes in [40_000, 28_000] {
+        let server = Server::with_hats().await;
+        let maps = vec![json!({"a": 1}); 1_000];
+        server.post(HATS, &hat("a", json!({"open": {"maps": maps}}))).await.expect(201);
+        server.post(HATS, &hat("b", json!({"open": {"text": "x".repeat(bytes)}}))).await.expect(201);
+        let registry = server.handlers.registry();
+        let mut turn = Box::pin(tokio::task::unconstrained(registry.wait_for_turn(&server.user)));
+        assert!(futures::poll!(&mut turn).is_pending());
+        let mut list = Box::pin(server.get(HATS_V2));
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut list).await.is_err(), "{bytes}");
+        assert!(registry.memory().reserve("other", 128 << 20).is_ok(), "{bytes}");
+        drop(turn);
+        list.await.expect(200);
+    }
+}
