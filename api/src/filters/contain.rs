@@ -1,7 +1,7 @@
 //! Runs a handler so that a panic or a timeout affects only its own request: the client gets 500 or 504.
 //!
-//! Reads are cancelled at their deadline and when their client disconnects. Writes run in a task of the server and always
-//! complete, so that none stops half way.
+//! Reads are cancelled at their deadline and when their client disconnects. Writes run in a task of the server and are
+//! never cancelled, so that they can always release their claims.
 
 use crate::filters::deadline;
 use crate::http::{Body, respond};

@@ -26,6 +26,7 @@ impl Registry {
     ///
     /// # Errors
     /// 429 if the budget does not allow the eviction now; otherwise the Status that kube-apiserver returns in the same case.
+    /// An error, such as the deadline, can leave the budget reduced and the condition set. The disruption controller reverts both.
     pub async fn evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str, options: &DeleteOptions) -> Result<Status, Status> {
         for attempt in 1.. {
             let stored = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;

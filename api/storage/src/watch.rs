@@ -1,5 +1,5 @@
-//! An open watch: a stream of shared [`WatchItem`]s. It has no task of its own; the connection that sends the items polls
-//! it.
+//! An open watch: a stream of shared [`WatchItem`]s. The connection that sends the items polls it. It has a task of its
+//! own only while a costly event from the store's history waits for a turn.
 //!
 //! A watch has these states. It goes from `Live` back to `Opening` when it falls behind the window:
 //!
