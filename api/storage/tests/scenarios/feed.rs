@@ -174,6 +174,23 @@ async fn a_read_is_confirmed_if_the_one_that_began_its_confirmation_is_cancelled
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cancelled_read_does_not_restart_the_confirmation_of_others() {
+    let fixture = Fixture::direct();
+    fixture.flaky.slow_down();
+    let [mut earlier, mut cancelled, mut other] = [(); 3].map(|()| Box::pin(fixture.storage.current_revision()));
+    for read in [&mut earlier, &mut cancelled, &mut other] {
+        assert!(poll!(read).is_pending());
+    }
+    earlier.await.unwrap();
+    assert!(poll!(&mut cancelled).is_pending());
+    let before = fixture.flaky.ranges();
+    drop(cancelled);
+    let (later, other) = futures::future::join(fixture.storage.current_revision(), other).await;
+    assert!(later.is_ok() && other.is_ok());
+    assert_eq!(fixture.flaky.ranges() - before, 1, "only the later read needs another confirmation");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_does_not_wait_for_others_that_share_its_lease() {
     let fixture = Fixture::direct();
     fixture.flaky.slow_down();
