@@ -183,14 +183,15 @@ impl Connections {
 }
 
 /// Closes this many connections. Those of the client with the most connections come first, then those that have been idle
-/// for longest.
+/// for longest. Unauthenticated ones count as idle since they were opened. Otherwise a stranger could protect old ones with
+/// requests, and the handshakes of new clients would be closed instead.
 fn close_quiet<'a>(open: impl Iterator<Item = &'a Open>, count: usize) {
     if count == 0 {
         return;
     }
     let mut open = measured(open, |_| 1);
     open.sort_by_cached_key(|Measured { open, of_client, .. }| {
-        let idle = open.usage.idle();
+        let idle = if open.usage.user().is_some() { open.usage.idle() } else { Some(open.usage.age()) };
         (Reverse(*of_client), idle.is_none(), Reverse(idle.unwrap_or_else(|| open.usage.age())))
     });
     open.into_iter().take(count).for_each(|one| one.open.close());

@@ -66,6 +66,17 @@ async fn the_connections_that_are_idle_for_longest_are_closed_first_and_busy_one
     assert_eq!([closed(&busy), closed(&old), closed(&new)], [0, 3, 0]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn busy_connections_of_a_stranger_do_not_displace_new_handshakes() {
+    let connections = Arc::new(Connections::new(Limits { requests: REQUESTS_MAX, ..LIMITS }));
+    let stranger = open(&connections, address(1), None, LIMITS.unauthenticated);
+    let _unread: Vec<_> = stranger.iter().map(|entry| entry.usage().begin()).collect();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    let new = connections.accept(address(1));
+    connections.enforce();
+    assert_eq!([closed(&stranger), closed(&[new])], [2, 0]);
+}
+
 #[tokio::test]
 async fn above_the_memory_limit_the_largest_connections_of_the_largest_client_are_closed() {
     let connections = Arc::new(Connections::new(LIMITS));
