@@ -123,8 +123,8 @@ pub(crate) fn parse_field(text: &str) -> Option<i64> {
     parse_signed(text).or_else(|| sum_of_parts(text))
 }
 
-/// The nanoseconds of a text such as `1 week 2d`, saturated. Signs and all other text are ignored. `None` if no number has a
-/// unit, or if a number before a word exceeds 63 bits.
+/// The nanoseconds of a text such as `1 week 2d`. As in kube-apiserver, signs and all other text are ignored, and an overflow
+/// wraps around. `None` if no number has a unit, or if a number before a word exceeds 63 bits.
 fn sum_of_parts(text: &str) -> Option<i64> {
     let text = text.to_ascii_lowercase();
     let numbers = text.split(|one: char| !one.is_ascii_digit()).filter(|digits| !digits.is_empty());
@@ -137,7 +137,7 @@ fn sum_of_parts(text: &str) -> Option<i64> {
         }
         let count: i64 = digits.parse().ok()?;
         if let Some(unit) = unit_nanos(word) {
-            sum = Some(sum.unwrap_or(0).saturating_add(count.saturating_mul(unit)));
+            sum = Some(sum.unwrap_or(0).wrapping_add(count.wrapping_mul(unit)));
         }
     }
     sum

@@ -213,7 +213,9 @@ fn a_duration_field_is_the_sum_of_its_parts() {
         ("0 sec", "self == duration('0s')"),
         ("1 Hour 2 days 5ms", "self == duration('49h') + duration('5ms')"),
         ("-1.5h", "self == duration('-90m')"),
-        ("999999999999999999d", "self > duration('1000000h')"),
+        ("999999999999999999d", "self == duration('6994087229571268608ns')"),
+        ("106752d", "self <= duration('0s')"),
+        ("106751d1d", "self <= duration('0s')"),
     ] {
         let (value, of) = (json!(text), Type::Duration);
         let program = Program::compile(rule, &[("self", of.clone())]).unwrap();
