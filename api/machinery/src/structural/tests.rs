@@ -301,6 +301,8 @@ fn a_rule_fails_if_it_reads_an_unparsable_timestamp() {
         (&map, "self.all(key, key == 'a')", json!({"a": bad}), true),
         (&list, "self.all(one, one != TIME)", json!([bad]), false),
         (&list, "!(TIME in self)", json!([bad]), false),
+        (&list, "!sets.contains(self, [TIME])", json!([bad]), false),
+        (&map, "'a' in self", json!({"a": bad}), false),
         (&list, "TIME in self", json!([bad, good]), true),
     ] {
         let mut schema = schema.clone();

@@ -45,7 +45,16 @@ pub(super) const TABLE: Table = &[
     ("sets::intersects([T], [T]) bool", |a| Ok(has_item(a, 0, true)?.into())),
 ];
 
-pub(super) fn position(a: &Args<'_, '_>, items: &[Val<'_>], wanted: &Val<'_>) -> Outcome<Option<usize>> {
+/// True if an item equals the wanted value. If none does, an unparsable item is an error.
+pub(super) fn contains(a: &Args<'_, '_>, items: &[Val<'_>], wanted: &Val<'_>) -> Outcome<bool> {
+    let is_found = position(a, items, wanted)?.is_some();
+    if !is_found {
+        items.iter().try_for_each(|item| item.check_parsed(a.meter))?;
+    }
+    Ok(is_found)
+}
+
+fn position(a: &Args<'_, '_>, items: &[Val<'_>], wanted: &Val<'_>) -> Outcome<Option<usize>> {
     for (index, item) in items.iter().enumerate() {
         if equal(item, wanted, a.meter)? {
             return Ok(Some(index));
@@ -57,9 +66,14 @@ pub(super) fn position(a: &Args<'_, '_>, items: &[Val<'_>], wanted: &Val<'_>) ->
 /// True if one of two lists has an item that is, or is not, in the other one.
 fn has_item(a: &Args<'_, '_>, list: usize, is_in_other: bool) -> Outcome<bool> {
     let other = a.items(1 - list)?;
-    a.items(list)?
-        .iter()
-        .try_fold(false, |found, item| Ok(found || position(a, &other, item)?.is_some() == is_in_other))
+    for item in a.items(list)? {
+        // In cel-go, `sets.intersects` ignores unparsable items.
+        let is_found = if is_in_other { position(a, &other, &item)?.is_some() } else { contains(a, &other, &item)? };
+        if is_found == is_in_other {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn sum<'a>(a: &Args<'_, 'a>, zero: Val<'a>) -> Outcome<Val<'a>> {

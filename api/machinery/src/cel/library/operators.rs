@@ -26,11 +26,8 @@ pub(super) const TABLE: Table = &[
         Ok(Val::Bytes(parts.concat().into()))
     }),
     ("_+_([T], [T]) [T]", concatenate),
-    ("@in(T, [T]) bool", is_in_list),
-    ("@in(T, {T}) bool", |a| match &a.values[1] {
-        Val::Map(map) => Ok(map.select(&a.values[0], a.meter)?.is_some().into()),
-        _ => Err(no_overload()),
-    }),
+    ("@in(T, [T]) bool", |a| Ok(super::lists::contains(a, &a.items(1)?, &a.values[0])?.into())),
+    ("@in(T, {T}) bool", is_in_map),
     ("size(string) int; size(bytes) int; size([T]) int; size({T}) int", size),
     ("string.size() int; bytes.size() int; [T].size() int; {T}.size() int", size),
     ("optional::of(T) ?T", |a| Ok(Val::optional(Some(a.values[0].clone())))),
@@ -55,14 +52,11 @@ fn compare<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     }))
 }
 
-/// An unparsable item is an error unless another item matches.
-fn is_in_list<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
-    let items = a.items(1)?;
-    let is_found = super::lists::position(a, &items, &a.values[0])?.is_some();
-    if !is_found {
-        items.iter().try_for_each(|item| item.check_parsed(a.meter))?;
-    }
-    Ok(is_found.into())
+fn is_in_map<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
+    let Val::Map(map) = &a.values[1] else { return Err(no_overload()) };
+    let Some(value) = map.select(&a.values[0], a.meter)? else { return Ok(Val::Bool(false)) };
+    value.check_parsed(a.meter)?;
+    Ok(Val::Bool(true))
 }
 
 fn calculate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
