@@ -70,18 +70,15 @@ impl Rule {
     }
 
     /// The message if the value violates the rule.
-    fn violation(
-        &self,
-        of: &Type,
-        value: &Value,
-        old: Option<&Value>,
+    fn violation<'a>(
+        &'a self,
+        value: Val<'a>,
+        old: Option<Val<'a>>,
         budget: &Budget,
     ) -> Result<Option<String>, EvalError> {
         let program =
             self.program.as_ref().map_err(|error| EvalError::Failed(format!("rule compile error: {error}")))?;
-        let old = old.map(|old| Val::typed(old, of));
-        let values =
-            [Val::typed(value, of), if self.is_old_optional { Val::optional(old) } else { old.unwrap_or(Val::Null) }];
+        let values = [value, if self.is_old_optional { Val::optional(old) } else { old.unwrap_or(Val::Null) }];
         if program.eval(&values, budget)?.as_bool() == Some(true) {
             return Ok(None);
         }
@@ -161,11 +158,14 @@ impl Walk<'_> {
         let is_unchanged = is_unchanged || old == Some(value);
         let applies = |rule: &&Rule| !rule.is_transition || old.is_some() || rule.is_old_optional;
         if let Some(rules) = &node.rules {
+            // The parsing of a string with a format is not charged here, so it must not be repeated for each rule.
+            let typed = Val::typed(value, &rules.of);
+            let typed_old = old.map(|old| Val::typed(old, &rules.of));
             for rule in rules.all.iter().filter(applies) {
                 if self.is_exhausted || self.errors.is_full() {
                     return;
                 }
-                match rule.violation(&rules.of, value, old, self.budget) {
+                match rule.violation(typed.clone(), typed_old.clone(), self.budget) {
                     Ok(message) => {
                         let list =
                             if is_unchanged && !rule.is_transition { &mut self.ratcheted } else { &mut self.errors };
