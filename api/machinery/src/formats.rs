@@ -3,8 +3,6 @@
 use crate::time;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
-use regex::Regex;
-use std::sync::LazyLock;
 
 /// Accepts what Go's `base64.StdEncoding` accepts: the unused bits of the last character can have any value.
 pub(crate) const GO_BASE64: GeneralPurpose =
@@ -42,10 +40,34 @@ pub(crate) fn is_date(text: &str) -> bool {
 
 /// As in kube-apiserver, any character can begin the fraction, offsets have no limit, and text from a second `T` on is ignored.
 pub(crate) fn is_datetime(text: &str) -> bool {
-    static TIME: LazyLock<Regex> = LazyLock::new(|| {
-        Regex::new("^(?:[01][0-9]|2[0-3])(?::[0-5][0-9]){2}(?:.[0-9]+)?(?:[Zz]|[-+][0-9]{2}:[0-9]{2})$")
-            .expect("the pattern is valid")
-    });
     let mut parts = text.split(['T', 't']);
-    parts.next().is_some_and(is_date) && parts.next().is_some_and(|time| TIME.is_match(time))
+    parts.next().is_some_and(is_date) && parts.next().and_then(strip_zone).is_some_and(is_time_of_day)
+}
+
+/// Removes a final `Z` or an offset such as `+01:00`.
+fn strip_zone(text: &str) -> Option<&str> {
+    text.strip_suffix(['Z', 'z']).or_else(|| {
+        let (rest, offset) = text.rsplit_once(['+', '-'])?;
+        is_clock_up_to(offset, "99:99").then_some(rest)
+    })
+}
+
+fn is_time_of_day(text: &str) -> bool {
+    const LAST_SECOND: &str = "23:59:59";
+    let Some((clock, fraction)) = text.split_at_checked(LAST_SECOND.len()) else { return false };
+    is_clock_up_to(clock, LAST_SECOND)
+        && (fraction.is_empty() || fraction.strip_prefix(|c: char| c != '\n').is_some_and(is_digits))
+}
+
+/// True if the text has the same form as `limits`, and no number exceeds its limit.
+fn is_clock_up_to(text: &str, limits: &str) -> bool {
+    text.len() == limits.len()
+        && text
+            .split(':')
+            .zip(limits.split(':'))
+            .all(|(part, max)| part.len() == max.len() && is_digits(part) && part <= max)
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -11,12 +11,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
-/// As in kube-apiserver, a name without dots can have a hyphen only as its second character, and the last of several labels
-/// has only letters.
-static HOST: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r"^(?:[#]-?[#]*|(?:[#](?:-*[#])*\.)+\pL{2,})$".replace('#', r"0-9\pL\pS");
-    Regex::new(&pattern).expect("the pattern is valid")
-});
+/// Letters and symbols are those of Unicode's general categories, which the standard library does not provide.
+static NOT_IN_HOST: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"[^-.0-9\pL\pS]").expect("the pattern is valid"));
+static NOT_A_LETTER: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\PL").expect("the pattern is valid"));
 
 /// Returns true if a string has the format.
 pub(super) type Check = fn(&str) -> bool;
@@ -109,8 +106,17 @@ fn is_cidr(text: &str) -> bool {
     octet(bits).is_some_and(|bits| bits <= 32 && is_ipv4(address) || bits <= 128 && is_padded_ipv6(address))
 }
 
+/// As in kube-apiserver, a name without dots can have a hyphen only as its second character, and the last of several labels
+/// consists of at least two letters.
 fn is_host(text: &str) -> bool {
-    text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && HOST.is_match(text)
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && !label.starts_with('-');
+    if text.len() > 255 || NOT_IN_HOST.is_match(text) || !text.split('.').all(is_label) {
+        return false;
+    }
+    match text.rsplit_once('.') {
+        Some((_, last)) => !text.contains("-.") && last.chars().count() >= 2 && !NOT_A_LETTER.is_match(last),
+        None => text.chars().skip(2).all(|c| c != '-'),
+    }
 }
 
 fn is_mac(text: &str) -> bool {
