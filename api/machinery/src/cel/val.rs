@@ -51,7 +51,7 @@ impl<'a> Val<'a> {
         Self::typed(value, &ESCAPED)
     }
 
-    /// JSON with the type of its schema. A value of another type of JSON keeps that type.
+    /// JSON with the type of its schema. If the JSON has another type than the schema, its own type is used.
     pub fn typed(value: &'a Value, of: &'a Type) -> Self {
         match value {
             Value::Null => Self::Null,

@@ -15,6 +15,7 @@ use std::sync::Arc;
 /// Relative error up to which a quotient of doubles counts as whole.
 const MULTIPLE_TOLERANCE: f64 = 1e-9;
 /// Limit of the format `float`. Numbers up to half a step above the greatest `f32` are rounded to it.
+/// kube-apiserver 1.36 checks the ranges of numeric formats; 1.34 does not.
 const FLOAT_MAX: f64 = f32::MAX as f64 + (1_u128 << 103) as f64;
 
 #[derive(Debug)]
@@ -159,6 +160,8 @@ impl Constraint {
         })
     }
 
+    /// The message for a number that violates a bound or `multipleOf`.
+    ///
     /// kube-apiserver checks `1` against the whole part of a limit, and `1.0` against the limit itself. Both are integers after
     /// pruning, so either check suffices if the limit has a fraction.
     fn check_number(&self, number: &Number) -> Option<String> {

@@ -120,7 +120,7 @@ fn is_host(text: &str) -> bool {
 }
 
 fn is_mac(text: &str) -> bool {
-    // The last form is a single group without separators.
+    // The last form is a single group without separators, which Go accepts since 1.26.
     [(':', 2), ('-', 2), ('.', 4), (':', text.len())].into_iter().any(|(separator, digits)| {
         text.split(separator).all(|part| is_hex(part, digits))
             && [12, 16, 40].contains(&(text.split(separator).count() * digits))
