@@ -3,6 +3,7 @@
 use crate::handlers::Call;
 use crate::handlers::kubelets::{Endpoint, Protocol};
 use api_machinery::gotext::quote;
+use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::status::Status;
 use api_machinery::value::{items_at, str_or_empty};
 use rand::seq::{IteratorRandom, SliceRandom};
@@ -110,6 +111,8 @@ fn candidates(endpoints: &Value, namespace: &str, port_name: &str) -> Vec<Candid
         Some(items_at(subset, &["addresses"]).iter().map(move |address| (address, port)))
     });
     let own = subsets.flatten().filter(|(address, _)| address["targetRef"]["namespace"] == namespace);
+    // Validation does not limit these names, and the request keeps them while it waits.
+    let own = own.filter(|(address, _)| str_or_empty(address, &["targetRef", "name"]).len() <= SUBDOMAIN_BYTES_MAX);
     let mut chosen = own.choose_multiple(&mut rand::rng(), CANDIDATES_MAX);
     chosen.shuffle(&mut rand::rng());
     let candidate = |(address, port): (&Value, u16)| Candidate {
@@ -122,4 +125,19 @@ fn candidates(endpoints: &Value, namespace: &str, port_name: &str) -> Vec<Candid
 
 fn number(port: &Value) -> Option<u16> {
     port.as_u64()?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_name_that_is_too_long_for_a_pod_is_no_candidate() {
+        let address =
+            |bytes: usize| json!({"ip": "10.0.0.1", "targetRef": {"namespace": "n", "name": "a".repeat(bytes)}});
+        let endpoints = json!({"subsets": [{"ports": [{"port": 80}], "addresses": [address(253), address(254)]}]});
+        let lengths: Vec<usize> = candidates(&endpoints, "n", "").iter().map(|one| one.pod.len()).collect();
+        assert_eq!(lengths, [253]);
+    }
 }
