@@ -360,4 +360,12 @@ mod tests {
             assert_eq!(paths.concat(), want, "{errors:?}");
         }
     }
+
+    #[test]
+    fn the_devices_of_a_container_with_a_long_name_are_checked_in_linear_time() {
+        let resources = vec![json!({}); 100_000];
+        let container = json!({"name": "a".repeat(3 << 20), "allocatedResourcesStatus": resources});
+        let old = json!({"spec": {"restartPolicy": "Always", "containers": [{"name": "a"}]}, "status": {}});
+        assert!(validate(&json!({"status": {"containerStatuses": [container]}}), &old).is_empty());
+    }
 }

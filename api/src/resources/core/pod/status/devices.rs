@@ -78,10 +78,13 @@ pub(super) fn validate_health(status: &Value, spec: &Value, errors: &mut ErrorLi
         let containers = LazyCell::new(|| by_text(spec, key, "name"));
         let claims = LazyCell::new(|| claim_names(list(spec, key)));
         for (index, container) in list(status, statuses).iter().enumerate() {
+            // Looked up once, because the name can be as long as the request.
+            let owner = text(container, "name");
+            let wanted = if has(container, FIELD) { containers.get(owner) } else { None };
             for (resource_index, resource) in list(container, FIELD).iter().enumerate() {
                 let path = Path::of(&["status", statuses]).index(index).child(FIELD).index(resource_index);
-                let (owner, name) = (text(container, "name"), text(resource, "name"));
-                if let Some(wanted) = containers.get(owner) {
+                let name = text(resource, "name");
+                if let Some(wanted) = wanted {
                     let problem = match name.strip_prefix("claim:") {
                         Some(claim) => (!claims.contains(&(owner, claim.to_owned()))).then_some(UNKNOWN_CLAIM),
                         None => (!has(&wanted["resources"]["requests"], name)).then_some(UNKNOWN_REQUEST),
