@@ -14,6 +14,7 @@ mod events;
 mod kinds;
 mod limits;
 mod logs;
+mod many_items;
 mod parity;
 mod patches;
 mod permissions;

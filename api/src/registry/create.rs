@@ -10,6 +10,7 @@ use super::update::Part;
 use super::{Registry, Written, typed_size};
 use crate::admission;
 use crate::admission::dynamic::{Operation, Request};
+use crate::http::context::WARNINGS_MAX;
 use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
@@ -154,9 +155,7 @@ impl Registry {
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
             request.validate(object).await?;
         }
-        let mut warnings = kind.strategy.warnings(object, None);
-        warnings.extend(admitted);
-        Ok(warnings)
+        Ok(kept_warnings(kind.strategy.warnings(object, None), admitted))
     }
 
     /// Charges the object to the quotas of its namespace, and stores it.
@@ -227,6 +226,14 @@ fn unusable_name(name: &str) -> Option<Error> {
     }
     let has_control = name.bytes().any(|byte| byte.is_ascii_control());
     has_control.then(|| Error::invalid(&path(), name, "may not contain control characters"))
+}
+
+/// Joins the warnings of the kind and of admission, up to the limit of a response. They do not count as memory while the write waits.
+pub(super) fn kept_warnings(mut warnings: Vec<String>, admitted: Vec<String>) -> Vec<String> {
+    warnings.extend(admitted);
+    warnings.truncate(WARNINGS_MAX);
+    warnings.shrink_to_fit();
+    warnings
 }
 
 /// The error for a name that is taken. With `generateName` it asks the client to retry.

@@ -4,7 +4,7 @@
 //! An update is a function of the stored object. It begins with the cached one; if another client has changed the object in
 //! the meantime, all steps are repeated. Only a client that sends a resourceVersion gets the conflict.
 
-use super::create::{finish_claims, set_scope};
+use super::create::{finish_claims, kept_warnings, set_scope};
 use super::kind::Kind;
 use super::metadata;
 use super::ownership::validate_metadata;
@@ -278,9 +278,8 @@ impl Registry {
         let charges = admission::charge(self, kind, cx, new, Some(old)).await?;
         // The repair loop may have released the claims of a late write.
         cx.deadline.check()?;
-        let mut warnings = if part == Part::Main { strategy.warnings(new, Some(old)) } else { Vec::new() };
-        warnings.extend(admitted);
-        Ok((warnings, charges))
+        let warnings = if part == Part::Main { strategy.warnings(new, Some(old)) } else { Vec::new() };
+        Ok((kept_warnings(warnings, admitted), charges))
     }
 }
 
