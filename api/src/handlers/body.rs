@@ -4,7 +4,7 @@ use super::Call;
 use super::negotiate::{self, Input};
 use crate::filters::body_limit;
 use crate::http::RequestBody;
-use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
+use crate::registry::lane::{BRIEF_DECODED_BYTES_MAX, BRIEF_OBJECT_BYTES_MAX};
 use crate::registry::metadata::dedup_owners;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
@@ -14,9 +14,6 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::sync::Arc;
-
-/// A body that needs more memory than this when decoded (about 800 maps) waits for a turn of its user.
-const BRIEF_DECODED_BYTES_MAX: usize = 512 * 1024;
 
 impl Call<'_> {
     /// Reads the whole body, up to the server's limit. If its decoding can take long, also waits for a turn of the user.

@@ -18,6 +18,8 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore};
 /// Longer stored objects take too long to decode for each request on the threads of the runtime. Callers use the lane, a cache or
 /// [`Registry::wait_to_parse`].
 pub(crate) const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
+/// A write whose body or stored object needs more memory than this when decoded (about 800 maps) waits for a turn of its user.
+pub(crate) const BRIEF_DECODED_BYTES_MAX: usize = 512 * 1024;
 /// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
 const CORES_PER_COMPUTATION: usize = 2;
 

@@ -1,6 +1,7 @@
 //! Bounds the total memory of the decoded objects that requests keep while they wait for the store. A decoded object can
 //! occupy more than ten times its length, so a request of a few bytes can make the server decode tens of megabytes.
 
+use super::lane::{BRIEF_DECODED_BYTES_MAX, BRIEF_OBJECT_BYTES_MAX};
 use super::{Cx, Kind, Registry};
 use api_machinery::codec::DECODED_BYTES_MAX;
 use api_machinery::status::Status;
@@ -57,7 +58,12 @@ impl Registry {
     pub(crate) async fn decode(&self, cx: &Cx<'_>, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
         self.wait_to_parse(cx.user, stored).await;
         cx.deadline.check()?;
-        self.decode_measured(cx.user.owner(), kind, stored).map(|(object, _, memory)| (object, memory))
+        let (object, bytes, memory) = self.decode_measured(cx.user.owner(), kind, stored)?;
+        // A short object can have thousands of list items, which are validated and can each cause warnings or lines of a diff.
+        if stored.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX && bytes > BRIEF_DECODED_BYTES_MAX {
+            Box::pin(self.wait_for_turn(cx.user)).await;
+        }
+        Ok((object, memory))
     }
 
     /// As [`Self::decode`], without waiting for a turn. Also returns the approximate memory in bytes that the object uses.
