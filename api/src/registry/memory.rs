@@ -62,6 +62,7 @@ impl Registry {
         // A short object can have thousands of list items, which are validated and can each cause warnings or lines of a diff.
         if stored.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX && bytes > BRIEF_DECODED_BYTES_MAX {
             Box::pin(self.wait_for_turn(cx.user)).await;
+            cx.deadline.check()?;
         }
         Ok((object, memory))
     }
