@@ -174,19 +174,27 @@ fn longest(
 ) -> Option<Match> {
     let mut best = Match { old: old_start, new: new_start, lines: 0 };
     // For each line of the new text, the number of equal lines that end there and at the current line of the old text.
-    let mut ending: HashMap<usize, usize> = HashMap::new();
+    // These are sorted lists, because hashing each pair would take too long for a thread of the runtime.
+    let (mut ending, mut next) = (Vec::<(usize, usize)>::new(), Vec::new());
     for (i, places) in places.iter().enumerate().take(old_end).skip(old_start) {
-        let mut next = HashMap::new();
+        let mut at = 0;
         *pairs_left = pairs_left.checked_sub(1 + places.len())?;
         let inside = places.iter().filter(|j| (new_start..new_end).contains(j));
         for &j in inside {
-            let lines = 1 + j.checked_sub(1).and_then(|before| ending.get(&before)).copied().unwrap_or(0);
-            next.insert(j, lines);
+            while at < ending.len() && ending[at].0 + 1 < j {
+                at += 1;
+            }
+            let lines = match ending.get(at) {
+                Some(&(before, lines)) if before + 1 == j => lines + 1,
+                _ => 1,
+            };
+            next.push((j, lines));
             if lines > best.lines {
                 best = Match { old: i + 1 - lines, new: j + 1 - lines, lines };
             }
         }
-        ending = next;
+        std::mem::swap(&mut ending, &mut next);
+        next.clear();
     }
     while best.old > old_start && best.new > new_start && old[best.old - 1] == new[best.new - 1] {
         best = Match { old: best.old - 1, new: best.new - 1, lines: best.lines + 1 };
@@ -257,5 +265,12 @@ mod tests {
         (new[10], new[20]) = ("x".into(), "y".into());
         let text = unified(&old.join("\n"), &new.join("\n"));
         assert!(text.starts_with("@@ -8,17 +8,17 @@\n 8\n 9\n 10\n-11\n-12\n"), "{}", &text[..60]);
+    }
+
+    #[test]
+    fn repeated_lines_have_the_matches_of_difflib() {
+        let [old, new] = ["a b a a b b a b", "b a b b a a b a"].map(|text| text.split(' ').collect::<Vec<_>>());
+        let found: Vec<_> = matches(&old, &new).iter().map(|one| (one.old, one.new, one.lines)).collect();
+        assert_eq!(found, [(0, 1, 1), (1, 3, 4), (6, 7, 1), (8, 8, 0)]);
     }
 }
