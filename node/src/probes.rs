@@ -145,7 +145,7 @@ impl Probes {
                     target: Target {
                         namespace: pod.metadata.namespace.clone().unwrap_or_default(),
                         container_id: current.id.clone(),
-                        pod_ip: address(observed, &self.host_ip),
+                        pod_ip: address(pod, observed, &self.host_ip),
                         runtime: Arc::clone(runtime),
                     },
                     kind,
@@ -258,10 +258,12 @@ impl ProbeTask {
     }
 }
 
-/// The pod's IP address; in the host's network, this is the node's. Empty after the end of its sandbox: the hooks of a pod must
-/// not reach the ports of the node then.
-pub(crate) fn address(observed: &Observed, host_ip: &str) -> String {
-    observed.sandbox().map_or("", |sandbox| sandbox.ips.first().map_or(host_ip, String::as_str)).to_owned()
+/// The pod's IP address; in the host's network, this is the node's. Empty if its sandbox has ended or has lost its address: the
+/// probes and hooks of a pod must not reach the ports of the node then.
+pub(crate) fn address(pod: &Pod, observed: &Observed, host_ip: &str) -> String {
+    let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
+    let fallback = if on_host { host_ip } else { "" };
+    observed.sandbox().map_or("", |sandbox| sandbox.ips.first().map_or(fallback, String::as_str)).to_owned()
 }
 
 #[cfg(test)]
@@ -307,7 +309,8 @@ mod tests {
             let host = HostNamespaces { network, ..HostNamespaces::default() };
             let sandbox = SandboxConfig { uid: uid.into(), host, ..SandboxConfig::default() };
             runtime.run_pod_sandbox(&sandbox).await.unwrap();
-            assert_eq!(address(&Observed::read(&runtime, uid).await.unwrap(), "192.0.2.1"), wanted);
+            let pod: Pod = serde_json::from_value(json!({"spec": {"hostNetwork": network, "containers": []}})).unwrap();
+            assert_eq!(address(&pod, &Observed::read(&runtime, uid).await.unwrap(), "192.0.2.1"), wanted);
         }
     }
 
@@ -370,13 +373,31 @@ mod tests {
         let target = Target {
             namespace: "n".into(),
             container_id: String::new(),
-            pod_ip: address(&Observed::default(), "127.0.0.1"),
+            pod_ip: address(&Pod::default(), &Observed::default(), "127.0.0.1"),
             runtime,
         };
         let container = Container::default();
         tokio::select! {
             outcome = handler::http_get(&target, &container, &get, Duration::from_secs(60)) => assert!(outcome.is_err()),
             _ = server.accept() => panic!("the hook has reached the node"),
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_pod_with_host_network_is_probed_at_the_node_if_its_sandbox_has_no_address() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = server.local_addr().unwrap().port();
+        let probe = json!({"tcpSocket": {"port": port}, "failureThreshold": 1, "timeoutSeconds": 60});
+        let (runtime, mut observed) = running_containers(1).await;
+        observed.sandboxes[0].ips.clear();
+        for on_host in [true, false] {
+            let spec = json!({"hostNetwork": on_host, "containers": [{"name": "0", "readinessProbe": probe}]});
+            let pod: Arc<Pod> = Arc::new(serde_json::from_value(json!({"spec": spec})).unwrap());
+            let (mut probes, wake) = (Probes::new("127.0.0.1".into()), Arc::new(Notify::new()));
+            let (recorder, mut health, mut unready) = (Recorder::disconnected(), Health::default(), BTreeSet::new());
+            probes.apply(&pod, &observed, &runtime, &recorder, &wake, &mut health, &mut unready);
+            wake.notified().await;
+            assert_eq!(probes.readiness("0"), Some(on_host));
         }
     }
 

@@ -407,7 +407,7 @@ impl Worker {
         Target {
             namespace: pod.metadata.namespace.clone().unwrap_or_default(),
             container_id: id.to_owned(),
-            pod_ip: probes::address(observed, &self.shared.options.node_ip.to_string()),
+            pod_ip: probes::address(pod, observed, &self.shared.options.node_ip.to_string()),
             runtime: Arc::clone(&self.shared.runtime),
         }
     }
