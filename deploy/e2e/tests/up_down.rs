@@ -46,10 +46,13 @@ impl Machine {
             .env("PATH", format!("{}:{path}", self.folder.path().display()))
             .output()?;
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        let log = fs::read_to_string(self.data().join("server.log")).unwrap_or_default();
-        let tail = &log[log.floor_char_boundary(log.len().saturating_sub(4000))..];
-        ensure!(output.status.success(), "{script}: {}\n{text}\n--- server\n{tail}", output.status);
+        ensure!(output.status.success(), "{script}: {}\n{text}\n--- server\n{}", output.status, self.log_tail());
         Ok(text)
+    }
+
+    fn log_tail(&self) -> String {
+        let log = fs::read_to_string(self.data().join("server.log")).unwrap_or_default();
+        log[log.floor_char_boundary(log.len().saturating_sub(4000))..].to_owned()
     }
 
     /// Remaining mounts in the data directory, and processes that have it in their command line or their root in it.
@@ -104,9 +107,9 @@ fn down_stops_everything_and_up_works_again_afterwards() -> Result<()> {
         let list = ["--net=/proc/self/fd/0", "sh", "-c", "nft list tables; ip link"];
         Ok(String::from_utf8(Command::new("nsenter").args(list).stdin(namespace.try_clone()?).output()?.stdout)?)
     };
-    ensure!(network()?.contains("raftsman-services"), "{}", network()?);
+    ensure!(network()?.contains("raftsman-services"), "before down: {}", network()?);
     let down = machine.deploy("down", &[])?;
-    ensure!(!network()?.contains("raftsman-"), "{}", network()?);
+    ensure!(!network()?.contains("raftsman-"), "{down}\n{}\n--- server\n{}", network()?, machine.log_tail());
     ensure!(down.contains("stopped 2 pods"), "{down}");
     ensure!(machine.left().is_empty(), "{:#?}", machine.left());
     ensure!(!Path::new("/run/netns").join(&machine.namespace).exists(), "the network namespace was not deleted");
