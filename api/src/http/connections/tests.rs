@@ -152,8 +152,8 @@ async fn closed_connections_do_not_count_toward_the_limits_for_strangers() {
 async fn connections_that_use_no_memory_are_not_closed_to_release_some() {
     let connections = Arc::new(Connections::new(LIMITS));
     let users = ["a", "b", "c"].map(|name| open(&connections, address(1), Some(name), 2));
-    for entries in &users {
-        entries[0].usage().hold(600);
+    for (entries, bytes) in users.iter().zip([700, 600, 500]) {
+        entries[0].usage().hold(bytes);
     }
     connections.enforce();
     assert_eq!(users.iter().map(|entries| closed(entries)).sum::<usize>(), 2);
