@@ -218,8 +218,15 @@ stop_server() {
         say "stopping the server (pid $pid)"
         # Root is needed only where root started it.
         kill "$pid" 2>/dev/null || as_root kill "$pid"
-        wait_for 40 stopped "$1" || fail "pid $pid did not stop within 40 s"
+        wait_for 40 has_ended "$pid" || fail "pid $pid did not stop within 40 s"
     fi
     rm -f "$1/up.pid"
 }
-stopped() { ! running_server "$1"; }
+
+# has_ended PID: true if all threads of the process have ended. A dying process loses its command line, and its first thread can be a
+# zombie, before its locks and ports are released.
+has_ended() {
+    local status
+    status=$(cat "/proc/$1/status" 2>/dev/null) || return 0
+    [[ $status == *$'\nState:\tZ'*$'\nThreads:\t1\n'* ]]
+}

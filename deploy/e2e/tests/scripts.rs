@@ -102,6 +102,28 @@ fn down_continues_after_a_failed_unmount_and_keeps_the_mounts_of_the_machine() -
     Ok(())
 }
 
+/// Stops a server that loses its command line at the signal, as a dying process does, and ends only while `stop_server` waits.
+const STOP_DYING_SERVER: &str = r#". "$1/../lib.sh"
+mkfifo in out
+sh -c 'echo; read line; exec cat' server --data-dir "$PWD" <in >out &
+echo $! >up.pid
+exec 3>in 4<out
+read -r <&4
+kill() { printf '\n\n' >&3; read -r <&4; }
+sleep() { exec 3>&-; wait; touch ended; }
+stop_server "$PWD"
+test -e ended
+"#;
+
+#[test]
+fn a_server_without_its_command_line_has_not_ended_yet() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let arguments = ["-c", STOP_DYING_SERVER, "bash", env!("CARGO_MANIFEST_DIR")];
+    let output = Command::new("bash").args(arguments).current_dir(folder.path()).output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
 #[test]
 fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Result<()> {
     if containers_are_skipped() {

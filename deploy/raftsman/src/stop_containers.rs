@@ -10,6 +10,11 @@ use node::Tools;
 use node::volumes::mounts;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Time between two attempts to lock the data directory.
+const LOCK_PERIOD: Duration = Duration::from_millis(100);
+const LOCK_ATTEMPTS_MAX: usize = 50;
 
 /// Flags of `raftsman stop-containers`.
 #[derive(Args)]
@@ -30,7 +35,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         // A node with another container runtime has network services, too.
         return if data_dir.join("node").is_dir() { remove_network() } else { Ok(()) };
     }
-    let _lock = lock(&data_dir)?;
+    let _lock = wait_for_lock(&data_dir, || std::thread::sleep(LOCK_PERIOD))?;
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
     let has_installed_cni = last_settings.pod_network == Some(PodNetwork::Cni);
     logs::init(logs::Format::Text, DEFAULT_LOG_FILTER);
@@ -53,6 +58,17 @@ fn unmount_volumes(node: &Path) -> Result<()> {
 
 fn remove_network() -> Result<()> {
     runtimes::one()?.block_on(crate::network::remove()).context("failed to remove the network of the node")
+}
+
+/// Retries [`lock`]. A killed server keeps it until its memory is freed, and a new child process until it executes its program.
+fn wait_for_lock(data_dir: &Path, mut pause: impl FnMut()) -> Result<File> {
+    for _ in 1..LOCK_ATTEMPTS_MAX {
+        if let Ok(file) = lock(data_dir) {
+            return Ok(file);
+        }
+        pause();
+    }
+    lock(data_dir)
 }
 
 /// The lock of the server or agent, so that it cannot start meanwhile.
@@ -84,5 +100,15 @@ mod tests {
         mounts::unmount_all(node.path()).unwrap();
         unmounted.unwrap();
         assert_eq!(left, [true, true, false, false]);
+    }
+
+    #[test]
+    fn the_lock_of_a_dying_agent_is_awaited() {
+        let data_dir = tempfile::tempdir().unwrap();
+        fs::create_dir(data_dir.path().join(agent::FOLDER)).unwrap();
+        let held = lock(data_dir.path()).unwrap();
+        let error = wait_for_lock(data_dir.path(), || ()).unwrap_err().to_string();
+        assert!(error.starts_with("an agent is running on "), "{error}");
+        wait_for_lock(data_dir.path(), || held.unlock().unwrap()).unwrap();
     }
 }
