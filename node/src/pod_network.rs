@@ -103,7 +103,7 @@ async fn follow(api: Api<Node>, params: watcher::Config, known: watch::Sender<No
 }
 
 /// Removes routes, VXLAN device and rules, after all pods have stopped.
-pub(crate) async fn remove() {
+pub async fn remove() {
     // Each command fails if there is nothing to remove.
     for family in ["-4", "-6"] {
         let _ = programs::run("ip", &[family, "route", "flush", "proto", plan::ROUTE_PROTOCOL]).await;

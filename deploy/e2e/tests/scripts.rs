@@ -125,6 +125,49 @@ fn a_server_without_its_command_line_has_not_ended_yet() -> Result<()> {
 }
 
 #[test]
+fn down_retries_the_cleanup_of_a_node_with_any_runtime_until_it_succeeds() -> Result<()> {
+    let programs = Programs::new()?;
+    fs::create_dir_all(programs.path("data/node"))?;
+    std::os::unix::fs::symlink(programs.path("bin/raftsman"), programs.path("data/up.binary"))?;
+    let down = || programs.script("down").output().map(|output| text(&output));
+    ensure!(down()?.contains("raftsman stop-containers"), "the missing program is not reported");
+    for status in [1, 0] {
+        programs.add("raftsman", &format!("echo \"called $1\"; exit {status}"))?;
+        ensure!(down()?.contains("called stop-containers"), "the program with status {status} was not called");
+    }
+    ensure!(!down()?.contains("stop-containers"), "a successful cleanup is repeated");
+    Ok(())
+}
+
+/// Runs `stop-containers` of the program `$1` with a broken containerd. The script needs separate mount and network namespaces.
+const STOP_WITHOUT_CONTAINERD: &str = r#"mount -t tmpfs none /run
+mkdir -p store node/containerd/config.toml
+touch store/lock
+for fault in true "mount --bind /bin/false $(command -v busybox)"; do
+    $fault
+    nft 'add table inet raftsman-pods; add table ip raftsman-services'
+    ip link add raftsman-node type bridge
+    if "$1" stop-containers --data-dir "$PWD"; then exit 1; fi
+    if (nft list tables; ip link) | grep raftsman-; then exit 1; fi
+done
+"#;
+
+#[test]
+fn the_network_is_removed_if_containerd_cannot_start() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let folder = tempfile::tempdir()?;
+    let output = Command::new("unshare")
+        .args(["--mount", "--net", "bash", "-ec", STOP_WITHOUT_CONTAINERD, "bash"])
+        .arg(e2e::binary::raftsman()?)
+        .current_dir(folder.path())
+        .output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
+#[test]
 fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Result<()> {
     if containers_are_skipped() {
         return Ok(());

@@ -39,10 +39,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
     let has_installed_cni = last_settings.pod_network == Some(PodNetwork::Cni);
     logs::init(logs::Format::Text, DEFAULT_LOG_FILTER);
-    let tools = Tools::find().context("containers cannot be stopped")?;
-    let stopped = runtimes::one()?.block_on(node::stop_containers(&directory, tools, has_installed_cni));
+    let runtime = runtimes::one()?;
+    let stopped = Tools::find().context("containers cannot be stopped").and_then(|tools| {
+        let stopped = runtime.block_on(node::stop_containers(&directory, tools, has_installed_cni));
+        stopped.context("not all containers could be stopped")
+    });
+    runtime.block_on(node::pod_network::remove());
     let removed = remove_network();
-    println!("stopped {} pods", stopped.context("not all containers could be stopped")?);
+    println!("stopped {} pods", stopped?);
     unmount_volumes(&data_dir.join("node")).and(removed)
 }
 

@@ -26,7 +26,6 @@ pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: 
     let supervisor = Supervisor::new();
     run_containerd(&containerd, &supervisor);
     let stopped = stop_all(&containerd, &runtime).await;
-    crate::pod_network::remove().await;
     supervisor.shut_down();
     let late = supervisor.wait(STOP_MAX).await;
     if !late.is_empty() {
