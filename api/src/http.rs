@@ -22,6 +22,7 @@ pub mod request_body;
 pub mod respond;
 pub(crate) mod segments;
 pub mod tls;
+mod unauthenticated;
 pub(crate) mod upgrade;
 pub(crate) mod usage;
 

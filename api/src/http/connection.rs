@@ -5,6 +5,7 @@ use crate::http::delivery::count_headers;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::records::Records;
+use crate::http::unauthenticated::Unauthenticated;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
@@ -84,6 +85,8 @@ pub async fn serve<S: Service>(
     let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), is_http2);
     let io = TokioIo::new(output.clone());
     let upgraded = Arc::new(Mutex::new(None));
+    let stop = stop.child_token();
+    let unauthenticated = is_http2.then(|| Unauthenticated::new(Arc::clone(&peer.usage), stop.clone()));
     let handler = {
         let (peer, upgraded) = (Arc::clone(&peer), Arc::clone(&upgraded));
         service_fn(move |request: Request<hyper::body::Incoming>| {
@@ -91,11 +94,13 @@ pub async fn serve<S: Service>(
             let headers = peer.usage.hold_headers(request.headers());
             let request = request.map(|body| RequestBody::incoming(body, is_http2, Arc::clone(&peer.usage)));
             let usage = Arc::clone(&peer.usage);
+            let attempt = unauthenticated.as_ref().and_then(Unauthenticated::attempt);
             // Boxed, because hyper keeps the memory of this future until the body ends, which for a watch takes an hour.
             let served = Box::pin(service.serve(peer, request));
             async move {
                 let mut response = served.await;
                 drop(headers);
+                drop(attempt);
                 count_headers(&usage, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     *upgraded.lock() = Some(Upgraded(std::mem::replace(response.body_mut(), Body::empty())));

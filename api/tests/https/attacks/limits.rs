@@ -10,13 +10,21 @@ use api::http::{Body, Peer, RequestBody};
 use daemon::{OnError, Supervisor, TaskKind};
 use http::{Request, Response};
 use std::sync::Arc;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 const CONNECTIONS_MAX: usize = 40;
 const ACCEPT: TaskKind = TaskKind { name: "accept", on_error: OnError::Log };
+
+// Types and flags of HTTP/2 frames.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
 
 struct Hello;
 
@@ -52,4 +60,45 @@ async fn many_idle_connections_do_not_block_other_clients() {
     }
     assert_eq!(dial.connect(address).await.get("/").await.text, "hello");
     assert_eq!(idle[0].read_to_end(&mut Vec::new()).await.unwrap_or_default(), 0, "the first one has been closed");
+}
+
+/// Reads HTTP/2 frames until a response is complete, and sets `has_goaway` if one of them is a GOAWAY.
+async fn read_response(stream: &mut (impl AsyncRead + Unpin), has_goaway: &mut bool) -> std::io::Result<()> {
+    loop {
+        let mut head = [0_u8; 9];
+        stream.read_exact(&mut head).await?;
+        let mut payload = vec![0_u8; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).await?;
+        match head[3] {
+            DATA | HEADERS if head[4] & END_STREAM != 0 => return Ok(()),
+            GOAWAY => *has_goaway = true,
+            _ => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_unauthenticated_http2_connection_ends_even_if_its_client_ignores_goaway() {
+    const REQUESTS: u32 = 250;
+    // GET https://x/livez
+    const BLOCK: &[u8] = b"\x82\x87\x01\x01x\x04\x06/livez";
+    let server = crate::server().await;
+    for identity in [None, Some(&server.admin)] {
+        let dial = Dial { http2: true, ..server.dial(identity) };
+        let mut stream = dial.tls(server.address).await.expect("TLS");
+        stream.write_all(daemon::frames::PREFACE).await.expect("sent");
+        stream.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await.expect("sent");
+        let (mut responses, mut has_goaway) = (0_u32, false);
+        while responses < REQUESTS {
+            let mut frame = vec![0, 0, BLOCK.len() as u8, HEADERS, END_STREAM | END_HEADERS];
+            frame.extend(u32::to_be_bytes(2 * responses + 1));
+            frame.extend_from_slice(BLOCK);
+            if stream.write_all(&frame).await.is_err() || read_response(&mut stream, &mut has_goaway).await.is_err() {
+                break;
+            }
+            responses += 1;
+        }
+        assert_ne!(responses, 0);
+        assert_eq!([has_goaway, responses < REQUESTS], [identity.is_none(); 2]);
+    }
 }

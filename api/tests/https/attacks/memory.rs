@@ -34,9 +34,13 @@ async fn clients_without_credentials_cannot_send_headers_without_end() {
     for _ in 0..REQUESTS {
         assert_eq!(get(&mut admin, "/version", HEADER_BYTES).await.expect("a response"), 200);
     }
-    let mut client = connect(&server, None, WINDOW_BYTES).await;
+    // With HTTP/2 the connection would end after the first request.
+    let mut client = server.dial(None).connect(server.address).await;
     let mut responses = 0;
-    while responses < REQUESTS && get(&mut client, "/version", HEADER_BYTES).await.is_ok() {
+    while responses < REQUESTS {
+        let large = http::Request::get("/version").header("host", "x").header("x-large", "x".repeat(HEADER_BYTES));
+        let Ok(response) = client.send(large.body(Default::default()).expect("a request")).await else { break };
+        response.into_body().collect().await.expect("a body");
         responses += 1;
     }
     assert!((10..REQUESTS).contains(&responses), "{responses}");
