@@ -14,6 +14,7 @@ pub mod context;
 mod delivery;
 pub(crate) mod forward;
 mod frame_counters;
+mod handshake;
 mod metered;
 pub mod peer;
 pub mod query;

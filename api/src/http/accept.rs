@@ -2,14 +2,14 @@
 
 use crate::http::connection::{self, Service};
 use crate::http::connections::{Connections, ENFORCED_EVERY};
+use crate::http::handshake::handshake;
 use crate::http::peer::Peer;
 use crate::http::tls::ServerTls;
 use crate::metrics;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::MissedTickBehavior;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -72,7 +72,7 @@ impl<S: Service> Acceptor<S> {
             self.tasks.spawn(async move {
                 let deadline = Duration::from_secs(HANDSHAKE_DEADLINE_SECONDS);
                 let outcome = tokio::select! {
-                    outcome = tokio::time::timeout(deadline, handshake(tls, stream)) => outcome,
+                    outcome = tokio::time::timeout(deadline, handshake(tls, stream, entry.usage())) => outcome,
                     () = entry.usage().closed() => return,
                 };
                 entry.established();
@@ -97,9 +97,4 @@ impl<S: Service> Acceptor<S> {
             });
         }
     }
-}
-
-async fn handshake(tls: TlsAcceptor, stream: TcpStream) -> std::io::Result<tokio_rustls::server::TlsStream<TcpStream>> {
-    api_streams::configure(&stream)?;
-    tls.accept(stream).await
 }

@@ -2,6 +2,7 @@
 //! idle, or whose client does not read its responses.
 
 use crate::http::delivery::count_headers;
+use crate::http::handshake::Socket;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::records::Records;
@@ -19,7 +20,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
@@ -73,8 +73,8 @@ pub trait Service: Send + Sync + 'static {
 
 /// Serves one connection until it ends. After `stop` is cancelled it accepts no further request and ends when the running
 /// ones are complete.
-pub async fn serve<S: Service>(
-    stream: TlsStream<TcpStream>,
+pub(super) async fn serve<S: Service>(
+    stream: TlsStream<Socket>,
     peer: Arc<Peer>,
     service: Arc<S>,
     stop: CancellationToken,
@@ -198,7 +198,7 @@ where
 /// Runs the connection and checks its limits every [`CHECK_SECONDS`].
 async fn drive(
     connection: impl Drive,
-    output: &Gathered<Metered<Records<TcpStream>>>,
+    output: &Gathered<Metered<Records<Socket>>>,
     peer: &Peer,
     stop: &CancellationToken,
 ) -> Result<(), BoxError> {
@@ -268,7 +268,7 @@ fn verdict(usage: &Usage) -> Verdict {
 fn poll_turn(
     cx: &mut Context<'_>,
     connection: Pin<&mut impl Drive>,
-    output: &Gathered<Metered<Records<TcpStream>>>,
+    output: &Gathered<Metered<Records<Socket>>>,
     usage: &Usage,
     has_yielded: &mut bool,
 ) -> Poll<Result<(), BoxError>> {

@@ -2,16 +2,17 @@
 
 use crate::client::Dial;
 use crate::pki::Ca;
-use api::http::accept::Acceptor;
+use api::http::accept::{Acceptor, HANDSHAKE_DEADLINE_SECONDS};
 use api::http::connection::Service;
 use api::http::connections::{Connections, Limits};
 use api::http::tls::{self, ServerTls, TlsMaterial};
 use api::http::{Body, Peer, RequestBody};
 use daemon::{OnError, Supervisor, TaskKind};
 use http::{Request, Response};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -34,15 +35,11 @@ impl Service for Hello {
     }
 }
 
-// proves: OP-02
-#[tokio::test]
-async fn many_idle_connections_do_not_block_other_clients() {
-    let ca = Ca::new("ca");
+async fn listen(ca: &Ca, limits: Limits) -> (SocketAddr, Supervisor) {
     let identity = ca.server();
     let material = TlsMaterial { cert_chain_pem: identity.cert_pem.into(), key_pem: identity.key_pem.into() };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let limits = Limits { connections: CONNECTIONS_MAX, unauthenticated: CONNECTIONS_MAX, ..Limits::default() };
     let acceptor = Acceptor {
         listener,
         tls: Arc::new(ServerTls::new(tls::server_config(&material, &[]).expect("usable"))),
@@ -53,6 +50,27 @@ async fn many_idle_connections_do_not_block_other_clients() {
     };
     let supervisor = Supervisor::new();
     supervisor.spawn(ACCEPT, acceptor.run());
+    (address, supervisor)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_input_of_a_stalled_handshake_counts_as_memory() {
+    let limits = Limits { unauthenticated_memory_bytes: 4_000, ..Limits::default() };
+    let (address, _supervisor) = listen(&Ca::new("ca"), limits).await;
+    let started = tokio::time::Instant::now();
+    let mut stream = TcpStream::connect(address).await.expect("TCP");
+    // The first half of a TLS record of 16 KiB.
+    stream.write_all(&[vec![22_u8, 3, 1, 0x40, 0], vec![0; 0x2000]].concat()).await.expect("sent");
+    assert_eq!(stream.read_to_end(&mut Vec::new()).await.unwrap_or_default(), 0);
+    assert!(started.elapsed().as_secs() < HANDSHAKE_DEADLINE_SECONDS);
+}
+
+// proves: OP-02
+#[tokio::test]
+async fn many_idle_connections_do_not_block_other_clients() {
+    let ca = Ca::new("ca");
+    let limits = Limits { connections: CONNECTIONS_MAX, unauthenticated: CONNECTIONS_MAX, ..Limits::default() };
+    let (address, _supervisor) = listen(&ca, limits).await;
     let dial = Dial::new(&ca, None);
     let mut idle = Vec::new();
     for _ in 0..2 * CONNECTIONS_MAX {
