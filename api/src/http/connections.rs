@@ -171,13 +171,16 @@ impl Connections {
     /// begins unauthenticated.
     pub(crate) fn close_some(&self) {
         let table = self.table.lock();
-        let count = table.open.len().div_ceil(SPARE_PART);
-        let share = table.open.len() * UNAUTHENTICATED_MAX / CONNECTIONS_MAX;
-        let unauthenticated = || table.open.values().filter(|open| open.usage.user().is_none());
+        let open = || table.open.values().filter(|open| !open.usage.is_closed());
+        let open_count = open().count();
+        // Closed connections release their descriptors as soon as their tasks run.
+        let count = table.open.len().div_ceil(SPARE_PART).saturating_sub(table.open.len() - open_count);
+        let share = open_count * UNAUTHENTICATED_MAX / CONNECTIONS_MAX;
+        let unauthenticated = || open().filter(|open| open.usage.user().is_none());
         if unauthenticated().count() > share {
             close_quiet(unauthenticated(), count);
         } else {
-            close_quiet(table.open.values(), count);
+            close_quiet(open(), count);
         }
     }
 }

@@ -172,6 +172,18 @@ async fn without_file_descriptors_strangers_are_closed_first_unless_they_are_few
 }
 
 #[tokio::test]
+async fn the_file_descriptors_of_closed_connections_count_as_released() {
+    for (ending, expected) in [(1usize, 1usize), (2, 0), (20, 0)] {
+        let connections = Arc::new(Connections::default());
+        let user = open(&connections, address(0), Some("operator"), 40);
+        let stranger = open(&connections, address(1), None, ending);
+        stranger.iter().for_each(|entry| entry.usage().close());
+        connections.close_some();
+        assert_eq!(closed(&user), expected, "{ending} closed before");
+    }
+}
+
+#[tokio::test]
 async fn stalled_handshakes_do_not_block_other_clients_behind_the_same_address() {
     let connections = Arc::new(Connections::default());
     let stalled: Vec<_> = (0..HANDSHAKES_PER_ADDRESS_MAX).map(|_| connections.accept(address(1))).collect();
