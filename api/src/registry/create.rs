@@ -18,6 +18,7 @@ use api_machinery::status::{Status, reason};
 use api_storage::{NewObject, ReadRevision, StorageError};
 use serde_json::Value;
 use std::borrow::Cow;
+use std::collections::HashSet;
 use tracing::Instrument;
 
 /// Seconds after which a client may retry with another generated name.
@@ -229,11 +230,10 @@ fn unusable_name(name: &str) -> Option<Error> {
 }
 
 /// Joins the warnings of the kind and of admission, up to the limit of a response. They do not count as memory while the write waits.
-pub(super) fn kept_warnings(mut warnings: Vec<String>, admitted: Vec<String>) -> Vec<String> {
-    warnings.extend(admitted);
-    warnings.truncate(WARNINGS_MAX);
-    warnings.shrink_to_fit();
-    warnings
+pub(super) fn kept_warnings(warnings: Vec<String>, admitted: Vec<String>) -> Vec<String> {
+    let mut seen = HashSet::new();
+    let distinct = warnings.into_iter().chain(admitted).filter(|text| !text.is_empty() && seen.insert(text.clone()));
+    distinct.take(WARNINGS_MAX).collect()
 }
 
 /// The error for a name that is taken. With `generateName` it asks the client to retry.
@@ -272,4 +272,15 @@ pub(crate) fn set_scope(kind: &Kind, namespace: &str, object: &mut Value) -> Res
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_warnings_do_not_displace_others() {
+        let admitted = vec![String::new(), "a".to_owned(), "b".to_owned()];
+        assert_eq!(kept_warnings(vec!["b".to_owned(); WARNINGS_MAX], admitted), ["b", "a"]);
+    }
 }
