@@ -5,7 +5,9 @@
 use crate::http::{Body, Query, respond};
 use ::http::{HeaderValue, Response, StatusCode};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
+use std::collections::HashSet;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +58,8 @@ impl Root {
 pub struct Health {
     checks: Arc<Vec<Arc<dyn Check>>>,
     slis: Arc<Slis>,
+    /// The checks whose failure has been logged, until they pass again.
+    failing: Arc<Mutex<HashSet<&'static str>>>,
 }
 
 /// The metrics of the checks, which only `/metrics/slis` returns.
@@ -100,7 +104,11 @@ impl Health {
     /// The check `ping`, followed by these.
     pub fn new(checks: impl IntoIterator<Item = Arc<dyn Check>>) -> Self {
         let ping: Arc<dyn Check> = Arc::new(Ping);
-        Self { checks: Arc::new(std::iter::once(ping).chain(checks).collect()), slis: Arc::default() }
+        Self {
+            checks: Arc::new(std::iter::once(ping).chain(checks).collect()),
+            slis: Arc::default(),
+            failing: Arc::default(),
+        }
     }
 
     /// All paths of health endpoints, unsorted.
@@ -164,19 +172,36 @@ impl Health {
         true
     }
 
+    /// Logs only changes of the result, because clients without credentials can run checks.
+    async fn run_and_log(&self, check: &Arc<dyn Check>) -> Result<(), String> {
+        let (name, outcome) = (check.name(), within_time(check).await);
+        if self.note_result(name, outcome.is_ok()) {
+            match &outcome {
+                Ok(()) => tracing::info!(check = name, "health check passes again"),
+                Err(error) => tracing::info!(check = name, error = error.as_str(), "health check failed"),
+            }
+        }
+        outcome
+    }
+
+    /// Returns true if the result differs from the last one.
+    fn note_result(&self, name: &'static str, passed: bool) -> bool {
+        let mut failing = self.failing.lock();
+        if passed { failing.remove(name) } else { failing.insert(name) }
+    }
+
     async fn all(&self, root: Root, query: &Query) -> Response<Body> {
         let mut excluded = excluded(query);
         let mut text = String::new();
         let mut failed = false;
         for check in self.checks.iter().filter(|check| check.counts_for(root)) {
             let name = check.name();
-            let outcome = if excluded.contains(&name) { Ok(()) } else { within_time(check).await };
+            let outcome = if excluded.contains(&name) { Ok(()) } else { self.run_and_log(check).await };
             self.slis.record(root, name, outcome.is_ok());
             let line = if let Some(at) = excluded.iter().position(|other| *other == name) {
                 excluded.remove(at);
                 writeln!(text, "[+]{name} excluded: ok")
-            } else if let Err(error) = outcome {
-                tracing::info!(check = name, root = root.name(), error, "health check failed");
+            } else if outcome.is_err() {
                 failed = true;
                 writeln!(text, "[-]{name} failed: reason withheld")
             } else {
@@ -297,5 +322,14 @@ mod tests {
         for path in ["/livezz", "/livez/", "/livez/etcd/", "//livez"] {
             assert!(health.reply(path, &Query::default()).await.is_none(), "{path}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_failure_is_new_only_after_the_check_has_passed() {
+        let health = Health::new([Arc::new(Fixed("etcd", true, Err("no leader"))) as Arc<dyn Check>]);
+        assert_eq!(ask(&health, "/readyz", "").await.0, 500);
+        assert_eq!(ask(&health, "/readyz", "exclude=etcd").await.0, 200);
+        let changes = [false, true, true, false].map(|passed| health.note_result("etcd", passed));
+        assert_eq!(changes, [false, true, false, true]);
     }
 }
