@@ -37,4 +37,17 @@ mod tests {
             |provider: CryptoProvider| Vec::from_iter(provider.cipher_suites.iter().map(|suite| suite.suite()));
         assert_eq!(suites(with_aes_of_ring(aws_lc_rs::default_provider())), suites(aws_lc_rs::default_provider()));
     }
+
+    #[test]
+    fn ring_provides_aes_where_it_is_faster() {
+        // `==` compares only the IDs of suites.
+        let suites_of_ring = |provider: CryptoProvider| {
+            let of_ring = Vec::from_iter(ring::ALL_CIPHER_SUITES.iter().filter_map(|suite| suite.tls13()));
+            let suites = Vec::from_iter(provider.cipher_suites.iter().filter_map(|suite| suite.tls13()));
+            suites.into_iter().filter(|suite| of_ring.iter().any(|other| std::ptr::eq(*suite, *other))).count()
+        };
+        assert_eq!(suites_of_ring(aws_lc_rs::default_provider()), 0);
+        assert_eq!(suites_of_ring(with_aes_of_ring(aws_lc_rs::default_provider())), 2);
+        assert_eq!(suites_of_ring(provider()), if is_ring_faster() { 2 } else { 0 });
+    }
 }
