@@ -9,7 +9,7 @@
 //!
 //! A subject with the prefix `-` is removed from existing bindings; earlier versions bound it. An indented line is a rule of
 //! the role above it: `VERBS GROUPS RESOURCES [NAMES]`. Lists are separated by commas, `core` is the core group, and group
-//! `@` is for non-resource paths.
+//! `@` is for non-resource paths. A rule with the prefix `-` is removed from existing roles that have exactly this rule.
 
 use crate::auth::authz::{Rule, escalation};
 use api_machinery::meta;
@@ -26,7 +26,7 @@ pub(super) struct Default {
     /// `clusterroles`, `clusterrolebindings`, `roles` or `rolebindings`.
     pub resource: &'static str,
     pub object: Value,
-    /// Subjects to remove from an existing binding.
+    /// Subjects to remove from an existing binding, or rules to remove from an existing role.
     pub withdrawn: Vec<Value>,
 }
 
@@ -51,7 +51,10 @@ pub(super) fn defaults() -> Vec<Default> {
         }
         let mut words = line.split_whitespace();
         if line.starts_with(' ') {
-            if let Some(Value::Array(rules)) = objects.last_mut().and_then(|role| role.object.get_mut("rules")) {
+            let Some(role) = objects.last_mut() else { continue };
+            if let Some(withdrawn) = line.trim_start().strip_prefix('-') {
+                role.withdrawn.push(rule(withdrawn.split_whitespace()));
+            } else if let Some(Value::Array(rules)) = role.object.get_mut("rules") {
                 rules.push(rule(words));
             }
             continue;

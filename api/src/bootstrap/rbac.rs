@@ -1,5 +1,5 @@
-//! Creates and updates default roles and bindings: adds missing rules, subjects and labels, and removes subjects that
-//! earlier versions bound but that must no longer have the role. A binding that refers to another role is replaced.
+//! Creates and updates default roles and bindings: adds missing rules, subjects and labels, and removes the rules and
+//! subjects of earlier versions that `policy.txt` withdraws. A binding that refers to another role is replaced.
 
 use super::{Bootstrap, policy};
 use crate::registry::Part;
@@ -71,7 +71,7 @@ async fn write_one(
     bootstrap.registry.update(kind, &bootstrap.cx(namespace), name, Part::Main, change).await.map(|_| ())
 }
 
-/// Adds missing rules, subjects, selectors and labels of the default, and removes its withdrawn subjects. Returns `None` if nothing
+/// Adds missing rules, subjects, selectors and labels of the default, and removes the withdrawn ones. Returns `None` if nothing
 /// changes. Additions by users are kept. The rules of an aggregated role are set by its controller.
 fn reconcile(existing: &Value, default: &policy::Default) -> Option<Value> {
     if has_other_role(existing, default) {
@@ -103,13 +103,16 @@ fn has_other_role(existing: &Value, default: &policy::Default) -> bool {
     ["kind", "name"].iter().any(|key| existing["roleRef"][key] != default.object["roleRef"][key])
 }
 
-fn withdraw(binding: &mut Value, withdrawn: &[Value]) {
+fn withdraw(object: &mut Value, withdrawn: &[Value]) {
+    if let Some(Value::Array(rules)) = value::get_mut(object, &["rules"]) {
+        rules.retain(|rule| !withdrawn.contains(rule));
+    }
     let is_withdrawn =
         |subject: &Value| withdrawn.iter().any(|one| ["kind", "name"].iter().all(|key| one[key] == subject[key]));
-    let Some(Value::Array(subjects)) = value::get_mut(binding, &["subjects"]) else { return };
+    let Some(Value::Array(subjects)) = value::get_mut(object, &["subjects"]) else { return };
     subjects.retain(|subject| !is_withdrawn(subject));
     if subjects.is_empty() {
-        value::remove(binding, &["subjects"]);
+        value::remove(object, &["subjects"]);
     }
 }
 
@@ -155,5 +158,20 @@ mod tests {
         assert_eq!(reconcile(&existing, default).as_ref(), Some(&default.object));
         existing["subjects"] = json!([nodes, own]);
         assert_eq!(reconcile(&existing, default).expect("changed")["subjects"], json!([own]));
+    }
+
+    #[test]
+    fn the_approver_of_machines_loses_its_rule_for_all_leases_and_keeps_added_rules() {
+        let defaults = policy::defaults();
+        let wanted = ("clusterroles", "system:controller:machine-approver");
+        let default = defaults.iter().find(|one| (one.resource, meta::name(&one.object)) == wanted).expect("a role");
+        let with_rule = |verbs: Value| {
+            let mut role = default.object.clone();
+            let rule = json!({"verbs": verbs, "apiGroups": ["coordination.k8s.io"], "resources": ["leases"]});
+            role["rules"].as_array_mut().expect("rules").push(rule);
+            role
+        };
+        assert_eq!(reconcile(&with_rule(json!(["create", "get"])), default).as_ref(), Some(&default.object));
+        assert_eq!(reconcile(&with_rule(json!(["list"])), default), None);
     }
 }
