@@ -4,6 +4,8 @@
 pub const TOKEN_GROUP: &str = "system:bootstrappers:raftsman";
 /// Group of the services that run beside the kubelet of each machine: pod network, service proxy, DNS and local volumes.
 pub const GROUP: &str = "raftsman:machines";
+/// Group in the certificate with which API servers connect to nodes.
+pub const KUBELET_CLIENTS: &str = "system:raftsman:kubelet-clients";
 /// Prefix of their user names. The name of the node follows.
 pub const USER_PREFIX: &str = "raftsman:machine:";
 /// Name of the provisioner of local volumes, which runs on each machine.

@@ -258,4 +258,15 @@ mod tests {
         assert_eq!(binding["metadata"]["namespace"], "kube-node-lease");
         assert_eq!(binding["subjects"], find("clusterrolebindings", name)["subjects"]);
     }
+
+    #[test]
+    fn the_client_of_kubelets_may_use_only_subresources_of_nodes() {
+        let name = "raftsman:kubelet-client";
+        assert_eq!(find("clusterrolebindings", name)["subjects"][0]["name"], "system:raftsman:kubelet-clients");
+        let role = find("clusterroles", name);
+        for rule in role["rules"].as_array().expect("rules") {
+            let resources = rule["resources"].as_array().expect("resources");
+            assert!(resources.iter().filter_map(Value::as_str).all(|resource| resource.starts_with("nodes/")));
+        }
+    }
 }

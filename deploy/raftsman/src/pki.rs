@@ -27,6 +27,7 @@ pub(crate) use read::{Facts, split};
 use crate::files;
 use anyhow::{Context, Result, bail};
 use api::config::FrontProxy;
+use api_machinery::machines::KUBELET_CLIENTS;
 use clap::Args;
 use issue::Leaf;
 use std::fs::File;
@@ -127,7 +128,7 @@ impl Pki {
         let pki = Self::open(dir)?;
         let _lock = pki.lock()?;
         pki.ensure("ca", "admin", &Leaf::client("kubernetes-admin", Some("system:masters")))?;
-        pki.ensure("ca", "kubelet-client", &Leaf::client("kube-apiserver-kubelet-client", Some("system:masters")))?;
+        pki.ensure("ca", "kubelet-client", &Leaf::client("kube-apiserver-kubelet-client", Some(KUBELET_CLIENTS)))?;
         Ok(pki)
     }
 
@@ -569,5 +570,13 @@ mod tests {
         // The new certificate was not written.
         files::write_private(&new(&key), old.key.as_bytes()).unwrap();
         assert!(Pki::open(folder.path()).unwrap().pair("admin").unwrap() == renewed);
+    }
+
+    #[test]
+    fn the_client_of_kubelets_is_no_administrator_of_the_cluster() {
+        let folder = tempfile::tempdir().unwrap();
+        let pair = Pki::create(folder.path()).unwrap().pair("kubelet-client").unwrap();
+        let group = Facts::of(&pair.certificate).unwrap().organisation;
+        assert_eq!(group.as_deref(), Some("system:raftsman:kubelet-clients"));
     }
 }

@@ -2,6 +2,7 @@
 //! subresource of this Node by a SubjectAccessReview.
 
 use super::Caller;
+use api_machinery::machines::KUBELET_CLIENTS;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
@@ -44,8 +45,9 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// True if the client has full access to this node. API servers have it, so that reviews for other clients cannot delay them.
     pub(super) fn is_administrator(&self) -> bool {
-        self.groups.iter().any(|group| group == ADMINISTRATORS)
+        self.groups.iter().any(|group| group == ADMINISTRATORS || group == KUBELET_CLIENTS)
     }
 }
 
@@ -235,6 +237,7 @@ mod tests {
         assert_eq!(ask(Some(("monitor", "any")), "", "/containerLogs/a/b/c").await, (200, 1));
         assert_eq!(ask(Some(("other", "any")), "good", "/containerLogs/a/b/c").await, (403, 1));
         assert_eq!(ask(Some(("admin", ADMINISTRATORS)), "", "/exec/a/b/c").await, (200, 0));
+        assert_eq!(ask(Some(("server", "system:raftsman:kubelet-clients")), "", "/exec/a/b/c").await, (200, 0));
         tokio::time::advance(ACCEPTED_TTL).await;
         assert_eq!(ask(None, "good", "/pods").await, (200, 3));
     }
