@@ -16,8 +16,8 @@ use std::sync::Arc;
 use tower::retry::RetryLayer;
 use tower::{BoxError, ServiceBuilder};
 
-/// A client that trusts the CAs of the configuration, or those of the machine if it has none. Without a verification, or with a
-/// proxy, it is the client of kube instead.
+/// A client that trusts the CAs of the configuration, or those of the machine if it has none. Without a verification it is the
+/// client of kube instead. A proxy is an error, because kube is built without support for proxies.
 ///
 /// # Panics
 /// No default provider of rustls is installed. `main` installs one; a test must do so itself.
