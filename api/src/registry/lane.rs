@@ -6,14 +6,13 @@
 use super::{Cx, Kind, Registry};
 use crate::auth::UserInfo;
 use crate::filters::deadline;
-use crate::outbound::turns::WatchTurns;
 use api_machinery::field::ErrorList;
 use api_machinery::status::Status;
-use api_storage::{StorageError, Stored};
+use api_storage::{FairSemaphore, StorageError, Stored};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{Mutex, MutexGuard, Semaphore};
+use tokio::sync::{Mutex, MutexGuard};
 
 /// Longer stored objects take too long to decode for each request on the threads of the runtime. Callers use the lane, a cache or
 /// [`Registry::wait_to_parse`].
@@ -25,9 +24,8 @@ const CORES_PER_COMPUTATION: usize = 2;
 
 #[derive(Debug)]
 pub(crate) struct Lane {
-    slots: Semaphore,
-    /// Lets only one request per user wait for a slot. Seats limit these queues.
-    user_turns: WatchTurns,
+    /// Seats limit the queues of the users.
+    slots: FairSemaphore,
     /// Held by the one request without seats that may wait for a slot.
     unseated: Mutex<()>,
 }
@@ -35,11 +33,7 @@ pub(crate) struct Lane {
 impl Default for Lane {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Self {
-            slots: Semaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)),
-            user_turns: WatchTurns::default(),
-            unseated: Mutex::default(),
-        }
+        Self { slots: FairSemaphore::new(cores.div_ceil(CORES_PER_COMPUTATION)), unseated: Mutex::default() }
     }
 }
 
@@ -53,9 +47,7 @@ impl Lane {
     /// As [`Self::run`], for callers that have no queue of their own. At most one waiting computation of the user is ahead of those
     /// of other users. A user who is alone can still use all slots.
     pub(crate) async fn run_for<T>(&self, user: &UserInfo, work: impl FnOnce() -> T) -> T {
-        let turn = self.user_turns.take(user, Duration::MAX).await;
-        let _slot = self.slots.acquire().await;
-        drop(turn);
+        let _slot = self.slots.acquire_for(user.owner()).await;
         compute(work)
     }
 

@@ -30,6 +30,7 @@ mod storage;
 mod store_lists;
 mod store_ops;
 mod stored;
+mod turns;
 mod watch;
 mod woken;
 
@@ -50,5 +51,6 @@ pub use resource_store::{Companion, Edit, Encoded, Members, Reencrypted, Resourc
 pub use storage::Storage;
 pub use store_client::Store;
 pub use stored::{EncodingKey, Stored};
+pub use turns::{FairSemaphore, OwnerQueues};
 pub use watch::Watch;
 pub use woken::WhenWoken;
