@@ -15,10 +15,12 @@ use crate::http::BoxError;
 use crate::registry::Registry;
 use ::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use ::http::{Request, Response, StatusCode};
+use api_storage::FairSemaphore;
 use api_streams::Io;
 use bytes::Bytes;
 use credentials::Credentials;
 use daemon::Resolver;
+use futures::future::Either;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use pool::{Connection, Pool};
@@ -124,7 +126,7 @@ pub struct Client {
     connector: OnceLock<Result<TlsConnector, String>>,
     resolver: Resolver,
     pool: Arc<Pool>,
-    calls: Semaphore,
+    calls: FairSemaphore,
     large_calls: Semaphore,
     /// The time of the last response to a call.
     responded: Mutex<Option<Instant>>,
@@ -140,7 +142,7 @@ impl Client {
             connector: OnceLock::new(),
             resolver: Resolver::new(LOOKUPS_MAX),
             pool: Arc::default(),
-            calls: Semaphore::new(CALLS_MAX),
+            calls: FairSemaphore::new(CALLS_MAX),
             large_calls: Semaphore::new(LARGE_CALLS_MAX),
             responded: Mutex::default(),
         }
@@ -172,20 +174,22 @@ impl Client {
     /// True if further calls must wait although the server responds.
     pub(crate) fn is_overloaded(&self, now: Instant) -> bool {
         let responded = *self.responded.lock();
-        self.calls.available_permits() == 0 && responded.is_some_and(|at| now < at + SILENCE_MAX)
+        self.calls.is_busy() && responded.is_some_and(|at| now < at + SILENCE_MAX)
     }
 
-    /// Posts a review as JSON to the configured path, and returns the body of a successful response.
+    /// Posts a review as JSON to the configured path, and returns the body of a successful response. Waiting calls take turns
+    /// by their `owner`, if they have one.
     pub async fn post(
         &self,
         registry: &Registry,
+        owner: Option<&str>,
         body: Bytes,
         timeout: Duration,
         response_bytes_max: usize,
     ) -> Result<Bytes, Error> {
         let path = format!("{}?timeout={}s", self.path(), timeout.as_secs());
         let request = Request::post(&path).body(body)?;
-        let response = self.call(Some(registry), request, timeout, response_bytes_max).await;
+        let response = self.call_for(Some(registry), owner, request, timeout, response_bytes_max).await;
         response
             .map_err(|error| Error::Post { url: format!("https://{}{path}", self.authority()), source: error.into() })
     }
@@ -194,6 +198,17 @@ impl Client {
     pub async fn call(
         &self,
         registry: Option<&Registry>,
+        request: Request<Bytes>,
+        timeout: Duration,
+        response_bytes_max: usize,
+    ) -> Result<Bytes, Error> {
+        self.call_for(registry, None, request, timeout, response_bytes_max).await
+    }
+
+    async fn call_for(
+        &self,
+        registry: Option<&Registry>,
+        owner: Option<&str>,
         mut request: Request<Bytes>,
         timeout: Duration,
         response_bytes_max: usize,
@@ -205,7 +220,10 @@ impl Client {
         }
         request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         let call = async {
-            let _permit = self.calls.acquire().await;
+            let _permit = match owner {
+                Some(owner) => Either::Left(self.calls.acquire_for(owner).await),
+                None => Either::Right(self.calls.acquire().await),
+            };
             let response = self.exchange(registry, request, true).await?;
             *self.responded.lock() = Some(Instant::now());
             if !response.status().is_success() {

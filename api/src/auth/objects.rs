@@ -8,7 +8,9 @@ use crate::registry::kind::SharedStrategy;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use api_machinery::meta;
 use api_machinery::status::Status;
-use api_storage::{Change, EncodingKey, Preconditions, ReadRevision, ResourceStore, StorageError, Stored};
+use api_storage::{
+    Change, EncodingKey, FairSemaphore, Preconditions, ReadRevision, ResourceStore, StorageError, Stored,
+};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,14 +21,13 @@ use serde_json::Value;
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// Number of deleted objects, and of attempts to record a use, that are remembered. Above this the set is cleared.
 const REMEMBERED_MAX: usize = 16 * 1024;
 /// A longer `deletionTimestamp` is invalid.
 const TIMESTAMP_BYTES_MAX: usize = 64;
 /// Concurrent reads of the store, and updates that record the use of a token. Further ones wait. Authentication happens before the
-/// limits of requests in flight, so it needs its own limit.
+/// limits of requests in flight, so it needs its own limit. Namespaces take turns.
 const READS_MAX: usize = 64;
 
 const TOKEN: EncodingKey = EncodingKey("auth/token");
@@ -46,10 +47,10 @@ pub struct LiveObjects {
     gone: Mutex<HashSet<Box<str>>>,
     /// Revisions of large Secrets, with the day whose use was written to them.
     attempted: Mutex<HashSet<(i64, Date)>>,
-    reads: Semaphore,
+    reads: FairSemaphore,
     /// Reads and updates of the Secrets that contain tokens. These tokens lack the uid of their Secret, so a revoked one is looked up at
     /// each use, which must not delay other tokens.
-    legacy_reads: Semaphore,
+    legacy_reads: FairSemaphore,
 }
 
 impl std::fmt::Debug for LiveObjects {
@@ -76,20 +77,20 @@ impl LiveObjects {
             nodes: kind("nodes")?.store()?.clone(),
             gone: Mutex::default(),
             attempted: Mutex::default(),
-            reads: Semaphore::new(READS_MAX),
-            legacy_reads: Semaphore::new(READS_MAX),
+            reads: FairSemaphore::new(READS_MAX),
+            legacy_reads: FairSemaphore::new(READS_MAX),
         })
     }
 }
 
 /// Reads an object from the store; `None` if it does not exist.
 async fn read(
-    permits: &Semaphore,
+    permits: &FairSemaphore,
     store: &ResourceStore,
     namespace: Option<&str>,
     name: &str,
 ) -> Result<Option<Arc<Stored>>, String> {
-    let _permit = permits.acquire().await.map_err(|error| error.to_string())?;
+    let _permit = permits.acquire_for(namespace.unwrap_or_default()).await.map_err(|error| error.to_string())?;
     match get(store, namespace, name).await {
         Ok(object) => Ok(Some(object)),
         Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
@@ -185,7 +186,7 @@ impl Objects for LiveObjects {
         let is_cached = self.secrets.cached_objects().is_some() || self.secrets.catch_up().await.is_ok();
         let _permit = match is_cached {
             true => None,
-            false => Some(self.reads.acquire().await.map_err(|error| error.to_string())?),
+            false => Some(self.reads.acquire_for("bootstrap tokens").await.map_err(|error| error.to_string())?),
         };
         match self.secrets.get(Some("kube-system"), name, ReadRevision::Any).await {
             Ok(secret) => secret.decode().map(Some).map_err(|error| error.to_string()),
@@ -207,7 +208,7 @@ impl Objects for LiveObjects {
         if known.is_some_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
             return Ok(());
         }
-        let _permit = self.legacy_reads.acquire().await.map_err(|error| error.to_string())?;
+        let _permit = self.legacy_reads.acquire_for(namespace).await.map_err(|error| error.to_string())?;
         let preconditions = Preconditions::default();
         let update =
             self.secrets.guaranteed_update(Some(namespace), secret, &preconditions, None, |current, mut value| {
@@ -286,5 +287,23 @@ mod tests {
         assert_eq!(objects.token_in("n", "deleted").await, Ok(None));
         objects.legacy_reads.close();
         assert_eq!(objects.token_in("n", "a").await, Ok(Some("abc".to_owned())));
+    }
+
+    #[tokio::test]
+    async fn namespaces_take_turns_for_the_reads_of_tokens() {
+        use futures::StreamExt;
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let objects = &LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap();
+        let mut permits = objects.legacy_reads.try_acquire_many(READS_MAX as u32).unwrap();
+        let mut lookups = futures::stream::FuturesUnordered::new();
+        for namespace in ["busy", "busy", "busy", "other"] {
+            lookups.push(async move {
+                assert_eq!(objects.token_in(namespace, "deleted").await, Ok(None));
+                namespace
+            });
+            assert!(futures::poll!(lookups.next()).is_pending());
+        }
+        drop(permits.split(1));
+        assert_eq!(lookups.collect::<Vec<_>>().await, ["busy", "other", "busy", "busy"]);
     }
 }

@@ -47,7 +47,7 @@ impl Webhook {
         let request = review.request(objects);
         let client = self.client.get_or_init(|| outbound::Client::of(&self.config));
         let response = client
-            .post(registry, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX + ESCAPE_BYTES_MAX * request.len())
+            .post(registry, None, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX + ESCAPE_BYTES_MAX * request.len())
             .await
             .map_err(|error| format!("failed: {error}"))?;
         review.accept(&request, &response, objects)

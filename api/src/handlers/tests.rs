@@ -30,6 +30,7 @@ mod subresources;
 mod typed_size;
 mod views;
 mod watches;
+mod webhook_turns;
 mod webhooks;
 mod writes;
 

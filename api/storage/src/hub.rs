@@ -8,6 +8,7 @@ use crate::leases::Leases;
 use crate::progress::Progress;
 use crate::resource::Resource;
 use crate::store_lists::StoreLists;
+use crate::turns::FairSemaphore;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ pub(crate) struct Hub {
     pub(crate) continue_key: ContinueKey,
     pub(crate) lists: StoreLists,
     /// The queue of watches that have a costly event from the store's history.
-    pub(crate) history_turns: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) history_turns: Arc<FairSemaphore>,
     pub(crate) encryption: Arc<Encryption>,
     registry: Mutex<Registry>,
     feeds: Mutex<JoinSet<()>>,
@@ -46,7 +47,7 @@ impl Hub {
             store,
             continue_key,
             lists: StoreLists::default(),
-            history_turns: Arc::default(),
+            history_turns: Arc::new(FairSemaphore::new(1)),
             encryption,
             registry: Mutex::default(),
             feeds: Mutex::new(JoinSet::new()),

@@ -2,13 +2,14 @@
 //! from the watch cache.
 
 use crate::error::StorageError;
+use crate::turns::FairSemaphore;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use store_client::Store;
 use store_types::etcdserverpb::{RangeRequest, RangeResponse};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 /// Concurrent reads of the store. Each returns one page, whose length is known only afterwards.
@@ -21,7 +22,7 @@ const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The unfinished lists of all resources.
 #[derive(Debug)]
 pub(crate) struct StoreLists {
-    reads: Arc<Semaphore>,
+    reads: FairSemaphore,
     tasks: Mutex<JoinSet<()>>,
     bytes: AtomicUsize,
 }
@@ -30,18 +31,19 @@ pub(crate) struct StoreLists {
 #[derive(Debug)]
 pub(crate) struct StoreList<'a> {
     lists: &'a StoreLists,
+    owner: String,
     bytes: usize,
 }
 
 impl Default for StoreLists {
     fn default() -> Self {
-        Self { reads: Arc::new(Semaphore::new(READS_MAX)), tasks: Mutex::default(), bytes: AtomicUsize::new(0) }
+        Self { reads: FairSemaphore::new(READS_MAX), tasks: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
 }
 
 impl StoreLists {
-    pub(crate) fn begin(&self) -> StoreList<'_> {
-        StoreList { lists: self, bytes: 0 }
+    pub(crate) fn begin(&self, owner: String) -> StoreList<'_> {
+        StoreList { lists: self, owner, bytes: 0 }
     }
 
     fn spawn(&self, read: impl Future<Output = ()> + Send + 'static) {
@@ -54,7 +56,7 @@ impl StoreLists {
 impl StoreList<'_> {
     /// Waits for a turn and reads a page. A task keeps the turn if the list is cancelled, because the store continues to read.
     pub(crate) async fn read(&self, store: Arc<dyn Store>, range: RangeRequest) -> store_client::Result<RangeResponse> {
-        let turn = Arc::clone(&self.lists.reads).acquire_owned().await.expect("the semaphore is never closed");
+        let turn = self.lists.reads.acquire_for(&self.owner).await.expect("the semaphore is never closed");
         let (mut sender, receiver) = oneshot::channel::<store_client::Result<RangeResponse>>();
         self.lists.spawn(async move {
             let _turn = turn;
@@ -88,7 +90,7 @@ mod tests {
     #[test]
     fn several_long_lists_at_the_same_time_are_rejected_but_a_single_one_is_not() {
         let lists = StoreLists::default();
-        let (mut one, mut other) = (lists.begin(), lists.begin());
+        let (mut one, mut other) = (lists.begin("a".into()), lists.begin("b".into()));
         assert_eq!(one.add(2 * BYTES_MAX), Ok(()));
         assert_eq!(other.add(1), Err(StorageError::Busy));
         drop(one);

@@ -147,7 +147,8 @@ impl Webhook {
         let review_bytes = body.len();
         let _memory = request.registry.memory().reserve(request.cx.user.owner(), review_bytes)?;
         let started = Instant::now();
-        let call = self.client.post(request.registry, body.into(), self.timeout, RESPONSE_BYTES_MAX);
+        let owner = request.cx.user.owner();
+        let call = self.client.post(request.registry, Some(owner), body.into(), self.timeout, RESPONSE_BYTES_MAX);
         let is_overloaded = || self.client.is_overloaded(Instant::now());
         let response = match fairness::wait_for_webhook(request.http, review_bytes, is_overloaded, call).await {
             Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating),

@@ -19,7 +19,7 @@ impl Server {
             .expect(201);
     }
 
-    async fn hooks(&self, phase: &str, hooks: &[Value]) {
+    pub(super) async fn hooks(&self, phase: &str, hooks: &[Value]) {
         self.configure(&format!("{phase}webhookconfigurations"), json!({"webhooks": hooks})).await;
     }
 }
@@ -75,7 +75,7 @@ async fn backend() -> testing::Server {
     .await
 }
 
-fn hook(backend: &testing::Server, name: &str, resource: &str) -> Value {
+pub(super) fn hook(backend: &testing::Server, name: &str, resource: &str) -> Value {
     json!({"name": format!("{name}.example.com"), "clientConfig": backend.config(&format!("/{name}")), "timeoutSeconds": 30,
         "rules": rules(resource), "sideEffects": "None", "admissionReviewVersions": ["v1"]})
 }

@@ -159,7 +159,7 @@ impl ResourceStore {
             limit => i64::try_from(limit).unwrap_or(CHUNK_OBJECTS_MAX).min(CHUNK_OBJECTS_MAX),
         };
         // Only this server reads resources without a cache.
-        let mut reading = self.cache().map(|_| self.hub.lists.begin());
+        let mut reading = self.cache().map(|_| self.hub.lists.begin(query.scope.owner(&self.resource)));
         let (reader, mut visits) = (self.reader(), 0);
         loop {
             let range = range_request(rest.clone(), chunk, revision);

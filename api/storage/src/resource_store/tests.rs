@@ -158,3 +158,48 @@ async fn a_watch_of_the_history_waits_for_a_turn_to_read_many_labels() {
         assert_eq!(event.expect("an event").object().expect("an object").name(), name);
     }
 }
+
+/// Creates a pod with many labels in the namespaces `busy` and `other`.
+async fn pods_of_two_tenants(resource: Resource) -> ResourceStore {
+    let pods = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test")).resource(resource);
+    let labels: serde_json::Map<_, _> = (0..3_000).map(|number| (format!("{number:060}"), json!(""))).collect();
+    for namespace in ["busy", "other"] {
+        let value = json!({"metadata": {"name": "a", "namespace": namespace, "labels": labels}});
+        let object = NewObject { value: &value, fields: Fields::new() };
+        pods.create(Some(namespace), "a", object, None).await.expect("created");
+    }
+    pods
+}
+
+/// Starts 20 requests in the namespace `busy` and then one in `other`, which must not wait for most of them.
+async fn assert_namespaces_take_turns<F: Future<Output = &'static str>>(request: impl FnMut(&'static str) -> F) {
+    let namespaces = std::iter::repeat_n("busy", 20).chain(["other"]);
+    let requests: futures::stream::FuturesUnordered<F> = namespaces.map(request).collect();
+    let order = tokio::task::unconstrained(requests.collect::<Vec<_>>()).await;
+    assert!(order[..10].contains(&"other"), "{order:?}");
+}
+
+#[tokio::test]
+async fn namespaces_take_turns_for_lists_from_the_store() {
+    let pods = &pods_of_two_tenants(Resource::new("", "v1", "pods", "Pod", true)).await;
+    let current = pods.list(ListOptions::default()).await.expect("a list").resource_version;
+    let revision = ListRevision::Exact(current - 1);
+    assert_namespaces_take_turns(|namespace| async move {
+        let options = ListOptions { namespace: Some(namespace.into()), revision, ..Default::default() };
+        pods.list(options).await.expect("a list");
+        namespace
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn namespaces_take_turns_for_costly_events_of_the_history() {
+    let pods = &pods_of_two_tenants(Resource::new("", "v1", "pods", "Pod", true).uncached()).await;
+    assert_namespaces_take_turns(|namespace| async move {
+        let options =
+            WatchOptions { namespace: Some(namespace.into()), start: WatchStart::From(1), ..Default::default() };
+        pods.watch(options).await.expect("a watch").next().await.expect("an event");
+        namespace
+    })
+    .await;
+}

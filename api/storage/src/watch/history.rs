@@ -115,7 +115,7 @@ impl History {
         delivered: i64,
         items: &mut Vec<Arc<WatchItem>>,
     ) -> Poll<Result<Step, StorageError>> {
-        let response = std::task::ready!(self.poll_response(context, &source.hub));
+        let response = std::task::ready!(self.poll_response(context, source));
         let bytes = response.as_ref().map_or(0, WatchEvent::memory_bytes) + self.handle.buffered_bytes();
         let step = match response {
             None => Step::Broken,
@@ -149,10 +149,10 @@ impl History {
     }
 
     /// The next response of the store, after a turn if it has a costly event.
-    fn poll_response(&mut self, context: &mut Context<'_>, hub: &Hub) -> Poll<Option<WatchEvent>> {
+    fn poll_response(&mut self, context: &mut Context<'_>, source: &Source) -> Poll<Option<WatchEvent>> {
         if self.waiting.is_none() {
             match std::task::ready!(self.handle.poll_next_unpin(context)) {
-                Some(response) if is_costly(&response) => self.waiting = Some((response, wait_for_turn(hub))),
+                Some(response) if is_costly(&response) => self.waiting = Some((response, wait_for_turn(source))),
                 response => return Poll::Ready(response),
             }
         }
@@ -163,11 +163,12 @@ impl History {
     }
 }
 
-/// Starts a task that ends after those of earlier calls. Other tasks and the network are served between two of them.
-fn wait_for_turn(hub: &Hub) -> JoinSet<()> {
-    let (turns, mut task) = (Arc::clone(&hub.history_turns), JoinSet::new());
+/// Starts a task that ends after a turn of the watched namespace. Other tasks and the network are served between two turns.
+fn wait_for_turn(source: &Source) -> JoinSet<()> {
+    let owner = source.scope.owner(&source.resource);
+    let (turns, mut task) = (Arc::clone(&source.hub.history_turns), JoinSet::new());
     task.spawn(async move {
-        let _turn = turns.lock().await;
+        let _turn = turns.acquire_for(&owner).await;
         tokio::task::yield_now().await;
     });
     task
