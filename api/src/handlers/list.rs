@@ -102,7 +102,7 @@ impl Call<'_> {
     ) -> Result<Response<Body>, Status> {
         let items = if let View::Table(_) = output.view { "rows" } else { "items" };
         if output.encoding == Encoding::Protobuf && json.len() > CONVERTED_AT_ONCE_BYTES_MAX {
-            return self.registry().lane().run_for(&self.cx.user, || self.list_as(output, json, items)).await;
+            return self.registry().lane().run_for(self.cx.user.owner(), || self.list_as(output, json, items)).await;
         }
         self.list_as(output, json, items)
     }

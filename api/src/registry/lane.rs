@@ -44,10 +44,10 @@ impl Lane {
         compute(work)
     }
 
-    /// As [`Self::run`], for callers that have no queue of their own. At most one waiting computation of the user is ahead of those
-    /// of other users. A user who is alone can still use all slots.
-    pub(crate) async fn run_for<T>(&self, user: &UserInfo, work: impl FnOnce() -> T) -> T {
-        let _slot = self.slots.acquire_for(user.owner()).await;
+    /// As [`Self::run`], for callers that have no queue of their own. At most one waiting computation of the owner is ahead of those
+    /// of other owners. An owner that is alone can still use all slots.
+    pub(crate) async fn run_for<T>(&self, owner: &str, work: impl FnOnce() -> T) -> T {
+        let _slot = self.slots.acquire_for(owner).await;
         compute(work)
     }
 
@@ -55,7 +55,7 @@ impl Lane {
     pub(crate) async fn run_for_write<T>(&self, cx: &Cx<'_>, work: impl FnOnce() -> T) -> Result<T, Status> {
         let end = cx.deadline;
         // Boxed, because it would enlarge the futures of all writes.
-        let run = Box::pin(self.run_for(cx.user, move || end.check().map(|()| work())));
+        let run = Box::pin(self.run_for(cx.queue_owner(), move || end.check().map(|()| work())));
         tokio::time::timeout(end.time_left(), run).await.map_err(|_| deadline::timed_out())?
     }
 
@@ -139,5 +139,29 @@ mod tests {
         };
         let computation = runtime.spawn(async move { Lane::default().run(wait_for_other_task).await });
         runtime.block_on(computation).unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_writes_of_controllers_take_turns_by_namespace() {
+        use futures::StreamExt;
+        let lane = &Lane::default();
+        let user = UserInfo::new("system:serviceaccount:kube-system:job-controller", ["system:serviceaccounts"]);
+        let (mut slots, mut writes) = (lane.fill(), futures::stream::FuturesUnordered::new());
+        for namespace in ["busy", "busy", "busy", "other"] {
+            let cx = Cx {
+                now: jiff::Timestamp::UNIX_EPOCH,
+                user: &user,
+                namespace,
+                subresource: None,
+                dry_run: false,
+                manager: Default::default(),
+                request: None,
+                deadline: deadline::Deadline::NONE,
+            };
+            writes.push(async move { lane.run_for_write(&cx, move || namespace).await.unwrap() });
+            assert!(futures::poll!(writes.next()).is_pending());
+        }
+        drop(slots.split(1));
+        assert_eq!(writes.collect::<Vec<_>>().await, ["busy", "other", "busy", "busy"]);
     }
 }

@@ -195,6 +195,17 @@ pub struct Cx<'a> {
     pub deadline: Deadline,
 }
 
+impl Cx<'_> {
+    /// The name under which the write waits in shared queues. The controllers in `kube-system` work for all tenants, so their writes
+    /// take turns by namespace.
+    pub(crate) fn queue_owner(&self) -> &str {
+        match self.user.owner() {
+            "system:serviceaccount:kube-system" => self.namespace,
+            owner => owner,
+        }
+    }
+}
+
 /// Origin of a change, as recorded in `metadata.managedFields`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FieldManager<'a> {

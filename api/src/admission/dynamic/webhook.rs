@@ -147,7 +147,7 @@ impl Webhook {
         let review_bytes = body.len();
         let _memory = request.registry.memory().reserve(request.cx.user.owner(), review_bytes)?;
         let started = Instant::now();
-        let owner = request.cx.user.owner();
+        let owner = request.cx.queue_owner();
         let call = self.client.post(request.registry, Some(owner), body.into(), self.timeout, RESPONSE_BYTES_MAX);
         let is_overloaded = || self.client.is_overloaded(Instant::now());
         let response = match fairness::wait_for_webhook(request.http, review_bytes, is_overloaded, call).await {
