@@ -21,8 +21,9 @@ impl Deadline {
     pub const NONE: Self = Self(None);
 
     /// The deadline of a write that begins now.
-    pub(crate) fn start() -> Self {
-        Self(Some(Instant::now() + Duration::from_secs(REQUEST_SECONDS_MAX)))
+    pub(crate) fn start(info: &RequestInfo) -> Self {
+        let limit = of(info).ok().flatten().unwrap_or(Duration::from_secs(REQUEST_SECONDS_MAX));
+        Self(Some(Instant::now() + limit))
     }
 
     pub(crate) fn time_left(self) -> Duration {

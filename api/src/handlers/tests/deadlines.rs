@@ -87,3 +87,13 @@ async fn a_late_write_reads_no_further_parameters_whatever_the_failure_policy() 
     server.post(&path, &object).await.expect(201);
     assert_eq!(with_waits_of(10, server.post(&path, &object)).await.code, 504);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_timeout_of_a_request_shortens_the_deadline_of_its_write() {
+    let (server, service, path) = (with_large_quota().await, service(), format!("{SERVICES}?timeout=5s"));
+    let slots = server.handlers.registry().lane().fill();
+    let reply = timeout(Duration::from_secs(6), server.post(&path, &service)).await;
+    assert_eq!(reply.expect("the write has ended").code, 504);
+    drop(slots);
+    server.post(&path, &service).await.expect(201);
+}
