@@ -14,6 +14,10 @@ use super::{Step, Watcher, WatcherGroup, range_error};
 use crate::probe::{Bug, planted};
 use crate::state::State;
 
+/// Consecutive steps without a matching change, after which the task yields. With a yield after each of them, a watch on a busy store
+/// might never reach the end of the history, where it reports progress.
+const EMPTY_STEPS_MAX: usize = 8;
+
 struct LocalWatch {
     state: Arc<State>,
     watcher: Watcher,
@@ -68,6 +72,7 @@ pub(crate) fn open(
 
 impl LocalWatch {
     async fn next(&mut self) -> Option<WatchEvent> {
+        let mut empty_steps = 0;
         loop {
             if let Some(event) = self.ready.pop_front() {
                 self.postpone_notify();
@@ -90,6 +95,11 @@ impl LocalWatch {
                     }
                     let bytes = self.ready.iter().skip(1).map(WatchEvent::memory_bytes).sum();
                     self.buffered_bytes.store(bytes, Ordering::Relaxed);
+                    empty_steps += usize::from(self.ready.is_empty());
+                    if empty_steps == EMPTY_STEPS_MAX {
+                        empty_steps = 0;
+                        tokio::task::yield_now().await;
+                    }
                 }
                 Ok(Step::Compacted(compacted)) => self.end_compacted(compacted),
                 Ok(Step::AtEnd) if (self.is_paused)() => return None,
@@ -97,6 +107,7 @@ impl LocalWatch {
                     if let Some(revision) = self.progress_due() {
                         return Some(WatchEvent::Progress { revision });
                     }
+                    empty_steps = 0;
                     self.wait().await;
                 }
                 Err(error) => self.end_failed(&error),
@@ -311,5 +322,41 @@ mod tests {
                 assert!(step.await.is_ok());
             }
         });
+    }
+
+    /// Writes `count` values of 1 MiB to another key, and then the key `k`.
+    fn write_other_values_first(state: &State, count: usize) {
+        let other = PutRequest { key: "other".into(), value: vec![0; 1 << 20].into(), ..Default::default() };
+        let puts = std::iter::repeat_n(other, count).chain([PutRequest { key: "k".into(), ..Default::default() }]);
+        for (index, put) in (1..).zip(puts) {
+            let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
+            state.hub().announce(state.apply(LogId::new_term_index(1, index), &[command]).unwrap().changes);
+        }
+    }
+
+    #[tokio::test]
+    async fn large_values_of_other_keys_end_a_step_through_older_history() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        write_other_values_first(&state, 20);
+        let request = WatchCreateRequest { key: "k".into(), start_revision: 2, ..Default::default() };
+        let (mut watcher, _) = Watcher::open(&state, &request, 0, &Arc::default());
+        for expected in [0, 1] {
+            let Ok(Step::Selected(selected)) = watcher.step().await else { panic!("the history has ended") };
+            assert_eq!(selected.len(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_watch_yields_while_it_skips_recent_history() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let mut watch = open(&state, &WatchCreateRequest { key: "k".into(), ..Default::default() }, || false);
+        assert_eq!(watch.next().await, Some(WatchEvent::Created { revision: 1 }));
+        write_other_values_first(&state, 10);
+        assert!(futures::poll!(watch.next()).is_pending());
+        assert!(matches!(watch.next().await, Some(WatchEvent::Events { .. })));
     }
 }

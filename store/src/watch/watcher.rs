@@ -17,6 +17,8 @@ use crate::state::State;
 const STEP_REVISIONS_MAX: usize = 512;
 /// Rows of older history that one step reads from the backend.
 const STEP_ROWS_MAX: usize = 4_096;
+/// The same limit for their size, including the rows of other keys. A step occupies a thread, and cannot be cancelled.
+const STEP_SCANNED_BYTES_MAX: usize = 16 << 20;
 /// Bytes after which a step ends, at the next revision. A watcher whose client does not read holds on to them.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
@@ -249,18 +251,19 @@ fn load_previous(state: &State, selected: &mut Vec<Selected>, mut next: i64) -> 
 /// Reads whole revisions from `from` up to `upto` from the backend, as many as make one step.
 fn read_older(state: &State, from: i64, upto: i64, range: &KeyRange, filters: Filters) -> io::Result<Older> {
     let generation = state.generation();
-    let (mut rows, mut bytes, mut last) = (0, 0, from - 1);
+    let (mut rows, mut bytes, mut scanned_bytes, mut last) = (0, 0, 0, from - 1);
     let mut found: Vec<(Revision, Event)> = Vec::new();
     let mut ended_early = false;
     generation.scan(from.max(0), |revision, row| {
         if revision.main > upto {
             return Ok(false);
         }
-        if revision.main > last && (rows >= STEP_ROWS_MAX || bytes >= STEP_BYTES_MAX) {
+        let is_full = rows >= STEP_ROWS_MAX || bytes >= STEP_BYTES_MAX || scanned_bytes >= STEP_SCANNED_BYTES_MAX;
+        if revision.main > last && is_full {
             ended_early = true;
             return Ok(false);
         }
-        (rows, last) = (rows + 1, revision.main);
+        (rows, scanned_bytes, last) = (rows + 1, scanned_bytes + row.len(), revision.main);
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let head = store_mvcc::record::Head::decode(row).map_err(invalid)?;
         if range.contains(head.key) {
