@@ -69,7 +69,9 @@ impl Forwarder {
     }
 
     pub(crate) async fn respond(&self, request: Request<SharedBody>, peer: Peer) -> Reply {
-        self.forward(request, peer).await.unwrap_or_else(|status| {
+        // Boxed, because the task of an HTTP/2 stream keeps the size of this future until the client reads the response. Errors hold no
+        // slots, so a client can have such a task for each stream of each connection.
+        Box::pin(self.forward(request, peer)).await.unwrap_or_else(|status| {
             let mut reply = Response::new(Full::from(format!("{status}\n")).map_err(|never| match never {}).boxed());
             *reply.status_mut() = status;
             reply

@@ -282,6 +282,15 @@ fn routes_are_built_on_a_thread_for_blocking_work() {
     assert!(*has_started.borrow());
 }
 
+#[test]
+fn the_task_of_an_unread_response_does_not_keep_the_state_of_forwarding() {
+    fn output_bytes<A, B, C, Output>(_: impl FnOnce(A, B, C) -> Output) -> usize {
+        size_of::<Output>()
+    }
+    let bytes = output_bytes(Forwarder::respond);
+    assert!(bytes < 1024, "{bytes}");
+}
+
 pub(crate) fn informers() -> Informers {
     Informers {
         ingresses: Informer::detached(),
