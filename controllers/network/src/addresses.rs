@@ -12,7 +12,7 @@ use crate::Context;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Index, Informer, Key, Queue, slices};
-use host_ports::Occupied;
+use host_ports::{HostPortPods, Occupied};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -50,6 +50,7 @@ struct Controller {
     nodes: Arc<Informer<Node>>,
     /// `None` if load balancers are disabled.
     pods: Option<Arc<Informer<Pod>>>,
+    host_port_pods: HostPortPods,
     services: Arc<Informer<Service>>,
     slices: Arc<Informer<EndpointSlice>>,
     ingresses: Arc<Informer<Ingress>>,
@@ -61,6 +62,7 @@ pub fn start(context: &Context, options: Options) {
     let controller = Arc::new(Controller {
         context: context.clone(),
         pods: options.has_load_balancer.then(|| informers.informer(term)),
+        host_port_pods: HostPortPods::default(),
         options,
         nodes: informers.informer(term),
         services: informers.informer(term),
@@ -86,12 +88,7 @@ impl Controller {
             for_nodes(old != new);
         });
         if let Some(pods) = &self.pods {
-            // The ports and the node of a bound pod cannot change.
-            pods.on_change(move |delta| {
-                let [old, new] =
-                    delta.states().map(|pod| pod.is_some_and(|pod| host_ports::used(pod).next().is_some()));
-                for_pods(old != new);
-            });
+            self.host_port_pods.follow(pods, move || for_pods(true));
         }
         self.services.on_change(move |delta| for_services(delta.states().into_iter().flatten().any(plan::is_balanced)));
         let services = Arc::clone(&self.services);
@@ -153,10 +150,7 @@ impl Controller {
     fn occupied(&self, assigned: &[(Arc<Service>, Option<String>)]) -> HashMap<Key, Occupied> {
         let granted: Vec<&Service> =
             assigned.iter().filter(|(_, conflict)| conflict.is_none()).map(|(service, _)| &**service).collect();
-        match &self.pods {
-            Some(pods) if !granted.is_empty() => host_ports::occupied(&granted, &pods.index().list()),
-            _ => HashMap::new(),
-        }
+        if granted.is_empty() { HashMap::new() } else { host_ports::occupied(&granted, &self.host_port_pods.list()) }
     }
 
     async fn publish<K: Resource<DynamicType = ()>>(&self, object: &K, points: Value) -> Result<(), kube::Error> {

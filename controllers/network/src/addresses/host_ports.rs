@@ -1,14 +1,42 @@
-//! Finds the nodes on which a pod has the port of a load balancer as a host port. Pure.
+//! Finds the nodes on which a pod has the port of a load balancer as a host port.
 //!
 //! The service proxy would pass the connections of that pod to the Service, so these nodes are not published. The pod also wins if it
 //! is newer, because a Service could otherwise take the port permanently while the pod is replaced.
 
 use super::plan::ports;
-use api_client::{Cached, Key};
+use api_client::{Cached, Informer, Key};
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service};
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+
+/// An index of the pods that use host ports.
+#[derive(Default)]
+pub(super) struct HostPortPods(Arc<Mutex<HashMap<Key, Arc<Pod>>>>);
+
+impl HostPortPods {
+    /// Keeps the index current, and calls `changed` after a pod was added or removed. The ports and the node of a bound pod cannot change.
+    pub(super) fn follow(&self, pods: &Informer<Pod>, changed: impl Fn() + Send + 'static) {
+        let index = Arc::clone(&self.0);
+        pods.on_change(move |delta| {
+            let [had_ports, has_ports] = delta.states().map(|pod| pod.is_some_and(|pod| used(pod).next().is_some()));
+            let pod = delta.object();
+            if has_ports {
+                index.lock().insert(Key::of(&**pod), Arc::clone(pod));
+            } else if had_ports {
+                index.lock().remove(&Key::of(&**pod));
+            }
+            if had_ports != has_ports {
+                changed();
+            }
+        });
+    }
+
+    pub(super) fn list(&self) -> Vec<Arc<Pod>> {
+        self.0.lock().values().cloned().collect()
+    }
+}
 
 /// The addresses that one load balancer cannot have, by node. `None` stands for all addresses of the node.
 #[derive(Default)]
@@ -48,7 +76,7 @@ pub(super) fn occupied(services: &[&Service], pods: &[Arc<Pod>]) -> HashMap<Key,
 }
 
 /// The host ports of a pod that is bound and has not finished, each with the node. With `hostNetwork`, all declared ports are host ports.
-pub(super) fn used(pod: &Pod) -> impl Iterator<Item = (&str, &ContainerPort)> {
+fn used(pod: &Pod) -> impl Iterator<Item = (&str, &ContainerPort)> {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let node = pod.node().filter(|_| !matches!(phase, Some("Succeeded" | "Failed")));
     let containers = pod.spec.iter().flat_map(|spec| {

@@ -1,7 +1,7 @@
-use super::host_ports::{Occupied, occupied};
+use super::host_ports::{HostPortPods, Occupied, occupied};
 use super::plan::{Nodes, assign_ports};
-use api_client::Key;
-use k8s_openapi::api::core::v1::Service;
+use api_client::{Informer, Key};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::{Value, from_value, json};
 
 // proves: NW-13
@@ -129,4 +129,25 @@ fn a_load_balancer_does_not_take_the_host_port_of_another_namespace() {
         let points = nodes.of_service(&service, &[], &found.remove(&Key::of(&service)).unwrap_or_default());
         assert_eq!(points[0].ip.as_deref(), Some(first), "{namespace} {phase} {protocol} {ip}");
     }
+}
+
+#[test]
+fn only_pods_with_host_ports_are_indexed() {
+    let (pods, index) = (Informer::<Pod>::detached(), HostPortPods::default());
+    let apply = |name: &str, version: &str, host_port: u16, phase: &str| {
+        let container = json!({"name": "c", "ports": [{"containerPort": 80, "hostPort": host_port}]});
+        let pod = json!({"metadata": {"namespace": "ops", "name": name, "resourceVersion": version},
+            "spec": {"nodeName": "a", "containers": [container]}, "status": {"phase": phase}});
+        pods.apply(from_value(pod).unwrap());
+    };
+    apply("early", "1", 9100, "Running");
+    let (sender, changes) = tokio::sync::watch::channel(0_usize);
+    index.follow(&pods, move || sender.send_modify(|count| *count += 1));
+    apply("plain", "2", 0, "Running");
+    apply("late", "3", 9101, "Pending");
+    apply("late", "4", 9101, "Running");
+    assert_eq!((index.list().len(), *changes.borrow()), (2, 2));
+    apply("late", "5", 9101, "Failed");
+    pods.delete(&Key::new("ops", "early"));
+    assert_eq!((index.list().len(), *changes.borrow()), (0, 4));
 }
