@@ -16,6 +16,7 @@ pub const NAMESPACE: &str = "kube-node-lease";
 /// Label of the ConfigMaps. Their annotation with the same key has the NetworkPolicy as `namespace/name`.
 pub const LABEL: &str = "raftsman.io/network-policy";
 /// Key of the data. A format gets a new key if older nodes would read it as allowing more connections.
+/// Servers are upgraded first, so a release must also write the format that the nodes of the previous release read.
 pub const DATA_KEY: &str = "v1.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
