@@ -86,6 +86,9 @@ fn bodies() {
         below_keys("<<", &format!("\"\\t{}\",", "x".repeat(3_000_000))),
         format!("%TAG !t! {}\n--- {}", "x".repeat(1_000), below_keys("<<", &"!t!a a,".repeat(3_500))),
         format!("a: &a {}\nb:\n{}", "x".repeat(16_000), "- *a\n".repeat(900)),
+        format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(1_000_000), below_keys("<<", "*a ,*a ,*a ,")),
+        format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(3_000_000), below_keys("*a ", "")),
+        format!("a: &a {}\nb: {}", below_keys("b", &"a,".repeat(20_000)), "{<<: [*a ,*a ,*a ]}"),
     ];
     let bodies = json.iter().map(|body| (Format::Json, body)).chain(yaml.iter().map(|body| (Format::Yaml, body)));
     for (format, body) in bodies {

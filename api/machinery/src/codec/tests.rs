@@ -92,6 +92,24 @@ fn yaml_aliases_and_merge_keys_are_expanded() {
     assert!(decode(Format::Yaml, b"a: *nothing").is_err());
 }
 
+#[test]
+fn a_yaml_alias_may_repeat_a_long_text() {
+    let text = format!("a: &a\n  file: |\n{}b: *a\nc:\n  <<: *a\n", "    a line\n".repeat(10_000));
+    let decoded = decode(Format::Yaml, text.as_bytes()).unwrap();
+    let data = json!({"file": "a line\n".repeat(10_000)});
+    assert_eq!(decoded.value, json!({"a": data, "b": data, "c": data}));
+    assert!(decoded.memory_bytes > 3 * 70_000, "each copy counts");
+}
+
+#[test]
+fn a_yaml_anchor_may_have_many_aliases() {
+    for count in [100, 2_000] {
+        let text = format!("a: &a {{team: x, tier: z}}\nb:\n{}", "- labels: *a\n".repeat(count));
+        let value = decode(Format::Yaml, text.as_bytes()).unwrap().value;
+        assert_eq!(value["b"][count - 1]["labels"], value["a"]);
+    }
+}
+
 // proves: AM-26
 #[test]
 fn yaml_and_json_decode_to_the_same_value_and_yaml_round_trips() {

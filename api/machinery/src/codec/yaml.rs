@@ -25,18 +25,20 @@ const NESTING_DEPTH_MAX: usize = 64;
 const NODES_MAX: usize = 250_000;
 
 /// Maximum number of anchors of one document, and also of aliases. Real documents have far fewer.
-const ALIASES_MAX: usize = 1_000;
+const ALIASES_MAX: usize = 10_000;
 
-/// Maximum number of scalars, lists and maps that all aliases together may repeat.
-const REPEATED_NODES_MAX: usize = 4_000;
+/// All aliases together may repeat this many parser events, and some more for each byte of the document, so that a short document
+/// causes little work. Documents with more are rejected.
+const REPEATED_EVENTS_BASE: usize = 4_000;
+const REPEATED_EVENTS_PER_BYTE: usize = 4;
 
 /// Maximum number of parser events that are kept for anchors, with about 100 bytes each; documents with more are rejected. An event is
-/// kept once for each anchor around it. Only anchors without an alias can reach this before [`REPEATED_NODES_MAX`].
+/// kept once for each anchor around it.
 const ANCHORED_EVENTS_MAX: usize = 100_000;
 
-/// Maximum length of the text that is copied for anchors, such as strings with escapes; documents with more are rejected. Text that the
-/// parser borrows from the body does not count: the [`Budget`] limits its expansion by aliases.
-const ANCHORED_BYTES_MAX: usize = 16 * 1024;
+/// Maximum length of the text that is copied for anchors, and also of the text that all aliases together repeat; documents with more
+/// are rejected. No object of this length can be stored.
+const ANCHORED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Levels of lists and maps that are written in block style. Deeper ones are written in flow style, on one line, because their
 /// indentation could make a document more than 100 times as long as its JSON.
@@ -53,9 +55,7 @@ pub(super) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeErro
     }
     let findings = Findings::new(budget);
     let parsed =
-        serde_saphyr::with_deserializer_from_str_with_options(text, limits(DuplicateKeyPolicy::LastWins), |de| {
-            findings.seed().deserialize(de)
-        });
+        serde_saphyr::with_deserializer_from_str_with_options(text, limits(text), |de| findings.seed().deserialize(de));
     match parsed {
         Ok(value) => {
             let duplicates = duplicates(text, findings.into_duplicates());
@@ -100,7 +100,8 @@ impl Serialize for Nested<'_> {
     }
 }
 
-fn limits(duplicate_keys: DuplicateKeyPolicy) -> Options {
+fn limits(text: &str) -> Options {
+    let repeated_events = REPEATED_EVENTS_BASE + REPEATED_EVENTS_PER_BYTE * text.len();
     options! {
         budget: budget! {
             max_aliases: ALIASES_MAX,
@@ -112,9 +113,10 @@ fn limits(duplicate_keys: DuplicateKeyPolicy) -> Options {
             max_nodes: NODES_MAX,
             max_events: 4 * NODES_MAX,
             max_merge_keys: ALIASES_MAX,
+            enforce_alias_anchor_ratio: false,
         },
-        alias_limits: alias_limits! { max_total_replayed_events: REPEATED_NODES_MAX },
-        duplicate_keys: duplicate_keys,
+        alias_limits: alias_limits! { max_total_replayed_events: repeated_events },
+        duplicate_keys: DuplicateKeyPolicy::LastWins,
         with_snippet: false,
     }
 }
@@ -142,10 +144,9 @@ fn duplicates(text: &str, paths: Vec<String>) -> Vec<String> {
         return paths;
     }
     let repeated = RefCell::new(Vec::new());
-    let walked =
-        serde_saphyr::with_deserializer_from_str_with_options(text, limits(DuplicateKeyPolicy::LastWins), |de| {
-            Lines(&repeated).deserialize(de)
-        });
+    let walked = serde_saphyr::with_deserializer_from_str_with_options(text, limits(text), |de| {
+        Lines(&repeated).deserialize(de)
+    });
     let problems: Vec<String> = match walked {
         Ok(()) => {
             repeated.into_inner().into_iter().map(|(line, key)| format!("line {line}: {}", set_twice(&key))).collect()

@@ -3,12 +3,23 @@
 //! After a key that is an integer, a merge key, a list or a map, it buffers the rest of the map. It does so again for each such
 //! key within the buffer, and keeps all buffers until the outermost map ends.
 
+use std::collections::HashMap;
+use std::ops::Range;
+
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-use super::{ANCHORED_BYTES_MAX, NODES_MAX};
+use super::{ALIASES_MAX, ANCHORED_BYTES_MAX, NODES_MAX};
 
 /// Approximate memory of a buffered node. Every `NODE_BYTES` of a node's text count as one more node.
 const NODE_BYTES: usize = 250;
+
+/// The parts of a parser event that the estimate needs.
+#[derive(Clone, Copy)]
+enum Step {
+    Scalar { is_text: bool, bytes: usize },
+    Start { is_map: bool, bytes: usize },
+    End,
+}
 
 /// A list or map that has not ended yet.
 struct Level {
@@ -17,45 +28,102 @@ struct Level {
     nodes: usize,
     /// Upper bound for the number of buffers that contain its next node.
     buffers: usize,
+    /// The ID of its anchor, or 0.
+    anchor: usize,
+    first_step: usize,
 }
 
-/// True if the buffers may contain more than [`NODES_MAX`] nodes together. The search ends where the decoder fails anyway: at a
-/// syntax error, or at its own limit of nodes.
+#[derive(Default)]
+struct Estimate {
+    /// The document so far, with its aliases expanded.
+    steps: Vec<Step>,
+    /// The steps of each complete anchor, by its ID.
+    anchors: HashMap<usize, Range<usize>>,
+    open: Vec<Level>,
+    nodes: usize,
+    copies: usize,
+    repeated_bytes: usize,
+}
+
+/// True if the buffers may contain more than [`NODES_MAX`] nodes together, or if aliases repeat more than [`ANCHORED_BYTES_MAX`].
+/// The search ends where the decoder fails anyway: at a syntax error, or at its own limits of nodes and aliases.
 pub(super) fn exceed_limit(text: &str) -> bool {
-    let mut open: Vec<Level> = Vec::new();
-    let (mut nodes, mut copies) = (0, 0);
+    let mut estimate = Estimate::default();
     for (event, _) in Parser::new_from_str(text).map_while(Result::ok) {
-        match event {
-            Event::Scalar(..) | Event::Alias(_) | Event::SequenceStart(..) | Event::MappingStart(..) => nodes += 1,
-            Event::SequenceEnd | Event::MappingEnd => {
-                open.pop();
-                continue;
-            }
-            _ => continue,
+        let bytes = text_bytes(&event);
+        match &event {
+            Event::Scalar(_, _, anchor, _) => estimate.add(Step::Scalar { is_text: is_text(&event), bytes }, *anchor),
+            Event::SequenceStart(_, anchor, _) => estimate.add(Step::Start { is_map: false, bytes }, *anchor),
+            Event::MappingStart(_, anchor, _) => estimate.add(Step::Start { is_map: true, bytes }, *anchor),
+            Event::SequenceEnd | Event::MappingEnd => estimate.add(Step::End, 0),
+            Event::Alias(anchor) => estimate.repeat(*anchor),
+            _ => {}
         }
-        let buffers = open.last_mut().map_or(0, |parent| parent.add(&event));
-        copies += buffers * (1 + text_bytes(&event) / NODE_BYTES);
-        if copies > NODES_MAX || nodes > NODES_MAX {
+        if estimate.copies > NODES_MAX || estimate.repeated_bytes > ANCHORED_BYTES_MAX {
+            return true;
+        }
+        if estimate.nodes > NODES_MAX + ALIASES_MAX {
             break;
         }
-        let is_map = matches!(event, Event::MappingStart(..));
-        if is_map || matches!(event, Event::SequenceStart(..)) {
-            // Within a buffer every level counts, because the lists below a merge key are buffered again, too.
-            open.push(Level { is_map, nodes: 0, buffers: buffers + usize::from(buffers > 0) });
-        }
     }
-    copies > NODES_MAX
+    false
 }
 
-impl Level {
-    /// Counts a node, and returns the number of buffers that contain it.
-    fn add(&mut self, node: &Event<'_>) -> usize {
-        let is_key = self.is_map && self.nodes.is_multiple_of(2);
-        if is_key && !is_text(node) {
-            self.buffers = self.buffers.max(1);
+impl Estimate {
+    /// Counts a step. `anchor` is the ID of the anchor that begins with it, or 0.
+    fn add(&mut self, step: Step, anchor: usize) {
+        let first_step = self.steps.len();
+        self.steps.push(step);
+        match step {
+            Step::Scalar { is_text, bytes } => {
+                self.add_node(is_text, bytes);
+                self.end_anchor(anchor, first_step);
+            }
+            Step::Start { is_map, bytes } => {
+                let buffers = self.add_node(false, bytes);
+                // Within a buffer every level counts, because the lists below a merge key are buffered again, too.
+                let buffers = buffers + usize::from(buffers > 0);
+                self.open.push(Level { is_map, nodes: 0, buffers, anchor, first_step });
+            }
+            Step::End => {
+                if let Some(level) = self.open.pop() {
+                    self.end_anchor(level.anchor, level.first_step);
+                }
+            }
         }
+    }
+
+    /// Counts a node, and returns the number of buffers that contain it.
+    fn add_node(&mut self, is_text: bool, bytes: usize) -> usize {
         self.nodes += 1;
-        self.buffers
+        let Some(parent) = self.open.last_mut() else { return 0 };
+        let is_key = parent.is_map && parent.nodes.is_multiple_of(2);
+        if is_key && !is_text {
+            parent.buffers = parent.buffers.max(1);
+        }
+        parent.nodes += 1;
+        self.copies += parent.buffers * (1 + bytes / NODE_BYTES);
+        parent.buffers
+    }
+
+    fn end_anchor(&mut self, anchor: usize, first_step: usize) {
+        if anchor != 0 {
+            self.anchors.insert(anchor, first_step..self.steps.len());
+        }
+    }
+
+    /// Counts an alias as the content of its anchor. An alias within its own anchor counts as an empty scalar.
+    fn repeat(&mut self, anchor: usize) {
+        let Some(range) = self.anchors.get(&anchor).cloned() else {
+            return self.add(Step::Scalar { is_text: false, bytes: 0 }, 0);
+        };
+        for at in range {
+            let step = self.steps[at];
+            if let Step::Scalar { bytes, .. } | Step::Start { bytes, .. } = step {
+                self.repeated_bytes += bytes;
+            }
+            self.add(step, 0);
+        }
     }
 }
 
@@ -70,7 +138,6 @@ fn text_bytes(node: &Event<'_>) -> usize {
     let (bytes, tag) = match node {
         Event::Scalar(text, _, _, tag) => (text.len(), tag),
         Event::SequenceStart(_, _, tag) | Event::MappingStart(_, _, tag) => (0, tag),
-        Event::Alias(_) => return ANCHORED_BYTES_MAX,
         _ => return 0,
     };
     bytes + tag.as_ref().map_or(0, |tag| tag.to_string().len())
