@@ -25,17 +25,19 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Maximum number of attempts to find the default account, because a controller creates it shortly after the namespace.
 const DEFAULT_ATTEMPTS_MAX: u32 = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Approximate memory of the token mount of one container.
+const MOUNT_BYTES: usize = 1024;
 
-/// Returns the memory for the pull secrets that the pod got from its account. They can be far larger than the request.
+/// Returns the memory for the token mounts and the pull secrets that the pod got. They can be far larger than the request.
 pub(super) async fn create(
     registry: &Registry,
     kind: &Kind,
     cx: &Cx<'_>,
     pod: &mut Value,
-) -> Result<Option<Reserved>, Status> {
-    let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(None) };
+) -> Result<Vec<Reserved>, Status> {
+    let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(Vec::new()) };
     if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
-        return check_mirror(kind, pod).map(|()| None);
+        return check_mirror(kind, pod).map(|()| Vec::new());
     }
     value::set_default(pod, &["spec", "serviceAccountName"], DEFAULT);
     if value::str_or_empty(pod, &["spec", "serviceAccountName"]).is_empty() {
@@ -51,7 +53,11 @@ pub(super) async fn create(
     let automount = value::bool_at(pod, &["spec", "automountServiceAccountToken"])
         .or_else(|| value::bool_at(&account, &["automountServiceAccountToken"]))
         .unwrap_or(true);
+    let mut reserved = Vec::new();
     if automount {
+        let containers = value::items_at(pod, &["spec", "containers"]).len()
+            + value::items_at(pod, &["spec", "initContainers"]).len();
+        reserved.push(registry.memory().reserve(cx.user.owner(), containers * MOUNT_BYTES)?);
         mount_token(pod);
     }
     let secrets = value::items_at(&account, &["imagePullSecrets"]);
@@ -63,7 +69,8 @@ pub(super) async fn create(
         let allowed = mountable::check_pod(pod, &account);
         allowed.map_err(|why| Status::forbidden(kind.resource(), super::name_of(pod), why))?;
     }
-    Ok(gets_secrets.then_some(memory))
+    reserved.extend(gets_secrets.then_some(memory));
+    Ok(reserved)
 }
 
 /// Checks a new pod without changing it.

@@ -82,9 +82,10 @@ impl Registry {
         }
         set_scope(kind, cx.namespace, object)?;
         metadata::fill_for_create(object, cx.now);
-        kind.set_defaults(object)?;
+        let defaults = self.set_defaults(cx, kind, object)?;
         kind.record(cx, Part::Main, None, object);
-        let memory = admission::create(self, kind, cx, object).await?;
+        let mut memory = admission::create(self, kind, cx, object).await?;
+        memory.extend(Some(defaults).filter(Reserved::is_counted));
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
             // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
             metadata::clear_for_create(object);

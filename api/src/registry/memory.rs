@@ -3,7 +3,7 @@
 
 use super::lane::{BRIEF_DECODED_BYTES_MAX, BRIEF_OBJECT_BYTES_MAX};
 use super::{Cx, Kind, Registry};
-use api_machinery::codec::DECODED_BYTES_MAX;
+use api_machinery::codec::{DECODED_BYTES_MAX, memory_bytes};
 use api_machinery::status::Status;
 use api_storage::Stored;
 use parking_lot::Mutex;
@@ -65,6 +65,15 @@ impl Registry {
             cx.deadline.check()?;
         }
         Ok((object, memory))
+    }
+
+    /// Sets the defaults of an object that is being written. Reserves the memory of those in the spec of a built-in kind, where
+    /// one list item can get several maps.
+    pub(super) fn set_defaults(&self, cx: &Cx<'_>, kind: &Kind, object: &mut Value) -> Result<Reserved, Status> {
+        let measure = |object: &Value| if kind.custom().is_some() { 0 } else { memory_bytes(&object["spec"]) };
+        let bytes_before = measure(object);
+        kind.set_defaults(object)?;
+        self.memory.reserve(cx.user.owner(), measure(object).saturating_sub(bytes_before))
     }
 
     /// As [`Self::decode`], without waiting for a turn. Also returns the approximate memory in bytes that the object uses.

@@ -6,6 +6,7 @@
 
 use super::create::{finish_claims, kept_warnings, set_scope};
 use super::kind::Kind;
+use super::memory::Reserved;
 use super::metadata;
 use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
@@ -45,6 +46,7 @@ struct Next {
     warnings: Vec<String>,
     claims: Reservation,
     charges: Charges,
+    defaults: Option<Reserved>,
 }
 
 impl Next {
@@ -101,7 +103,7 @@ impl Registry {
                 next => next,
             };
             drop(old);
-            let Next { mut value, delete, warnings, claims, mut charges } = match next {
+            let Next { mut value, delete, warnings, claims, mut charges, defaults } = match next {
                 Ok(next) => next,
                 // The error can be the result of an old state.
                 Err(status) if !edit.refresh().await.map_err(fail)? => return Err(status),
@@ -122,7 +124,7 @@ impl Registry {
             let (change, released) =
                 if delete { (Change::Delete, Some(value)) } else { (self.change_to(kind, value).await?, None) };
             // A new state is encoded before the write begins to wait.
-            let _memory = released.as_ref().map(|_| memory);
+            let _memory = released.as_ref().map(|_| (memory, defaults));
             let written = edit.write_with(change, kind.ttl(), charges.companions()).await;
             drop(charges);
             let outcome = match &written {
@@ -187,9 +189,7 @@ impl Registry {
     ) -> Result<Next, Status> {
         check_revision(kind, name, &mut new, old)?;
         set_scope(kind, cx.namespace, &mut new)?;
-        if part != Part::Exact {
-            kind.set_defaults(&mut new)?;
-        }
+        let defaults = if part == Part::Exact { None } else { Some(self.set_defaults(cx, kind, &mut new)?) };
         kind.record(cx, part, Some(old), &mut new);
         if part != Part::Exact {
             admission::update(self, kind, cx, part, &mut new, old).await?;
@@ -211,7 +211,7 @@ impl Registry {
         match self.finish(kind, cx, name, part, &mut new, old).await {
             Ok((warnings, charges)) => {
                 let delete = is_released(kind, &new, old);
-                Ok(Next { value: new, delete, warnings, claims, charges })
+                Ok(Next { value: new, delete, warnings, claims, charges, defaults })
             }
             Err(status) => {
                 finish_claims(claims, WriteOutcome::Failed).await;

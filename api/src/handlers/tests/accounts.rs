@@ -63,6 +63,17 @@ async fn the_pull_secrets_of_an_account_count_toward_the_memory_of_requests() {
 }
 
 #[tokio::test]
+async fn token_mounts_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    let mut object = pod("p");
+    object["spec"]["containers"] = (0..280).map(|index| json!({"name": format!("c{index}"), "image": "i"})).collect();
+    let _all = server.handlers.registry.memory().reserve(server.user.owner(), 4 * DECODED_BYTES_MAX).unwrap();
+    server.post(PODS, &object).await.expect(429);
+    object["spec"]["automountServiceAccountToken"] = json!(false);
+    server.post(PODS, &object).await.expect(201);
+}
+
+#[tokio::test]
 async fn a_token_request_has_the_uid_of_its_account_and_needs_no_version_of_its_bound_object() {
     let server = Server::start().await;
     let account = "/api/v1/namespaces/default/serviceaccounts/default";

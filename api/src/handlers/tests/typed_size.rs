@@ -54,3 +54,18 @@ async fn a_stored_object_with_too_many_list_items_can_change_but_not_grow() {
     assert_eq!(patch(&path, json!({"metadata": {"finalizers": null}})).await, 200);
     assert_eq!(server.get(&path).await.code, 404);
 }
+
+#[tokio::test]
+async fn the_defaults_of_claim_templates_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    let path = "/apis/apps/v1/namespaces/default/statefulsets";
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let mut set = json!({"metadata": {"name": "s"},
+        "spec": {"serviceName": "s", "selector": {"matchLabels": {"a": "b"}}, "template": template}});
+    let bytes = 4 * api_machinery::codec::DECODED_BYTES_MAX;
+    let _all = server.handlers.registry.memory().reserve(server.user.owner(), bytes).unwrap();
+    server.post(path, &set).await.expect(201);
+    set["spec"]["volumeClaimTemplates"] = vec![json!({}); 170].into();
+    server.post(path, &set).await.expect(429);
+    server.patch(&format!("{path}/s"), "merge-patch", &set).await.expect(429);
+}
