@@ -24,7 +24,8 @@ const UID: HeaderName = HeaderName::from_static("impersonate-uid");
 /// Prefix of the headers with extra attributes.
 const EXTRA: &str = "impersonate-extra-";
 /// Impersonation headers of one request. Each costs an authorization decision, so more get 400.
-const PARTS_MAX: usize = 128;
+/// A user of Active Directory can have about 1,000 groups.
+const PARTS_MAX: usize = 1_100;
 /// API group of the virtual resources `uids` and `userextras`, which only impersonation rules name.
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
@@ -141,21 +142,20 @@ impl Identity {
     /// Checks that the user has the verb on every part. Users, service accounts and groups are resources of `api_group`.
     async fn check(&self, authorizer: &Authorizer, user: &UserInfo, verb: &str, api_group: &str) -> Result<(), Status> {
         let on = |group, resource, name| Attributes::on_object(user, verb, group, resource, name);
-        let mut parts = vec![match self.account() {
+        let identity = match self.account() {
             Some((namespace, name)) => on(api_group, "serviceaccounts", name).in_namespace(namespace),
             None => on(api_group, "users", &self.name),
-        }];
-        parts.extend((!self.uid.is_empty()).then(|| on(AUTHENTICATION, "uids", &self.uid)));
-        parts.extend(self.groups.iter().map(|group| on(api_group, "groups", group)));
-        for (key, values) in &self.extra {
-            parts.extend(
-                values.iter().map(|value| Attributes { subresource: key, ..on(AUTHENTICATION, "userextras", value) }),
-            );
+        };
+        require(authorizer, identity).await?;
+        if !self.uid.is_empty() {
+            require(authorizer, on(AUTHENTICATION, "uids", &self.uid)).await?;
         }
-        for part in &parts {
-            let decision = authorizer.decide(part).await;
-            if !decision.allowed {
-                return Err(Status::not_authorized(&part.for_status(), &decision.reason));
+        for group in &self.groups {
+            require(authorizer, on(api_group, "groups", group)).await?;
+        }
+        for (key, values) in &self.extra {
+            for value in values {
+                require(authorizer, Attributes { subresource: key, ..on(AUTHENTICATION, "userextras", value) }).await?;
             }
         }
         Ok(())
@@ -179,6 +179,12 @@ impl Identity {
         }
         UserInfo { name: self.name, uid: self.uid, groups, extra: self.extra }
     }
+}
+
+/// Returns 403 unless the authorizer allows this part of an identity.
+async fn require(authorizer: &Authorizer, part: Attributes<'_>) -> Result<(), Status> {
+    let decision = authorizer.decide(&part).await;
+    if decision.allowed { Ok(()) } else { Err(Status::not_authorized(&part.for_status(), &decision.reason)) }
 }
 
 #[cfg(test)]

@@ -35,6 +35,8 @@ pub const STREAM_SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// Size of all headers of a request; larger ones get 431. kube-apiserver accepts 1 MiB, but decoded by HPACK, short headers
 /// of that size occupy several MiB of memory, before any authentication.
 pub const HEADER_BYTES_MAX: u32 = 128 * 1024;
+/// Number of headers of an HTTP/1.1 request; more get 431. Impersonation needs one for each group.
+const HTTP1_HEADERS_MAX: usize = 1_200;
 /// A connection that holds this much of unread responses and incomplete requests gets 429 for further requests.
 pub const UNREAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// HTTP/2 streams that a client may reset before the server has accepted them; more end the connection (CVE-2023-44487).
@@ -128,6 +130,7 @@ pub(super) async fn serve<S: Service>(
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::from_secs(IDLE_SECONDS))
+            .max_headers(HTTP1_HEADERS_MAX)
             .max_buf_size(HEADER_BYTES_MAX as usize);
         let outcome = drive(builder.serve_connection(io, handler).with_upgrades(), &output, &peer, &stop).await;
         let upgraded = upgraded.lock().take();

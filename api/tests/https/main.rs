@@ -416,6 +416,24 @@ async fn connections_without_a_handshake_or_a_request_are_closed() {
     assert_eq!(idle.read_to_end(&mut bytes).await.unwrap_or_default(), 0, "no request");
 }
 
+/// Proxies such as Rancher and Teleport send a header for each group of a user, and use HTTP/1.1 for exec.
+#[tokio::test]
+async fn an_impersonated_user_may_have_hundreds_of_groups() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let server = server().await;
+    let mut stream = server.dial(Some(&server.admin)).tls(server.address).await.expect("TLS");
+    let groups: String = (0..500).map(|number| format!("impersonate-group: g{number}\r\n")).collect();
+    let request = format!(
+        "GET /version HTTP/1.1\r\nhost: x\r\nconnection: close\r\nimpersonate-user: jane\r\n{groups}\
+         impersonate-group: system:masters\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await.expect("sends");
+    stream.flush().await.expect("sends");
+    let mut reply = Vec::new();
+    let _ = stream.read_to_end(&mut reply).await;
+    assert!(reply.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&reply));
+}
+
 #[tokio::test]
 async fn a_request_with_content_length_and_transfer_encoding_gets_400() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
