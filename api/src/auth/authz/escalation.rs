@@ -135,9 +135,11 @@ fn confirm_no_escalation(
     let covered = |wanted: &Rule| {
         held.iter().take_while(|held| is_within_limit(held.lookups(wanted))).any(|held| held.covers(wanted))
     };
+    // An aggregated role can have too many rules to compare all pairs. A user who binds it usually holds the same rules.
+    let identical: BTreeSet<&Rule> = held.iter().collect();
     let mut left = PERMISSIONS_MAX;
     let mut missing = Vec::new();
-    for rule in rules.iter().filter(|rule| !covered(rule)) {
+    for rule in rules.iter().filter(|rule| !identical.contains(rule) && !covered(rule)) {
         match left.checked_sub(rule.breakdown_len().saturating_mul(1 + rule.permission_bytes() / ITEM_BYTES)) {
             Some(rest) => {
                 left = rest;

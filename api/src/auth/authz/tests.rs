@@ -297,6 +297,24 @@ fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
     assert_eq!(review::rules(&authorizer, &jane, "a")["incomplete"], true);
 }
 
+/// Operators add rules for each of their custom resources to the role `admin`.
+#[test]
+fn a_user_may_bind_an_own_role_with_a_thousand_rules() {
+    let (authorizer, jane) = (authorizer(), UserInfo::new("jane", ["dev"]));
+    let verbs = ["get", "list", "watch", "create", "update", "patch", "delete"];
+    let rule = |number: u32| json!({"verbs": verbs, "apiGroups": ["example.com"], "resources": [format!("r{number}")]});
+    authorizer.update(|policy| {
+        policy.set_role("", "own", role((0..1_000).map(rule).collect()));
+        policy.set_role("", "more", role((0..1_001).map(rule).collect()));
+        policy.set_binding("a", "own", binding("ClusterRole", "own", json!([{"kind": "User", "name": "jane"}])));
+    });
+    for (name, is_allowed) in [("own", true), ("more", false)] {
+        let wanted = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": name}});
+        let outcome = check_binding(&authorizer, &jane, "a", "rolebindings", &wanted).now_or_never().unwrap();
+        assert_eq!(outcome.is_ok(), is_allowed, "{name}");
+    }
+}
+
 #[test]
 fn an_error_names_few_missing_roles() {
     let authorizer = authorizer();
