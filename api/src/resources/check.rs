@@ -47,7 +47,7 @@ pub(crate) fn subdomain(value: &str, path: &Path, errors: &mut ErrorList) {
 
 /// A DNS-1123 subdomain whose labels may contain underscores, as allowed for DNS search domains.
 pub(crate) fn subdomain_with_underscore(value: &str, path: &Path, errors: &mut ErrorList) {
-    if !names::is_dns1123_subdomain(&value.replace('_', "a")).is_empty() {
+    if !errors.is_full() && !names::is_dns1123_subdomain(&value.replace('_', "a")).is_empty() {
         let text = names::regex_error(
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and \
              must start and end with an alphanumeric character",
@@ -60,6 +60,10 @@ pub(crate) fn subdomain_with_underscore(value: &str, path: &Path, errors: &mut E
 
 pub(crate) fn qualified_name(value: &str, path: &Path, errors: &mut ErrorList) {
     check_name(names::is_qualified_name, value, path, errors);
+}
+
+pub(crate) fn label_value(value: &str, path: &Path, errors: &mut ErrorList) {
+    check_name(names::is_label_value, value, path, errors);
 }
 
 pub(crate) fn label_name(value: &str, path: &Path, errors: &mut ErrorList) {
@@ -106,7 +110,7 @@ pub(crate) fn not_negative(value: i64, path: &Path, errors: &mut ErrorList) {
 
 /// The value must be one of `allowed`, which the message lists in this order.
 pub(crate) fn one_of(value: &str, allowed: &[&str], path: &Path, errors: &mut ErrorList) {
-    if !allowed.contains(&value) {
+    if !allowed.contains(&value) && !errors.is_full() {
         errors.push(Error::not_supported(path, value, allowed));
     }
 }
@@ -125,7 +129,7 @@ pub(crate) fn port_number(value: i64, path: &Path, errors: &mut ErrorList) {
 }
 
 pub(crate) fn port_name(value: &str, path: &Path, errors: &mut ErrorList) {
-    add_invalid(names::is_port_name(value), value, path, errors);
+    check_name(names::is_port_name, value, path, errors);
 }
 
 /// A port number or name. An absent port counts as number 0.
@@ -137,11 +141,11 @@ pub(crate) fn port(value: &Value, path: &Path, errors: &mut ErrorList) {
 }
 
 pub(crate) fn env_name(value: &str, path: &Path, errors: &mut ErrorList) {
-    add_invalid(names::is_relaxed_env_var_name(value), value, path, errors);
+    check_name(names::is_relaxed_env_var_name, value, path, errors);
 }
 
 pub(crate) fn config_key(value: &str, path: &Path, errors: &mut ErrorList) {
-    add_invalid(names::is_config_map_key(value), value, path, errors);
+    check_name(names::is_config_map_key, value, path, errors);
 }
 
 /// A number that is not negative, or a percentage.

@@ -139,6 +139,9 @@ pub fn validate_annotations(annotations: Option<&serde_json::Map<String, Value>>
     let mut errors = ErrorList::new();
     let mut bytes = 0;
     for (key, value) in annotations.into_iter().flatten() {
+        if errors.is_full() {
+            break;
+        }
         bytes += key.len() + value.as_str().unwrap_or_default().len();
         // Unlike label keys, annotation keys may contain upper case letters in the prefix.
         for problem in is_qualified_name(&key.to_lowercase()) {
@@ -214,6 +217,9 @@ fn shown_owner(owner: &Value) -> String {
 fn finalizers(object: &Value, path: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     for finalizer in access::finalizers(object) {
+        if errors.is_full() {
+            break;
+        }
         for problem in is_qualified_name(finalizer) {
             errors.push(Error::invalid(path, finalizer, problem));
         }

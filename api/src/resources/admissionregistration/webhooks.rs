@@ -249,6 +249,9 @@ fn validate_versions(hook: &Value, tolerated: &Tolerated, path: &Path, errors: &
     }
     let mut seen = BTreeSet::new();
     for (index, version) in versions.iter().enumerate() {
+        if errors.is_full() {
+            break;
+        }
         if seen.insert(*version) {
             check::add_invalid(names::is_dns1035_label(version), version, &path.index(index), errors);
         } else {

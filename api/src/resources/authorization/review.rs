@@ -93,8 +93,7 @@ fn validate_selector(selector: &Value, kind: &str, path: &Path, errors: &mut Err
         if kind == "labelSelector" {
             check::label_name(key, &path.child("key"), errors);
             for (index, value) in values.iter().filter_map(Value::as_str).enumerate() {
-                let problems = api_machinery::names::is_label_value(value);
-                check::add_invalid(problems, value, &path.child("values").index(index), errors);
+                check::label_value(value, &path.child("values").index(index), errors);
             }
         }
     }
