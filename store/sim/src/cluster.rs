@@ -329,6 +329,8 @@ impl Cluster {
             flush_log_bytes: FLUSH_LOG_BYTES,
             segment_bytes: SEGMENT_BYTES,
             supported_version: slot.supported_version,
+            // A server sets this and a separate store does not, so members differ and change it at each start.
+            has_slow_writers: (number as u64 + slot.starts).is_multiple_of(2),
             transport: Some(self.network.port(process.clone(), peer_url(number))),
             log_environment: Some(log_environment(process, slot.disk.clone(), Arc::clone(&slot.latency_max), random)),
             inputs: Inputs::new(unix_ms, move || numbers.lock().random()),
