@@ -26,6 +26,7 @@ mod served;
 mod server;
 mod services;
 mod sync;
+mod transfer;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -65,6 +66,8 @@ enum Command {
     Services(services::Arguments),
     /// Informers that start at once: time until all are in sync, CPU time per object, memory
     Sync(sync::Arguments),
+    /// Copying, encryption and sending without a server: an estimate of the least CPU time per listed object
+    Transfer(transfer::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -95,6 +98,7 @@ fn run(command: Command) -> Result<bool> {
             Command::Schedule(arguments) => schedule::run(&arguments).await,
             Command::Services(arguments) => services::run(&arguments).await,
             Command::Sync(arguments) => sync::run(&arguments).await,
+            Command::Transfer(arguments) => transfer::run(&arguments).await,
         }
     })
 }
