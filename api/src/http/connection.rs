@@ -10,7 +10,7 @@ use crate::http::unauthenticated::Unauthenticated;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
-use daemon::gather::Gathered;
+use daemon::gather::{Gathered, RECORD_BYTES};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -84,7 +84,8 @@ pub(super) async fn serve<S: Service>(
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     // From hyper to the socket: `Gathered` joins small frames, `Metered` counts them, `Records` encrypts them and joins the records.
     let stream = Records::new(stream, is_http2);
-    let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), is_http2);
+    let gathered_bytes = if is_http2 { RECORD_BYTES } else { 0 };
+    let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), gathered_bytes);
     let io = TokioIo::new(output.clone());
     let upgraded = Arc::new(Mutex::new(None));
     let stop = stop.child_token();

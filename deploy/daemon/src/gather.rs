@@ -3,7 +3,7 @@
 //! HTTP/2 writes and flushes every DATA frame separately, so 50 watches on one connection would cost 50 system calls per
 //! event. Here writes only fill a buffer, which [`Gathered::poll_turn`] sends at the end of the turn. Invariants: bytes keep
 //! their order; they are sent in the turn in which they were written, unless the peer does not read; the buffer never holds
-//! more than [`GATHERED_BYTES_MAX`] and is freed when a turn ends with everything sent. A turn reads at most [`INPUT_BYTES_MAX`].
+//! more than its limit and is freed when a turn ends with everything sent. A turn reads at most [`INPUT_BYTES_MAX`].
 
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
@@ -12,9 +12,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Size of the buffer: two full TLS records. When it is full it is sent within the turn; if the peer does not read, the
-/// writer waits.
-pub const GATHERED_BYTES_MAX: usize = 32 * 1024;
+/// Content of a full TLS record.
+pub const RECORD_BYTES: usize = 16 * 1024;
 /// Input that is read in one turn; then other tasks run. Otherwise a client that sends many tiny HTTP/2 frames could occupy
 /// a thread for many milliseconds.
 pub const INPUT_BYTES_MAX: usize = 64 * 1024;
@@ -30,8 +29,8 @@ struct Output<I> {
     sent: usize,
     /// True if `io` may have buffered bytes and needs a flush.
     is_dirty: bool,
-    /// True if writes wait for the end of the turn.
-    gathers: bool,
+    /// Limit of `bytes`; 0 if writes do not wait for the end of the turn.
+    bytes_max: usize,
     /// Input that may still be read within this turn.
     input_bytes_left: usize,
 }
@@ -43,10 +42,11 @@ impl<I> Clone for Gathered<I> {
 }
 
 impl<I: AsyncWrite + Unpin> Gathered<I> {
-    /// With `gathers`, writes wait for the end of their turn. HTTP/1.1 needs no buffer: hyper has one.
-    pub fn new(io: I, gathers: bool) -> Self {
+    /// Writes wait for the end of their turn, or until they add up to `bytes_max`. If the peer then does not read, the writer waits.
+    /// HTTP/1.1 passes 0, because hyper has a buffer for it.
+    pub fn new(io: I, bytes_max: usize) -> Self {
         let input_bytes_left = INPUT_BYTES_MAX;
-        let output = Output { io, bytes: Vec::new(), sent: 0, is_dirty: false, gathers, input_bytes_left };
+        let output = Output { io, bytes: Vec::new(), sent: 0, is_dirty: false, bytes_max, input_bytes_left };
         Self(Arc::new(Mutex::new(output)))
     }
 
@@ -99,24 +99,44 @@ impl<I: AsyncWrite + Unpin> Output<I> {
     }
 
     fn poll_gather(&mut self, cx: &mut Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        if self.bytes.len() >= GATHERED_BYTES_MAX {
-            ready!(self.poll_drain(cx))?;
-        }
-        if !self.gathers {
+        if self.bytes_max == 0 {
             self.is_dirty = true;
             return Pin::new(&mut self.io).poll_write_vectored(cx, pieces);
         }
-        let before = self.bytes.len();
         let wanted: usize = pieces.iter().map(|piece| piece.len()).sum();
+        while self.bytes.len() + wanted >= self.bytes_max {
+            if let taken @ 1.. = ready!(self.poll_write_full(cx, pieces))? {
+                return Poll::Ready(Ok(taken));
+            }
+        }
+        let before = self.bytes.len();
         if before + wanted > self.bytes.capacity() {
             // Grows by doubling, but not beyond the limit.
-            self.bytes.reserve_exact((before + wanted).max(2 * before).min(GATHERED_BYTES_MAX) - before);
+            self.bytes.reserve_exact((before + wanted).max(2 * before).min(self.bytes_max) - before);
         }
-        for piece in pieces {
-            let free = GATHERED_BYTES_MAX - self.bytes.len();
-            self.bytes.extend_from_slice(&piece[..piece.len().min(free)]);
+        pieces.iter().for_each(|piece| self.bytes.extend_from_slice(piece));
+        Poll::Ready(Ok(wanted))
+    }
+
+    /// Writes the buffer together with the part of the pieces that would fill it, so that this part is not copied. Returns the
+    /// number of bytes that were taken from the pieces.
+    fn poll_write_full(&mut self, cx: &mut Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        // HTTP/2 writes two pieces: the header of a frame and its content.
+        let mut slices = [&self.bytes[self.sent..], &[], &[]];
+        let mut free = self.bytes_max - self.bytes.len();
+        for (slice, piece) in slices[1..].iter_mut().zip(pieces.iter().filter(|piece| !piece.is_empty())) {
+            *slice = &piece[..piece.len().min(free)];
+            free -= slice.len();
         }
-        Poll::Ready(Ok(self.bytes.len() - before))
+        self.is_dirty = true;
+        match ready!(Pin::new(&mut self.io).poll_write_vectored(cx, &slices.map(IoSlice::new)))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            bytes => self.sent += bytes,
+        }
+        let Some(taken) = self.sent.checked_sub(self.bytes.len()) else { return Poll::Ready(Ok(0)) };
+        self.bytes.clear();
+        self.sent = 0;
+        Poll::Ready(Ok(taken))
     }
 }
 
@@ -190,6 +210,14 @@ mod tests {
             Poll::Ready(Ok(taken))
         }
 
+        fn poll_write_vectored(
+            self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+            bufs: &[IoSlice<'_>],
+        ) -> Poll<io::Result<usize>> {
+            self.poll_write(cx, &bufs.iter().flat_map(|buf| buf.to_vec()).collect::<Vec<u8>>())
+        }
+
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
@@ -201,7 +229,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_of_one_turn_reach_the_socket_as_one_write_and_the_buffer_is_freed() {
-        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() }, true);
+        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() }, RECORD_BYTES);
         for piece in ["one ", "two ", "three"] {
             gathered.write_all(piece.as_bytes()).await.expect("the buffer has space");
             gathered.flush().await.expect("nothing to do");
@@ -215,20 +243,58 @@ mod tests {
 
     #[tokio::test]
     async fn if_the_peer_does_not_read_the_writer_waits_at_the_limit_and_no_bytes_are_lost() {
-        let mut gathered = Gathered::new(Socket { capacity: 10, ..Socket::default() }, true);
-        let wanted: Vec<u8> = (0..GATHERED_BYTES_MAX + 100).map(|at| at as u8).collect();
-        assert_eq!(gathered.write(&wanted).await.expect("there is room"), GATHERED_BYTES_MAX);
-        assert!(gathered.write(&wanted[GATHERED_BYTES_MAX..]).now_or_never().is_none());
+        let mut gathered = Gathered::new(Socket { capacity: 10, ..Socket::default() }, RECORD_BYTES);
+        let wanted: Vec<u8> = (0..RECORD_BYTES + 100).map(|at| at as u8).collect();
+        let (first, rest) = wanted.split_at(RECORD_BYTES - 1);
+        assert_eq!(gathered.write(first).await.expect("there is room"), first.len());
+        assert!(gathered.write(rest).now_or_never().is_none());
         assert!(poll_fn(|cx| gathered.poll_send(cx)).now_or_never().is_none());
         gathered.0.lock().io.capacity = usize::MAX;
-        gathered.write_all(&wanted[GATHERED_BYTES_MAX..]).await.expect("the buffer has space again");
+        gathered.write_all(rest).await.expect("the buffer has space again");
         gathered.shutdown().await.expect("the socket accepts it");
         assert_eq!(gathered.0.lock().io.bytes, wanted);
     }
 
+    /// Writes frames of two pieces. The socket accepts `step_bytes` more whenever the writer has to wait.
+    fn write_frames(bytes: &[u8], frame_bytes: usize, bytes_max: usize, step_bytes: usize) -> Gathered<Socket> {
+        let mut gathered = Gathered::new(Socket::default(), bytes_max);
+        for frame in bytes.chunks(frame_bytes) {
+            let mut pieces = &mut [IoSlice::new(&frame[..1]), IoSlice::new(&frame[1..])][..];
+            while !pieces.is_empty() {
+                match gathered.write_vectored(pieces).now_or_never() {
+                    Some(written) => IoSlice::advance_slices(&mut pieces, written.unwrap()),
+                    None => gathered.0.lock().io.capacity = step_bytes,
+                }
+                assert!(gathered.0.lock().bytes.capacity() <= bytes_max);
+            }
+        }
+        gathered
+    }
+
+    #[test]
+    fn large_frames_are_written_as_full_records_and_only_their_excess_is_copied() {
+        let gathered = write_frames(&vec![0; 4 * (RECORD_BYTES + 9)], RECORD_BYTES + 9, RECORD_BYTES, usize::MAX);
+        let output = gathered.0.lock();
+        assert_eq!((output.io.writes, output.io.bytes.len()), (4, 4 * RECORD_BYTES));
+        assert!(output.bytes.capacity() < 100);
+    }
+
+    #[test]
+    fn bytes_keep_their_order_wherever_the_socket_ends_a_write() {
+        let wanted: Vec<u8> = (0..100).collect();
+        for frame_bytes in 1..20 {
+            for step_bytes in 1..20 {
+                let mut gathered = write_frames(&wanted, frame_bytes, 8, step_bytes);
+                gathered.0.lock().io.capacity = usize::MAX;
+                gathered.shutdown().now_or_never().unwrap().unwrap();
+                assert_eq!(gathered.0.lock().io.bytes, wanted);
+            }
+        }
+    }
+
     #[tokio::test]
     async fn direct_writes_go_straight_to_the_socket() {
-        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() }, false);
+        let mut gathered = Gathered::new(Socket { capacity: usize::MAX, ..Socket::default() }, 0);
         gathered.write_all(b"one ").await.expect("the socket accepts it");
         gathered.write_all(b"two").await.expect("the socket accepts it");
         let output = gathered.0.lock();
@@ -238,7 +304,7 @@ mod tests {
     #[tokio::test]
     async fn a_turn_reads_a_limited_amount_and_the_next_one_continues() {
         let (mut far, near) = tokio::io::duplex(4 * INPUT_BYTES_MAX);
-        let mut gathered = Gathered::new(near, true);
+        let mut gathered = Gathered::new(near, RECORD_BYTES);
         far.write_all(&vec![0; 3 * INPUT_BYTES_MAX]).await.expect("the buffer has space");
         let mut piece = vec![0; INPUT_BYTES_MAX / 2];
         for _ in 0..2 {
@@ -252,7 +318,7 @@ mod tests {
     #[tokio::test]
     async fn input_is_not_changed() {
         let (mut far, near) = tokio::io::duplex(64);
-        let mut gathered = Gathered::new(near, true);
+        let mut gathered = Gathered::new(near, RECORD_BYTES);
         far.write_all(b"hello").await.expect("the buffer has space");
         let mut read = [0; 5];
         gathered.read_exact(&mut read).await.expect("it was sent");

@@ -7,7 +7,7 @@
 //! panics ends alone, as it would in a task.
 
 use bytes::Bytes;
-use daemon::gather::Gathered;
+use daemon::gather::{Gathered, RECORD_BYTES};
 use futures::future::{BoxFuture, CatchUnwind};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -34,6 +34,8 @@ pub(super) const CLIENT_FRAME_BYTES_MAX: u32 = 16 << 10;
 /// The largest frame that another member may send. Large frames save the sender system calls, and the receiver the
 /// joining of pieces. Two fit into the window, so that one can be sent while the other is read.
 pub(super) const MEMBER_FRAME_BYTES_MAX: u32 = WINDOW_BYTES / 2;
+/// Output that is sent with one system call.
+const GATHERED_BYTES_MAX: usize = 2 * RECORD_BYTES;
 /// Size of the headers of a request.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 
@@ -48,7 +50,7 @@ pub(super) async fn serve(
     service: impl Service,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
-    let io = Gathered::new(io, true);
+    let io = Gathered::new(io, GATHERED_BYTES_MAX);
     let handshake = Builder::new()
         .max_concurrent_streams(limits.streams_max)
         .initial_connection_window_size(WINDOW_BYTES)
