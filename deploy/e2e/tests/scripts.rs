@@ -139,6 +139,31 @@ fn down_retries_the_cleanup_of_a_node_with_any_runtime_until_it_succeeds() -> Re
     Ok(())
 }
 
+/// Runs `down` twice for a sandbox that a reboot has removed. The script needs a separate network namespace.
+const DOWN_WITHOUT_SANDBOX: &str = r#"mkdir -p data/node/containerd
+echo raftsman-removed >data/up.sandbox
+ln -s ../bin/raftsman data/up.binary
+ip link add raftsman0 type bridge
+for run in 1 2; do
+    "$1/../down" --data-dir data
+    ip link show raftsman0
+done
+test -e called
+"#;
+
+#[test]
+fn down_of_a_sandbox_never_changes_the_network_of_the_machine() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let programs = Programs::new()?;
+    programs.add("raftsman", "touch called; ip link delete raftsman0")?;
+    let arguments = ["--net", "bash", "-ec", DOWN_WITHOUT_SANDBOX, "bash", env!("CARGO_MANIFEST_DIR")];
+    let output = Command::new("unshare").args(arguments).current_dir(programs.path("")).output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
 /// Runs `stop-containers` of the program `$1` with a broken containerd. The script needs separate mount and network namespaces.
 const STOP_WITHOUT_CONTAINERD: &str = r#"mount -t tmpfs none /run
 mkdir -p store node/containerd/config.toml
