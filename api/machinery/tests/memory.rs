@@ -44,6 +44,7 @@ fn pod() -> GroupVersionKind {
 #[test]
 fn decoding_bodies_and_patches_stays_within_the_memory_limit() {
     duplicates();
+    nested_aliases();
     bodies();
     protobuf();
     json_patches();
@@ -62,6 +63,14 @@ fn duplicates() {
     let (decoded, bytes) = peak(|| codec::decode(Format::Json, body.as_bytes()).expect("valid JSON"));
     assert_eq!(decoded.duplicates.len(), PROBLEMS_MAX);
     assert!(bytes < 16 * body.len(), "{bytes} bytes for a body of {}", body.len());
+}
+
+fn nested_aliases() {
+    let levels: String = (1..20).map(|level| format!("- &a{level} [*a{0},*a{0}]\n", level - 1)).collect();
+    let body = format!("- &a0 []\n{levels}");
+    let (decoded, bytes) = peak(|| codec::decode(Format::Yaml, body.as_bytes()));
+    assert!(matches!(decoded, Err(DecodeError::Yaml(_))));
+    assert!(bytes < 4 * 1024 * 1024, "{bytes} bytes for a body of {}", body.len());
 }
 
 fn bodies() {

@@ -100,8 +100,12 @@ impl Serialize for Nested<'_> {
     }
 }
 
+fn repeated_events_max(text: &str) -> usize {
+    REPEATED_EVENTS_BASE + REPEATED_EVENTS_PER_BYTE * text.len()
+}
+
 fn limits(text: &str) -> Options {
-    let repeated_events = REPEATED_EVENTS_BASE + REPEATED_EVENTS_PER_BYTE * text.len();
+    let repeated_events = repeated_events_max(text);
     options! {
         budget: budget! {
             max_aliases: ALIASES_MAX,

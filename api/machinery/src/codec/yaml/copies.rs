@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-use super::{ALIASES_MAX, ANCHORED_BYTES_MAX, NODES_MAX};
+use super::{ALIASES_MAX, ANCHORED_BYTES_MAX, NODES_MAX, repeated_events_max};
 
 /// Approximate memory of a buffered node. Every `NODE_BYTES` of a node's text count as one more node.
 const NODE_BYTES: usize = 250;
@@ -42,6 +42,7 @@ struct Estimate {
     open: Vec<Level>,
     nodes: usize,
     copies: usize,
+    repeated_steps: usize,
     repeated_bytes: usize,
 }
 
@@ -62,7 +63,7 @@ pub(super) fn exceed_limit(text: &str) -> bool {
         if estimate.copies > NODES_MAX || estimate.repeated_bytes > ANCHORED_BYTES_MAX {
             return true;
         }
-        if estimate.nodes > NODES_MAX + ALIASES_MAX {
+        if estimate.nodes > NODES_MAX + ALIASES_MAX || estimate.repeated_steps > repeated_events_max(text) {
             break;
         }
     }
@@ -117,6 +118,7 @@ impl Estimate {
         let Some(range) = self.anchors.get(&anchor).cloned() else {
             return self.add(Step::Scalar { is_text: false, bytes: 0 }, 0);
         };
+        self.repeated_steps += range.len();
         for at in range {
             let step = self.steps[at];
             if let Step::Scalar { bytes, .. } | Step::Start { bytes, .. } = step {
