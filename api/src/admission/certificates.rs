@@ -7,6 +7,7 @@ use crate::auth::user::MASTERS;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::certificates::Request;
 use api_machinery::gotext::quote;
+use api_machinery::machines::KUBELET_CLIENTS;
 use api_machinery::status::Status;
 use api_machinery::value::{self, semantic_eq};
 use base64::Engine;
@@ -16,7 +17,7 @@ use serde_json::Value;
 const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
-/// Rejects requests for client certificates with all permissions.
+/// Rejects requests for client certificates with a group that bypasses authorization, here or on nodes.
 pub(super) fn create_request(kind: &Kind, object: &Value) -> Result<(), Status> {
     if signer(object) != CLIENT_SIGNER {
         return Ok(());
@@ -24,8 +25,8 @@ pub(super) fn create_request(kind: &Kind, object: &Value) -> Result<(), Status> 
     let pem = STANDARD.decode(value::str_or_empty(object, &["spec", "request"])).unwrap_or_default();
     // Validation reports malformed requests.
     let Ok(request) = Request::from_pem(&pem) else { return Ok(()) };
-    if request.organizations.iter().any(|name| name == MASTERS) {
-        let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
+    if let Some(group) = request.organizations.iter().find(|name| [MASTERS, KUBELET_CLIENTS].contains(&name.as_str())) {
+        let why = format!("use of {CLIENT_SIGNER} signer with {group} group is not allowed");
         return Err(Status::forbidden(kind.resource(), super::name_of(object), why));
     }
     Ok(())

@@ -16,6 +16,13 @@ pub(super) fn request(organization: impl Into<DnValue>, signer: &str) -> Value {
         "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]}})
 }
 
+#[tokio::test]
+async fn the_group_of_kubelet_clients_cannot_be_requested() {
+    let server = Server::start().await;
+    let wanted = request(api_machinery::machines::KUBELET_CLIENTS, "kubernetes.io/kube-apiserver-client");
+    server.post(REQUESTS, &wanted).await.expect(403);
+}
+
 // proves: AM-37, AG-14, SE-18, EX-23
 #[tokio::test]
 async fn approval_and_signing_need_permissions_for_the_signer() {
