@@ -51,6 +51,8 @@ pub struct KubeletConfig {
     pub pod_logs_dir: Option<PathBuf>,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: Option<String>,
+    /// `authentication.x509.clientCAFile`.
+    pub(crate) client_ca_file: Option<PathBuf>,
     pub(crate) shutdown: Vec<shutdown::Stage>,
 }
 
@@ -80,6 +82,7 @@ impl KubeletConfig {
             config.map_err(|error| std::io::Error::other(format!("failed to load {}: {error}", path.display())))?;
         // A relative path begins at the folder of the file.
         config.static_pod_path = config.static_pod_path.map(|pods| path.with_file_name("").join(pods));
+        config.client_ca_file = config.client_ca_file.map(|file| path.with_file_name("").join(file));
         Ok(config)
     }
 
@@ -123,6 +126,7 @@ impl KubeletConfig {
             pod_logs_dir,
             cluster_dns: fields.take("clusterDNS")?.unwrap_or_default(),
             cluster_domain: fields.text("clusterDomain")?,
+            client_ca_file: client_ca_file(fields)?,
             max_pods: fields.take("maxPods")?.filter(|pods| *pods > 0),
             pod_pids_limit: fields.take::<i64>("podPidsLimit")?.filter(|pids| *pids > 0).map(i64::unsigned_abs),
             reserved: reserved(fields)?,
@@ -166,6 +170,15 @@ impl KubeletConfig {
             ),
             pods: capacity.pods,
         }
+    }
+}
+
+/// Leaves `authentication` among the fields that are logged as ignored, because its other parts are.
+fn client_ca_file(fields: &Fields) -> Result<Option<PathBuf>, String> {
+    match fields.0.get("authentication").and_then(|all| all.pointer("/x509/clientCAFile")) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::String(path)) => Ok((!path.is_empty()).then(|| PathBuf::from(path))),
+        Some(_) => Err("authentication: x509.clientCAFile must be a path".to_owned()),
     }
 }
 
@@ -234,6 +247,7 @@ mod tests {
             "imageMinimumGCAge: soon",
             "allowedUnsafeSysctls: [vm.swappiness]",
             "containerRuntimeEndpoint: tcp://a:1",
+            "authentication: {x509: {clientCAFile: [a]}}",
         ] {
             let error = kubelet_config(text).unwrap_err();
             assert_eq!(error.split(':').next(), text.split(':').next(), "{error}");

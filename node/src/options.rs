@@ -33,6 +33,18 @@ pub struct Options {
 }
 
 impl Options {
+    /// Makes the server accept only client certificates of the `clientCAFile` of the KubeletConfiguration, if that is set.
+    pub fn use_client_ca_file(&mut self) {
+        let file = self.real.as_ref().and_then(|real| real.kubelet.client_ca_file.clone());
+        let (Some(file), Some(server)) = (file, self.server.as_mut()) else { return };
+        let source = server.certificates.clone();
+        server.certificates = CertificateSource::new(move || {
+            let client_ca_pem =
+                std::fs::read(&file).map_err(|error| format!("failed to read {}: {error}", file.display()))?;
+            Ok(Certificates { client_ca_pem, ..source.read()? })
+        });
+    }
+
     /// The addresses of the node, one for each of its IP families.
     pub(crate) fn node_ips(&self) -> Vec<String> {
         std::iter::once(self.node_ip).chain(self.second_ip).map(|ip| ip.to_string()).collect()
@@ -153,5 +165,40 @@ impl Default for HollowOptions {
             start_latency: Duration::ZERO,
             failures_per_mille: 0,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_ca_file_replaces_the_ca_of_the_api_server() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("clients.crt"), "clients").unwrap();
+        let client_ca = |name: &str| {
+            let config = serde_json::json!({
+                "apiVersion": "kubelet.config.k8s.io/v1beta1",
+                "kind": "KubeletConfiguration",
+                "authentication": {"x509": {"clientCAFile": name}},
+            });
+            let file = folder.path().join("kubelet.json");
+            std::fs::write(&file, config.to_string()).unwrap();
+            let (mut options, real) = crate::testing::options(folder.path());
+            options.real = Some(Real { kubelet: Arc::new(KubeletConfig::read(&file).unwrap()), ..real });
+            let certificates = CertificateSource::new(|| {
+                Ok(Certificates {
+                    certificate_pem: Vec::new(),
+                    key_pem: Vec::new(),
+                    client_ca_pem: b"servers".to_vec(),
+                })
+            });
+            options.server = Some(ServerOptions { listen: SocketAddr::new(options.node_ip, 0), certificates });
+            options.use_client_ca_file();
+            options.server.unwrap().certificates.read().map(|found| found.client_ca_pem)
+        };
+        assert_eq!(client_ca("clients.crt").unwrap(), b"clients");
+        assert_eq!(client_ca("").unwrap(), b"servers");
+        assert!(client_ca("missing.crt").unwrap_err().starts_with("failed to read"));
     }
 }

@@ -124,6 +124,10 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     };
     let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()), network)?;
     options.labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());
+    // Raftsman and kubeadm have one CA for servers and clients. The file in kubeadm's settings exists only after `kubeadm join`.
+    if matches!(cluster, Cluster::Other { .. }) {
+        options.use_client_ca_file();
+    }
     node::start_real(client, options, nodes::engine(&config, peers)?, supervisor).await;
     tracing::info!(node = config.node.name, address = %config.advertise_address, "ready");
     systemd::report_ready();
