@@ -209,7 +209,45 @@ fn identified<'v>(schema: &Schema, of: Type<'_>, items: &'v [Value]) -> Vec<(Box
     identified
 }
 
+/// All fields below a value that did not exist before. Unlike in [`part`], structs and lists are contained themselves.
+fn added(schema: &Schema, of: Type<'_>, value: &Value) -> FieldSet {
+    match (of, value) {
+        (Type::Struct(_) | Type::Map(_) | Type::Any, Value::Object(fields)) => {
+            let mut set = FieldSet::with_capacity(fields.len());
+            for (name, value) in fields {
+                let step = match of {
+                    Type::Struct(definition) => step_to(definition, name),
+                    _ => Some(Step::Text(name.as_str().into())),
+                };
+                let Some(step) = step else { continue };
+                let within = match value {
+                    Value::Object(_) | Value::Array(_) => added(schema, below(schema, of, &step), value),
+                    _ => FieldSet::default(),
+                };
+                set.push(step, true, within);
+            }
+            set
+        }
+        (Type::List { .. } | Type::Set, Value::Array(items)) => {
+            let mut set = FieldSet::with_capacity(items.len());
+            for group in identified(schema, of, items).chunk_by_mut(|a, b| a.0 == b.0) {
+                let within = match group {
+                    [(_, only)] => added(schema, of.item(schema), only),
+                    _ => FieldSet::default(),
+                };
+                set.push(Step::Text(std::mem::take(&mut group[0].0)), true, within);
+            }
+            set
+        }
+        _ => FieldSet::default(),
+    }
+}
+
 fn compare(schema: &Schema, of: Type<'_>, old: Old<'_>, new: Option<&Value>) -> NodeDifference {
+    if let (Old::Absent, Some(new)) = (old, new) {
+        let changed = Part { contained: true, below: added(schema, of, new) };
+        return NodeDifference { changed, removed: Part::default() };
+    }
     let old_value = match old {
         Old::Value(value) => Some(value),
         _ => None,

@@ -39,6 +39,10 @@ pub struct FieldSet {
 }
 
 impl FieldSet {
+    pub(super) fn with_capacity(nodes: usize) -> Self {
+        Self { nodes: Vec::with_capacity(nodes) }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
@@ -49,6 +53,7 @@ impl FieldSet {
 
     /// Adds a node for a new step; empty nodes are ignored. Callers go by name, so a node is the last one unless its struct has
     /// unknown fields, which sort after the declared ones.
+    #[inline]
     pub(super) fn push(&mut self, step: Step, contained: bool, below: FieldSet) {
         let node = Node { step, contained, below };
         match self.nodes.last() {

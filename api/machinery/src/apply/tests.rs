@@ -1,6 +1,7 @@
 //! Cases from the behaviour of kube-apiserver 1.37 and of the library structured-merge-diff.
 
 mod applies;
+mod creates;
 mod custom;
 mod lists;
 mod updates;

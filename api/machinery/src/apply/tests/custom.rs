@@ -7,7 +7,7 @@ use crate::schema::Schema;
 use crate::structural;
 use serde_json::{Value, json};
 
-fn object() -> Object {
+pub(super) fn object() -> Object {
     let inner = json!({"type": "object", "properties": {"known": {"type": "string"}}});
     let spec = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"inner": inner}});
     let root = json!({"type": "object", "properties": {"spec": spec}});
