@@ -3,7 +3,7 @@
 //! FORMAT.md documents every byte. The header is read without parsing the JSON. The JSON never contains a resourceVersion;
 //! it is inserted at the splice point when the object is read.
 
-use api_machinery::codec::encode_with_splice_point;
+use api_machinery::codec::encode_into;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Map, Value};
 
@@ -20,6 +20,8 @@ pub(crate) const FLAG_FINALIZERS: u8 = 2;
 const FIXED_BYTES: usize = 10;
 /// Initial capacity for the header; a longer one causes a reallocation.
 const HEADER_BYTES_GUESS: usize = 512;
+/// Initial capacity of the temporary buffer for the JSON, enough for a typical pod.
+const JSON_BYTES_GUESS: usize = 8 * 1024;
 
 /// Reason why an object cannot be encoded, or why bytes are not a valid envelope.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +73,8 @@ pub(crate) fn encode(
     if metadata.get("finalizers").and_then(Value::as_array).is_some_and(|list| !list.is_empty()) {
         flags |= FLAG_FINALIZERS;
     }
-    let (encoded, splice) = encode_with_splice_point(object);
+    let mut encoded = Vec::with_capacity(JSON_BYTES_GUESS);
+    let splice = encode_into(object, &mut encoded);
     let mut out = BytesMut::with_capacity(encoded.len() + HEADER_BYTES_GUESS);
     out.put_u8(version_to_write(&WRITTEN_SINCE, cluster_version));
     out.put_u8(flags);

@@ -3,6 +3,7 @@
 //! An object is encoded with `kind`, `apiVersion` and `metadata` first, so the splice point for the resourceVersion is right
 //! after `"metadata":{`.
 
+use super::write;
 use bytes::{BufMut, Bytes};
 use serde_json::{Map, Value};
 
@@ -11,38 +12,36 @@ const RESOURCE_VERSION: &str = "resourceVersion";
 /// Encodes an object without its resourceVersion, and returns the splice point for [`splice`]. `metadata` must be a map or
 /// absent; if absent, an empty map is written.
 pub fn encode_with_splice_point(object: &Value) -> (Bytes, usize) {
+    let mut out = Vec::with_capacity(1024);
+    let point = encode_into(object, &mut out);
+    (Bytes::from(out), point)
+}
+
+/// As [`encode_with_splice_point`], but appends to a buffer. Returns the splice point in that buffer.
+pub fn encode_into(object: &Value, out: &mut Vec<u8>) -> usize {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
-    let mut out = Vec::with_capacity(1024);
-    let mut separator = b'{';
+    out.push(b'{');
     for name in ["kind", "apiVersion"] {
         if let Some(value) = fields.get(name) {
-            out.push(separator);
-            write_field(&mut out, name, value);
-            separator = b',';
+            write::field(out, name, value);
         }
     }
-    out.push(separator);
     out.extend_from_slice(METADATA);
     let point = out.len();
     let metadata = fields.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
-    let mut first = true;
     for (name, value) in metadata.iter().filter(|(name, _)| *name != RESOURCE_VERSION) {
-        if !first {
-            out.push(b',');
-        }
-        first = false;
-        write_field(&mut out, name, value);
+        write::field(out, name, value);
     }
-    out.push(b'}');
+    write::close(out, b'}');
+    out.push(b',');
     for (name, value) in fields {
         if !matches!(name.as_str(), "kind" | "apiVersion" | "metadata") {
-            out.push(b',');
-            write_field(&mut out, name, value);
+            write::field(out, name, value);
         }
     }
-    out.push(b'}');
-    (Bytes::from(out), point)
+    write::close(out, b'}');
+    point
 }
 
 /// Appends the object with its resourceVersion. `point` is the splice point from [`encode_with_splice_point`].
@@ -71,10 +70,4 @@ pub fn splice(object: &[u8], point: usize, resource_version: i64) -> Bytes {
     let mut out = Vec::with_capacity(object.len() + ADDED_BYTES_MAX);
     splice_into(object, point, resource_version, &mut out);
     Bytes::from(out)
-}
-
-fn write_field(out: &mut Vec<u8>, name: &str, value: &Value) {
-    serde_json::to_writer(&mut *out, name).expect("a string is JSON and a vector takes it");
-    out.push(b':');
-    serde_json::to_writer(&mut *out, value).expect("a value is JSON and a vector takes it");
 }
