@@ -11,6 +11,7 @@ mod check;
 mod compare;
 mod config;
 mod conflict;
+mod create;
 mod encode;
 mod fields;
 mod last_applied;
@@ -27,6 +28,7 @@ use types::Type;
 
 pub use config::{Rejection, apply, check};
 pub use conflict::Conflicts;
+pub use create::first_owners;
 pub use fields::FieldSet;
 pub use managers::{MANAGER_BYTES_MAX, UPDATE_MANAGERS_MAX, is_printable, validate_manager};
 pub use mutate::mutate;

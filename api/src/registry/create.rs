@@ -11,6 +11,7 @@ use super::{Registry, Written, typed_size};
 use crate::admission;
 use crate::admission::dynamic::{Operation, Request};
 use crate::http::context::WARNINGS_MAX;
+use api_machinery::codec::decode_json;
 use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
@@ -52,7 +53,8 @@ impl Registry {
     /// # Errors
     /// The Status that kube-apiserver returns in the same case.
     pub async fn create(&self, kind: &Kind, cx: &Cx<'_>, mut object: Value) -> Result<Written, Status> {
-        let _memory = self.admit_new(kind, cx, &mut object).instrument(tracing::debug_span!("registry")).await?;
+        let (_memory, owners) =
+            self.admit_new(kind, cx, &mut object).instrument(tracing::debug_span!("registry")).await?;
         // Names are generated after admission, so that its messages do not depend on the attempt.
         let generated = meta::name(&object).is_empty() && !meta::generate_name(&object).is_empty();
         let mut attempts_left = if generated { GENERATED_NAME_ATTEMPTS_MAX } else { 1 };
@@ -66,7 +68,7 @@ impl Registry {
                 let name = (self.name_generator)(meta::generate_name(&object));
                 meta::set_name(&mut object, &name);
             }
-            match self.create_named(kind, cx, &mut object).await {
+            match self.create_named(kind, cx, &mut object, owners.as_deref()).await {
                 Err(status) if attempts_left > 0 && status.reason == reason::ALREADY_EXISTS => {
                     object = unclaimed.unwrap_or(object);
                 }
@@ -75,7 +77,14 @@ impl Registry {
         }
     }
 
-    async fn admit_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Vec<Reserved>, Status> {
+    /// Sets defaults, records the owners and runs mutating admission. If only the storage needs `metadata.managedFields`, the list
+    /// is returned as JSON and the object has none.
+    async fn admit_new(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        object: &mut Value,
+    ) -> Result<(Vec<Reserved>, Option<Vec<u8>>), Status> {
         // In kube-apiserver this is an error of the storage, which a dry run does not reach.
         if !cx.dry_run && !matches!(meta::resource_version(object), "" | "0") {
             return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created"));
@@ -83,27 +92,38 @@ impl Registry {
         set_scope(kind, cx.namespace, object)?;
         metadata::fill_for_create(object, cx.now);
         let defaults = self.set_defaults(cx, kind, object)?;
-        kind.record(cx, Part::Main, None, object);
+        let is_shown = cx.dry_run || Request::new(self, kind, cx, Operation::Create).is_some();
+        let mut owners = if is_shown { None } else { kind.first_owners(cx, object) };
+        if owners.is_none() {
+            kind.record(cx, Part::Main, None, object);
+        }
         let mut memory = admission::create(self, kind, cx, object).await?;
         memory.extend(Some(defaults).filter(Reserved::is_counted));
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
+            show_owners(object, owners.take().as_deref());
             // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
             metadata::clear_for_create(object);
             request.mutate(object).await?;
             set_scope(kind, cx.namespace, object)?;
             metadata::fill_for_create(object, cx.now);
         }
-        Ok(memory)
+        Ok((memory, owners))
     }
 
     /// Creates an object that has been admitted and has a name.
-    async fn create_named(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Written, Status> {
+    async fn create_named(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        object: &mut Value,
+        owners: Option<&[u8]>,
+    ) -> Result<Written, Status> {
         let (claims, warnings) =
-            self.prepare_new(kind, cx, object).instrument(tracing::debug_span!("registry")).await?;
-        let mut stored = self.store_new(kind, cx, object).await;
+            self.prepare_new(kind, cx, object, owners).instrument(tracing::debug_span!("registry")).await?;
+        let mut stored = self.store_new(kind, cx, object, owners).await;
         if stored.as_ref().is_err_and(|failure| failure.is_too_large) && !cx.manager.has_applied {
             metadata::drop_owners(object);
-            stored = self.store_new(kind, cx, object).await;
+            stored = self.store_new(kind, cx, object, None).await;
         }
         let outcome = match &stored {
             Ok(_) if cx.dry_run => WriteOutcome::Failed,
@@ -122,6 +142,7 @@ impl Registry {
         kind: &Kind,
         cx: &Cx<'_>,
         object: &mut Value,
+        owners: Option<&[u8]>,
     ) -> Result<(Reservation, Vec<String>), Status> {
         let strategy = &*kind.strategy;
         strategy.prepare_for_create(cx, object);
@@ -130,7 +151,7 @@ impl Registry {
             Some(hooks) => hooks.begin_create(cx, self, object).await?,
             None => Reservation::new(),
         };
-        match self.finish_new(kind, cx, object).await {
+        match self.finish_new(kind, cx, object, owners).await {
             Ok(warnings) => Ok((claims, warnings)),
             Err(status) => {
                 finish_claims(claims, WriteOutcome::Failed).await;
@@ -139,7 +160,13 @@ impl Registry {
         }
     }
 
-    async fn finish_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Vec<String>, Status> {
+    async fn finish_new(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        object: &mut Value,
+        owners: Option<&[u8]>,
+    ) -> Result<Vec<String>, Status> {
         let mut errors = validate_metadata(kind, object);
         if errors.is_empty() {
             errors.extend(unusable_name(meta::name(object)));
@@ -155,6 +182,7 @@ impl Registry {
         meta::set_gvk(object, &kind.api_version, &kind.info.kind);
         let admitted = admission::check(self, kind, cx, object, None).await?;
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
+            show_owners(object, owners);
             request.validate(object).await?;
         }
         Ok(kept_warnings(kind.strategy.warnings(object, None), admitted))
@@ -164,7 +192,13 @@ impl Registry {
     ///
     /// A small object is freed before the wait for the disk, so that the next request reuses its memory while that is in the CPU's
     /// cache. `object` is then null, except after errors that can lead to another attempt.
-    async fn store_new(&self, kind: &Kind, cx: &Cx<'_>, object: &mut Value) -> Result<Written, Failure> {
+    async fn store_new(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        object: &mut Value,
+        owners: Option<&[u8]>,
+    ) -> Result<Written, Failure> {
         let store = kind.store()?;
         let (scope, name) = (kind.scope(cx.namespace), &meta::name(object).to_owned());
         let storable = self.storable(kind, Cow::Borrowed(object)).await?;
@@ -182,7 +216,7 @@ impl Registry {
             is_too_large: error.is_too_large(),
         };
         let new = NewObject { value: &storable, fields: kind.strategy.fields(&storable) };
-        let encoded = store.encode(scope, name, new).map_err(failure)?;
+        let encoded = store.encode(scope, name, new, owners).map_err(failure)?;
         let is_easy_to_restore = matches!(storable, Cow::Borrowed(_)) && encoded.bytes() <= BRIEF_OBJECT_BYTES_MAX;
         drop(storable);
         for _ in 0..CHARGES_MAX {
@@ -216,6 +250,13 @@ impl Registry {
             }
         }
         Err(Status::conflict_modified(QUOTAS, "").into())
+    }
+}
+
+/// Puts the list of owners into the object, for a first webhook or policy that was added during the request.
+fn show_owners(object: &mut Value, owners: Option<&[u8]>) {
+    if let Some(Ok(list)) = owners.map(decode_json) {
+        meta::metadata_mut(object).insert("managedFields".into(), list);
     }
 }
 

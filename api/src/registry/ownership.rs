@@ -35,6 +35,16 @@ impl Kind {
         }
     }
 
+    /// The JSON of the list that [`Self::record`] would set in a new object, which is much cheaper. `None` if the list must be
+    /// recorded in the object, as for custom kinds, whose conversion and depth limit include it.
+    pub(super) fn first_owners(&self, cx: &Cx<'_>, new: &Value) -> Option<Vec<u8>> {
+        if cx.manager.has_applied || self.custom().is_some() {
+            return None;
+        }
+        let schema: &Schema = Schema::built_in();
+        self.with_author(cx, schema, self.definition(schema)?, |kind, author| apply::first_owners(kind, new, author))
+    }
+
     /// The object with an applied configuration. `live` is `None` if the object does not exist.
     ///
     /// # Errors

@@ -64,6 +64,16 @@ pub(crate) fn encode(
     fields: &[(&'static str, String)],
     cluster_version: u8,
 ) -> Result<Bytes, EnvelopeError> {
+    encode_with_owners(object, None, fields, cluster_version)
+}
+
+/// As [`encode`]. `owners` is JSON that replaces `metadata.managedFields`.
+pub(crate) fn encode_with_owners(
+    object: &Value,
+    owners: Option<&[u8]>,
+    fields: &[(&'static str, String)],
+    cluster_version: u8,
+) -> Result<Bytes, EnvelopeError> {
     let metadata = object.get("metadata").and_then(Value::as_object).ok_or(EnvelopeError::NoMetadata)?;
     let text = |name: &str| metadata.get(name).and_then(Value::as_str).unwrap_or_default();
     let mut flags = 0;
@@ -74,7 +84,7 @@ pub(crate) fn encode(
         flags |= FLAG_FINALIZERS;
     }
     let mut encoded = Vec::with_capacity(JSON_BYTES_GUESS);
-    let splice = encode_into(object, &mut encoded);
+    let splice = encode_into(object, owners, &mut encoded);
     let mut out = BytesMut::with_capacity(encoded.len() + HEADER_BYTES_GUESS);
     out.put_u8(version_to_write(&WRITTEN_SINCE, cluster_version));
     out.put_u8(flags);

@@ -11,7 +11,7 @@ pub const UPDATE_MANAGERS_MAX: usize = 10;
 /// Manager of merged entries.
 const OLD_UPDATES: &str = "ancient-changes";
 /// Manager of an entry without a name.
-const UNKNOWN: &str = "unknown";
+pub(super) const UNKNOWN: &str = "unknown";
 /// The only format of `fieldsV1`.
 const FIELDS_TYPE: &str = "FieldsV1";
 
@@ -162,7 +162,7 @@ struct Invalid;
 
 impl<'s> Kind<'s> {
     /// A served version with other names.
-    fn version(&self, api_version: &str) -> Option<&'s Version> {
+    pub(super) fn version(&self, api_version: &str) -> Option<&'s Version> {
         self.other_versions.iter().find(|version| version.api_version == api_version)
     }
 }

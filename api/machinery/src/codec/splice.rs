@@ -8,17 +8,20 @@ use bytes::{BufMut, Bytes};
 use serde_json::{Map, Value};
 
 const RESOURCE_VERSION: &str = "resourceVersion";
+const OWNERS: &str = "managedFields";
 
 /// Encodes an object without its resourceVersion, and returns the splice point for [`splice`]. `metadata` must be a map or
 /// absent; if absent, an empty map is written.
 pub fn encode_with_splice_point(object: &Value) -> (Bytes, usize) {
     let mut out = Vec::with_capacity(1024);
-    let point = encode_into(object, &mut out);
+    let point = encode_into(object, None, &mut out);
     (Bytes::from(out), point)
 }
 
 /// As [`encode_with_splice_point`], but appends to a buffer. Returns the splice point in that buffer.
-pub fn encode_into(object: &Value, out: &mut Vec<u8>) -> usize {
+///
+/// `owners` is JSON that is written as `metadata.managedFields`, instead of a list in the object.
+pub fn encode_into(object: &Value, owners: Option<&[u8]>, out: &mut Vec<u8>) -> usize {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
     out.push(b'{');
@@ -30,7 +33,19 @@ pub fn encode_into(object: &Value, out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(METADATA);
     let point = out.len();
     let metadata = fields.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
-    for (name, value) in metadata.iter().filter(|(name, _)| *name != RESOURCE_VERSION) {
+    let mut metadata = metadata.iter().filter(|(name, _)| *name != RESOURCE_VERSION).peekable();
+    if let Some(owners) = owners {
+        while let Some((name, value)) = metadata.next_if(|(name, _)| name.as_str() <= OWNERS) {
+            if name != OWNERS {
+                write::field(out, name, value);
+            }
+        }
+        write::string(out, OWNERS);
+        out.push(b':');
+        out.extend_from_slice(owners);
+        out.push(b',');
+    }
+    for (name, value) in metadata {
         write::field(out, name, value);
     }
     write::close(out, b'}');

@@ -42,13 +42,20 @@ impl ResourceStore {
         ttl: Option<Duration>,
     ) -> Result<Arc<Stored>, StorageError> {
         let exists = || StorageError::AlreadyExists { key: self.resource.display_key(namespace, name) };
-        self.create_with(&self.encode(namespace, name, object)?, ttl, &mut []).await?.ok_or_else(exists)
+        self.create_with(&self.encode(namespace, name, object, None)?, ttl, &mut []).await?.ok_or_else(exists)
     }
 
-    /// Encodes a new object for [`Self::create_with`].
-    pub fn encode(&self, namespace: Option<&str>, name: &str, object: NewObject<'_>) -> Result<Encoded, StorageError> {
+    /// Encodes a new object for [`Self::create_with`]. `owners` is JSON that replaces its `metadata.managedFields`.
+    pub fn encode(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        object: NewObject<'_>,
+        owners: Option<&[u8]>,
+    ) -> Result<Encoded, StorageError> {
         let key = self.resource.key(namespace, name)?;
-        let envelope = envelope::encode(object.value, &object.fields, self.hub.store.cluster_version())?;
+        let envelope =
+            envelope::encode_with_owners(object.value, owners, &object.fields, self.hub.store.cluster_version())?;
         Ok(Encoded(self.stored(key, (envelope, KeyId::NONE), 0)?))
     }
 

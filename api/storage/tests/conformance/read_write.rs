@@ -306,7 +306,11 @@ async fn a_companion_changes_together_with_an_object_or_not_at_all() {
             let new = NewObject { value: &value, fields: fields(&value) };
             fixture
                 .pods
-                .create_with(&fixture.pods.encode(Some(NAMESPACE), name, new)?, None, std::slice::from_mut(companion))
+                .create_with(
+                    &fixture.pods.encode(Some(NAMESPACE), name, new, None)?,
+                    None,
+                    std::slice::from_mut(companion),
+                )
                 .await
         };
         let mut first = companion(&old, "n1");

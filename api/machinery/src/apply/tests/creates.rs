@@ -1,8 +1,9 @@
 //! The shortcuts for new values give the same results as the general code.
 
 use super::{Object, custom};
-use crate::apply::Kind;
 use crate::apply::compare::Old;
+use crate::apply::{Author, Kind, first_owners, record};
+use crate::codec::encode_into;
 use serde_json::{Value, json};
 
 fn samples() -> [(Kind<'static>, Value); 3] {
@@ -29,4 +30,37 @@ fn adding_and_removing_a_value_affect_the_same_fields() {
         assert!(!added.changed.is_empty() && added.removed.is_empty());
         assert_eq!(added.changed, kind.compare(Old::Value(&object), &json!({})).removed);
     }
+}
+
+const AUTHOR: Author<'static> =
+    Author { manager: "", api_version: "v1", subresource: "", time: Some("2026-01-01T00:00:00Z") };
+
+#[test]
+fn owners_as_json_are_stored_like_recorded_ones() {
+    let stored = |object: &Value, owners: Option<&[u8]>| {
+        let mut out = Vec::new();
+        let point = encode_into(object, owners, &mut out);
+        (String::from_utf8(out).unwrap(), point)
+    };
+    for (kind, object) in samples() {
+        for manager in ["", "a \"b\""] {
+            let author = Author { manager, api_version: kind.api_version, ..AUTHOR };
+            let owners = first_owners(&kind, &object, &author);
+            let mut recorded = object.clone();
+            record(&kind, None, &mut recorded, &author);
+            assert!(owners.is_some());
+            assert_eq!(stored(&object, owners.as_deref()), stored(&recorded, None));
+            assert_eq!(stored(&recorded, owners.as_deref()), stored(&recorded, None), "a second attempt");
+        }
+    }
+}
+
+#[test]
+fn other_lists_are_not_written_as_json() {
+    let [(kind, mut pod), ..] = samples();
+    assert!(first_owners(&kind, &pod, &Author { manager: "\n", ..AUTHOR }).is_none());
+    assert!(first_owners(&kind, &pod, &Author { subresource: "status", ..AUTHOR }).is_none());
+    assert!(first_owners(&kind, &json!({"metadata": {"name": "a"}}), &AUTHOR).is_none());
+    pod["metadata"]["managedFields"] = json!([]);
+    assert!(first_owners(&kind, &pod, &AUTHOR).is_none());
 }
