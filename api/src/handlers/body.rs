@@ -85,6 +85,7 @@ impl Call<'_> {
             Input::Protobuf => schema::decode_protobuf(&body_schema, bytes, expected, validation)?,
         };
         self.accept_decoded(bytes.len(), decoded.memory_bytes).await?;
+        self.note_new_values(decoded.memory_bytes);
         decoded.warnings.into_iter().for_each(|text| self.cx.warn(text));
         Ok(decoded.object)
     }
@@ -97,6 +98,13 @@ impl Call<'_> {
             Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
         }
         Ok(())
+    }
+
+    /// Records the memory of the values that the body adds to an object, unless a form can expand them.
+    pub(super) fn note_new_values(&self, bytes: usize) {
+        if self.form.is_none() {
+            self.cx.new_values_bytes.get_or_init(|| bytes);
+        }
     }
 
     /// Reserves the memory of the decoded body until the request is done.

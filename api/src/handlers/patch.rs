@@ -32,6 +32,10 @@ impl Call<'_> {
         let patch = Patch::parse(patch_type, &bytes)?;
         self.cx.audit.iter().try_for_each(|audit| audit.patch(|| bytes.clone()))?;
         self.accept_decoded(bytes.len(), patch.memory_bytes()).await?;
+        // A JSON patch can multiply its values with `copy`.
+        if media_type != json {
+            self.note_new_values(patch.memory_bytes());
+        }
         // Only the decoded patch counts as memory, and the write can wait for long without seats.
         drop(bytes);
         self.cx.patch_cost.get_or_init(|| patch.cost());

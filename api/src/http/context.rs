@@ -32,6 +32,8 @@ pub struct RequestContext {
     pub(crate) seats: OnceLock<ReleasableSeats>,
     /// Set for a PATCH that is not an apply.
     pub(crate) patch_cost: OnceLock<PatchCost>,
+    /// Memory of the decoded body. Set only if the written object cannot have more new values than the body.
+    pub(crate) new_values_bytes: OnceLock<usize>,
     /// True after the request has passed authorization.
     pub(crate) is_authorized: AtomicBool,
     warnings: Mutex<Vec<String>>,
@@ -49,6 +51,7 @@ impl RequestContext {
             audit: None,
             seats: OnceLock::new(),
             patch_cost: OnceLock::new(),
+            new_values_bytes: OnceLock::new(),
             is_authorized: AtomicBool::new(false),
             warnings: Mutex::new(Vec::new()),
             snapshot: OnceLock::new(),

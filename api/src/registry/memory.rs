@@ -20,6 +20,9 @@ const SPARE_BYTES: usize = 2 * DECODED_BYTES_MAX;
 const LITTLE_BYTES_MAX: usize = SPARE_BYTES / 4;
 /// Smaller objects are not counted: the limit on requests in flight bounds them.
 const COUNTED_BYTES_MIN: usize = 256 * 1024;
+/// The built-in defaults of a body up to this decoded size are not measured. They add at most four times as much, which is too
+/// little to be counted.
+const UNMEASURED_BYTES_MAX: usize = COUNTED_BYTES_MIN / 5;
 
 /// Counts the memory of decoded objects by their owner; see [`crate::auth::UserInfo::owner`].
 #[derive(Clone, Debug, Default)]
@@ -70,7 +73,9 @@ impl Registry {
     /// Sets the defaults of an object that is being written. Reserves the memory of those in the spec of a built-in kind, where
     /// one list item can get several maps.
     pub(super) fn set_defaults(&self, cx: &Cx<'_>, kind: &Kind, object: &mut Value) -> Result<Reserved, Status> {
-        let measure = |object: &Value| if kind.custom().is_some() { 0 } else { memory_bytes(&object["spec"]) };
+        let new_bytes = cx.request.and_then(|request| request.new_values_bytes.get());
+        let is_measured = kind.custom().is_none() && new_bytes.is_none_or(|bytes| *bytes > UNMEASURED_BYTES_MAX);
+        let measure = |object: &Value| if is_measured { memory_bytes(&object["spec"]) } else { 0 };
         let bytes_before = measure(object);
         kind.set_defaults(object)?;
         self.memory.reserve(cx.user.owner(), measure(object).saturating_sub(bytes_before))
