@@ -31,6 +31,12 @@ pub(crate) fn has(object: &Value, key: &str) -> bool {
     !field(object, key).is_null()
 }
 
+/// The keys for which [`has`] is true. Faster than asking a small object for dozens of keys.
+pub(crate) fn present_keys(object: &Value) -> Vec<&str> {
+    let fields = object.as_object().into_iter().flatten();
+    fields.filter(|(_, value)| !value.is_null()).map(|(key, _)| key.as_str()).collect()
+}
+
 /// The entries of the map at `key`, in key order.
 pub(crate) fn pairs<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = (&'a str, &'a Value)> {
     field(object, key).as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), value))

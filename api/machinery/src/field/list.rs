@@ -37,7 +37,9 @@ impl ErrorList {
 
     /// Adds all errors of another list, up to the limits, and its warnings.
     pub fn append(&mut self, other: ErrorList) {
-        self.extend(other);
+        if !other.errors.is_empty() || !other.warnings.is_empty() {
+            self.extend(other);
+        }
     }
 
     /// Adds errors that do not make the object invalid. [`Self::len`] and [`Self::iter`] leave them out.

@@ -66,6 +66,9 @@ pub(crate) fn validate_init_containers(
     path: &Path,
     errors: &mut ErrorList,
 ) {
+    if containers.is_empty() {
+        return;
+    }
     let mut names: BTreeSet<&str> = regular.iter().map(|container| text(container, "name")).collect();
     for (index, container) in containers.iter().enumerate() {
         let item = path.index(index);
@@ -89,6 +92,9 @@ pub(crate) fn validate_init_containers(
 }
 
 pub(crate) fn validate_ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &Path, errors: &mut ErrorList) {
+    if !has(spec, "ephemeralContainers") {
+        return;
+    }
     let others: BTreeSet<&str> = list(spec, "containers")
         .iter()
         .chain(list(spec, "initContainers"))

@@ -88,6 +88,9 @@ fn validate_recursive_read_only(mount: &Value, path: &Path, errors: &mut ErrorLi
 }
 
 pub(crate) fn validate_devices(container: &Value, volumes: &Volumes<'_>, path: &Path, errors: &mut ErrorList) {
+    if !has(container, "volumeDevices") {
+        return;
+    }
     let mount_names = by_text(container, "volumeMounts", "name");
     let mount_paths = by_text(container, "volumeMounts", "mountPath");
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());

@@ -163,9 +163,12 @@ pub(crate) fn validate_value(name: &str, amount: &Value, path: &Path, errors: &m
 
 /// Validates the name of a resource of containers.
 pub(crate) fn validate_container_resource_name(name: &str, path: &Path, errors: &mut ErrorList) {
+    if matches!(name, "cpu" | "memory" | "ephemeral-storage") {
+        return;
+    }
     validate_resource_name(name, path, errors);
     if !name.contains('/') {
-        if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_huge_pages(name) {
+        if !is_huge_pages(name) {
             errors.push(Error::invalid(path, name, "must be a standard resource for containers"));
         }
     } else if !name.contains("kubernetes.io/") && !is_extended(name) {

@@ -5,7 +5,7 @@ use crate::resources::core::persistent_volume_claim::validate_claim_spec;
 use crate::resources::pod_spec::disks;
 use crate::resources::pod_spec::projected::validate_projected;
 use crate::resources::pod_spec::volume_files::{required, validate_downward_file, validate_key_files, validate_mode};
-use crate::resources::value::{has, list, name, pairs, quantity, text};
+use crate::resources::value::{has, list, name, pairs, present_keys, quantity, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use serde_json::Value;
@@ -103,8 +103,9 @@ pub(crate) fn validate_volumes<'a>(
 
 fn validate_source(volume: &Value, pod: Option<&Value>, path: &Path, errors: &mut ErrorList) {
     let mut seen = false;
+    let present = present_keys(volume);
     for &(key, reported) in SOURCES {
-        if !has(volume, key) {
+        if !present.contains(&key) {
             continue;
         }
         if seen {

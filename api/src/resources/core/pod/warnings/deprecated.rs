@@ -2,7 +2,7 @@
 
 use crate::resources::core::persistent_volume_claim::claim_warnings;
 use crate::resources::pod_spec::annotations::{APP_ARMOR, SECCOMP, SECCOMP_CONTAINER, has_profiles};
-use crate::resources::value::{has, list, pairs, text};
+use crate::resources::value::{has, list, pairs, present_keys, text};
 use api_machinery::field::Path;
 use serde_json::Value;
 
@@ -125,7 +125,8 @@ pub(super) fn annotations(pod: &Value, is_template: bool, path: &Path, warnings:
 pub(super) fn volumes(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
     for (index, volume) in list(spec, "volumes").iter().enumerate() {
         let path = path.child("volumes").index(index);
-        for (kind, message) in VOLUMES.into_iter().filter(|(kind, _)| has(volume, kind)) {
+        let present = present_keys(volume);
+        for (kind, message) in VOLUMES.into_iter().filter(|(kind, _)| present.contains(kind)) {
             let shown = if kind == "storageos" { "storageOS" } else { kind };
             warnings.push(format!("{}: {message}", path.child(shown)));
         }
