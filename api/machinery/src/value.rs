@@ -33,6 +33,14 @@ pub fn find<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value>
     fields.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
 }
 
+/// As [`find`], for writing.
+fn find_mut<'a>(fields: &'a mut Map<String, Value>, name: &str) -> Option<&'a mut Value> {
+    if fields.len() > SCANNED_FIELDS_MAX {
+        return fields.get_mut(name);
+    }
+    fields.iter_mut().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
+}
+
 /// As `object[name]`, with the speed of [`find`].
 pub fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     object.as_object().and_then(|fields| find(fields, name)).unwrap_or(&Value::Null)
@@ -80,7 +88,7 @@ pub fn map_mut<'a>(object: &'a mut Value, path: &[&str]) -> &'a mut Map<String, 
         if !find(at, name).is_some_and(Value::is_object) {
             at.insert((*name).to_string(), Value::Object(Map::new()));
         }
-        at = at.get_mut(*name).and_then(Value::as_object_mut).expect("a map was put there above");
+        at = find_mut(at, name).and_then(Value::as_object_mut).expect("a map was put there above");
     }
     at
 }
@@ -94,7 +102,7 @@ pub fn items_mut<'a>(object: &'a mut Value, path: &[&str]) -> &'a mut [Value] {
 pub fn get_mut<'a>(object: &'a mut Value, path: &[&str]) -> Option<&'a mut Value> {
     let mut at = object;
     for name in path {
-        at = at.get_mut(*name)?;
+        at = find_mut(at.as_object_mut()?, name)?;
     }
     if at.is_null() { None } else { Some(at) }
 }

@@ -3,7 +3,7 @@
 //! rejected them with the schema.
 
 use api_machinery::quantity::Quantity;
-use api_machinery::value::field;
+use api_machinery::value::{field, get_mut};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
@@ -86,7 +86,7 @@ pub(crate) fn child<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Valu
 
 /// The items of the list at `key` for writing; empty if absent.
 pub(crate) fn items_mut<'a>(object: &'a mut Value, key: &str) -> std::slice::IterMut<'a, Value> {
-    match object.get_mut(key) {
+    match get_mut(object, &[key]) {
         Some(Value::Array(items)) => items.iter_mut(),
         _ => [].iter_mut(),
     }
@@ -94,7 +94,7 @@ pub(crate) fn items_mut<'a>(object: &'a mut Value, key: &str) -> std::slice::Ite
 
 /// The object at `key` for writing, if it exists.
 pub(crate) fn existing_mut<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Value> {
-    object.get_mut(key).filter(|value| value.is_object())
+    get_mut(object, &[key]).filter(|value| value.is_object())
 }
 
 /// Sets `key` if it is absent or null: the default of a pointer field in Go.
@@ -154,7 +154,7 @@ pub(crate) fn same(a: &Value, b: &Value) -> bool {
 /// Converts every quantity of the resource list at `key` to canonical form (`1000m` to `1`), rounded up to thousandths, as
 /// kube-apiserver does when it decodes and sets defaults.
 pub(crate) fn canonical_quantities(object: &mut Value, key: &str) {
-    if let Some(Value::Object(map)) = object.get_mut(key) {
+    if let Some(Value::Object(map)) = get_mut(object, &[key]) {
         for value in map.values_mut() {
             let Some(amount) = quantity(value) else { continue };
             let rounded = Quantity::from_millis(amount.milli_value());
