@@ -67,6 +67,15 @@ impl Quantity {
         }
     }
 
+    /// True for the usual canonical texts, such as `500m` or `128Mi`: a number from 1 to 999 with a common suffix. They are whole
+    /// thousandths, and print as they are written.
+    pub fn is_plain(text: &str) -> bool {
+        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+        (1..=3).contains(&digits)
+            && !text.starts_with('0')
+            && matches!(&text[digits..], "" | "m" | "k" | "M" | "G" | "Ki" | "Mi" | "Gi")
+    }
+
     /// The amount in whole units, rounded up.
     pub fn value(self) -> i64 {
         clamp(ceil_div(self.nanos, NANO))
@@ -401,5 +410,14 @@ mod tests {
     #[test]
     fn spaces_around_the_quantity_of_a_field_are_ignored() {
         assert_eq!(Quantity::from_value(&serde_json::json!(" 1Gi ")), Ok(quantity("1Gi")));
+    }
+
+    #[test]
+    fn plain_texts_are_canonical() {
+        let texts = (0..1100)
+            .flat_map(|number| ["", "m", "k", "M", "G", "Ki", "Mi", "Gi"].map(|suffix| format!("{number}{suffix}")));
+        for text in texts.filter(|text| Quantity::is_plain(text)) {
+            assert_eq!(text.parse::<Quantity>().unwrap().to_string(), text);
+        }
     }
 }

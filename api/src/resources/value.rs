@@ -155,7 +155,7 @@ pub(crate) fn same(a: &Value, b: &Value) -> bool {
 /// kube-apiserver does when it decodes and sets defaults.
 pub(crate) fn canonical_quantities(object: &mut Value, key: &str) {
     if let Some(Value::Object(map)) = get_mut(object, &[key]) {
-        for value in map.values_mut() {
+        for value in map.values_mut().filter(|value| !value.as_str().is_some_and(Quantity::is_plain)) {
             let Some(amount) = quantity(value) else { continue };
             let rounded = Quantity::from_millis(amount.milli_value());
             let amount = if amount.is_whole() || rounded == amount { amount } else { rounded };

@@ -91,12 +91,15 @@ pub(crate) fn default_host_ports(spec: &mut Value) {
 pub(crate) fn default_requests(spec: &mut Value) {
     for key in ["containers", "initContainers"] {
         for container in items_mut(spec, key) {
-            let limits = container["resources"]["limits"].clone();
-            let (Some(resources), Value::Object(limits)) = (existing_mut(container, "resources"), limits) else {
-                continue;
-            };
+            let Some(resources) = existing_mut(container, "resources") else { continue };
+            let Some(limits) = resources["limits"].as_object() else { continue };
+            let missing: Vec<(String, Value)> = limits
+                .iter()
+                .filter(|(name, _)| !has(&resources["requests"], name))
+                .map(|(name, limit)| (name.clone(), limit.clone()))
+                .collect();
             if let Some(requests) = child(resources, "requests") {
-                for (name, limit) in limits {
+                for (name, limit) in missing {
                     default_absent(requests, &name, limit);
                 }
             }
