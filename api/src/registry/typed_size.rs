@@ -18,9 +18,13 @@ const ITEMS_BYTES_MAX: usize = 16 * 1024 * 1024;
 static STRUCT_BYTES: LazyLock<Vec<usize>> =
     LazyLock::new(|| Schema::built_in().definitions().iter().map(struct_bytes).collect());
 
+/// This many list items fit into [`ITEMS_BYTES_MAX`] even if they all have the largest type.
+static FEW_ITEMS_MAX: LazyLock<usize> =
+    LazyLock::new(|| ITEMS_BYTES_MAX / STRUCT_BYTES.iter().copied().fold(size_of::<String>(), usize::max));
+
 /// Returns an error if a top-level field exceeds [`ITEMS_BYTES_MAX`], and needs more memory than in the stored object `old`.
 pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<Error> {
-    if kind.custom().is_some() {
+    if kind.custom().is_some() || count_items(new) <= *FEW_ITEMS_MAX {
         return None;
     }
     let (name, _) = kind.definition(Schema::built_in())?.fields().find(|&(name, field)| {
@@ -32,6 +36,17 @@ pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<
         ITEMS_BYTES_MAX / (1024 * 1024)
     );
     Some(Error::forbidden(&Path::root(name), detail))
+}
+
+/// Number of list items in a value, found without the schema. The many maps in `fieldsV1` are skipped: they never become structs.
+fn count_items(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.len() + items.iter().map(count_items).sum::<usize>(),
+        Value::Object(fields) => {
+            fields.iter().filter(|(name, _)| name.as_str() != "fieldsV1").map(|(_, value)| count_items(value)).sum()
+        }
+        _ => 0,
+    }
 }
 
 /// Memory for the items of all lists in a value, without the contents of their strings and maps.
