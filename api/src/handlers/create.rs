@@ -10,20 +10,21 @@ use ::http::{Response, StatusCode};
 use api_machinery::meta;
 use api_machinery::status::{Details, Status};
 use serde_json::Value;
+use std::pin::pin;
 use tracing::Instrument;
 
 impl Call<'_> {
     pub(super) async fn create(&self, body: RequestBody) -> Result<Response<Body>, Status> {
-        async {
+        // Pinned, so that the span does not copy the future.
+        let create = pin!(async {
             let options = WriteOptions::parse(self.query(), "CreateOptions")?;
             let mut object = self.object_body(body, options.field_validation).await?;
             self.check_form(&mut object, None)?;
             let cx = self.registry_cx(options.dry_run);
             let written = self.registry().create(self.kind, &cx, object).await?;
             self.written(&written)
-        }
-        .instrument(tracing::debug_span!("verb"))
-        .await
+        });
+        create.instrument(tracing::debug_span!("verb")).await
     }
 
     pub(super) async fn bind(&self, body: RequestBody) -> Result<Response<Body>, Status> {

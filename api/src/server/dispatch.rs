@@ -72,6 +72,9 @@ pub struct App {
     pub(crate) writes: TaskTracker,
 }
 
+/// The future of each filter stores the request again, and these futures are copied when they are nested.
+type BoxedRequest = Box<Request<RequestBody>>;
+
 /// The client of a request.
 enum Caller {
     /// A connection, whose requests have to be authenticated.
@@ -88,6 +91,7 @@ impl Service for App {
     ) -> impl Future<Output = Response<Body>> + Send {
         // Counted before the task of the request starts, so that the connection sends responses together.
         let running = peer.usage.begin();
+        let request = Box::new(request);
         async move {
             let closing = self.shutdown.has_begun() && request.version() <= Version::HTTP_11;
             let mut response = self.respond(Caller::Peer(peer), request).await;
@@ -132,14 +136,17 @@ impl App {
         user: Arc<UserInfo>,
         request: Request<RequestBody>,
     ) -> Response<Body> {
-        self.respond(Caller::Local(user), request).await
+        self.respond(Caller::Local(user), Box::new(request)).await
     }
 
-    async fn respond(self: Arc<Self>, caller: Caller, request: Request<RequestBody>) -> Response<Body> {
+    async fn respond(self: Arc<Self>, caller: Caller, request: BoxedRequest) -> Response<Body> {
         let id = audit_id::of(request.headers());
         let (is_get, is_head) = (request.method() == Method::GET, request.method() == Method::HEAD);
-        let filtered = self.filtered(&caller, &id, request).instrument(tracing::debug_span!("filters"));
-        let outcome = filtered.instrument(tracing::debug_span!("http")).await;
+        let outcome = {
+            // Pinned, so that the spans do not copy the future.
+            let filtered = pin!(self.filtered(&caller, &id, request));
+            filtered.instrument(tracing::debug_span!("filters")).instrument(tracing::debug_span!("http")).await
+        };
         let mut response = outcome.unwrap_or_else(|status| respond::status(&status));
         if is_get && caller.reads_too_little() {
             response = Rejected::IN_FLIGHT.response();
@@ -157,7 +164,7 @@ impl App {
         self: &Arc<Self>,
         caller: &Caller,
         id: &HeaderValue,
-        mut request: Request<RequestBody>,
+        mut request: BoxedRequest,
     ) -> Result<Response<Body>, Status> {
         let started = Instant::now();
         if caller.reads_too_little() {
@@ -239,7 +246,7 @@ impl App {
         cx: Arc<RequestContext>,
         sender: &Arc<UserInfo>,
         started: Instant,
-        request: Request<RequestBody>,
+        request: BoxedRequest,
     ) -> Response<Body> {
         let (info, both) = (&cx.info, [&**sender, &*cx.user]);
         let users = if Arc::ptr_eq(sender, &cx.user) { &both[..1] } else { &both[..] };
@@ -261,7 +268,7 @@ impl App {
         self: &Arc<Self>,
         cx: Arc<RequestContext>,
         labels: Labels<'_>,
-        request: Request<RequestBody>,
+        request: BoxedRequest,
     ) -> Response<Body> {
         let limit = match deadline::of(&cx.info) {
             Ok(limit) => limit,
@@ -286,7 +293,7 @@ impl App {
         cx: &RequestContext,
         claim: &Claim<'_>,
         limit: Option<Duration>,
-        mut request: Request<RequestBody>,
+        mut request: BoxedRequest,
     ) -> Result<Response<Body>, Rejected> {
         // Extensions also get the body of a read.
         if let Some(limit) = limit
@@ -317,20 +324,20 @@ impl App {
         cx: &Arc<RequestContext>,
         claim: &Claim<'_>,
         limit: Duration,
-        request: Request<RequestBody>,
+        mut request: BoxedRequest,
     ) -> Result<Response<Body>, Rejected> {
         claim.check()?;
         let end = tokio::time::Instant::now() + limit;
-        let (head, mut body) = request.into_parts();
         // Other requests are rejected without reading their body.
         if self.handlers.serves(cx) && authorize::allows(&self.authorizer, &cx.user, &cx.info).await {
+            let body = std::mem::take(request.body_mut());
             let Ok(buffered) = tokio::time::timeout_at(end, body_limit::buffer(body)).await else {
                 return Ok(deadline::exceeded());
             };
-            body = buffered;
+            *request.body_mut() = buffered;
         }
         let slot = claim.enter(Some(limit)).await?;
-        let (app, cx, request) = (Arc::clone(self), Arc::clone(cx), Request::from_parts(head, body));
+        let (app, cx) = (Arc::clone(self), Arc::clone(cx));
         cx.audit.iter().for_each(|audit| audit.leave_to_task());
         let write = async move {
             // Catches panics, which are audited, too.
@@ -342,11 +349,11 @@ impl App {
             drop(slot);
             response
         };
-        Ok(contain::write(end, &self.writes, Box::pin(write.in_current_span())).await)
+        Ok(contain::write(end, &self.writes, Box::pin(write).in_current_span()).await)
     }
 
     /// Authorizes the request and runs its handler.
-    async fn authorized(&self, cx: &RequestContext, request: Request<RequestBody>) -> Response<Body> {
+    async fn authorized(&self, cx: &RequestContext, request: BoxedRequest) -> Response<Body> {
         let decision = authorize::check(&self.authorizer, cx).await;
         cx.is_authorized.store(decision.is_ok(), Relaxed);
         let outcome = match decision {
@@ -356,12 +363,12 @@ impl App {
             }
             Ok(()) if cx.info.has_empty_segment() => Ok(not_found()),
             Ok(()) if let Some(extension) = self.handlers.extension(cx) => {
-                Box::pin(self.handlers.forward(extension, cx, request)).await
+                Box::pin(self.handlers.forward(extension, cx, *request)).await
             }
-            Ok(()) if cx.info.is_resource() => Ok(self.handlers.serve(cx, request).await),
+            Ok(()) if cx.info.is_resource() => Ok(self.handlers.serve(cx, *request).await),
             Ok(()) => {
                 let (head, _) = request.into_parts();
-                let found = self.document(cx, &head).await;
+                let found = Box::pin(self.document(cx, &head)).await;
                 Ok(found.unwrap_or_else(|status| handlers::reject(cx.info.query(), &head.headers, &status)))
             }
         };
