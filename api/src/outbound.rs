@@ -285,11 +285,13 @@ impl Client {
             if let (Some(registry), Some(node), [address]) = (registry, node, &addresses[..])
                 && let Some(tunneled) = registry.tunnels.dial(self.authority(), node, address.to_string()).await
             {
-                return connector.connect(name, tunneled.map_err(failed)?).await.map_err(Error::Tls);
+                return api_streams::tls::connect(&connector, name, tunneled.map_err(failed)?)
+                    .await
+                    .map_err(Error::Tls);
             }
             let tcp = TcpStream::connect(&addresses[..]).await.map_err(failed)?;
             api_streams::configure(&tcp).map_err(failed)?;
-            connector.connect(name, Box::new(tcp) as Io).await.map_err(Error::Tls)
+            api_streams::tls::connect(&connector, name, Box::new(tcp) as Io).await.map_err(Error::Tls)
         };
         tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| failed(std::io::ErrorKind::TimedOut.into()))?
     }

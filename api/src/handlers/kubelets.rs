@@ -228,7 +228,7 @@ impl Kubelets {
         };
         let name = endpoint.name.as_ref().unwrap_or(&endpoint.host);
         let name = ServerName::try_from(name.clone()).map_err(|_| AskError::NoAddress)?;
-        Ok(Box::new(tls.connect(name, io).await.map_err(|error| endpoint.failed(error))?))
+        Ok(Box::new(api_streams::tls::connect(&tls, name, io).await.map_err(|error| endpoint.failed(error))?))
     }
 
     /// Opens the byte stream below TLS. All connections to nodes and their pods are made here.
@@ -272,6 +272,49 @@ fn address(node: &Value) -> Option<&str> {
 mod tests {
     use super::*;
     use serde_json::json;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// True if a byte arrives from a kubelet that sends this many session tickets and further entries in its chain.
+    async fn can_read_after(tickets: usize, entries: usize) -> bool {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let (cert_pem, key_pem) = (own.cert.pem().into_bytes(), own.signing_key.serialize_pem().into_bytes());
+        let kubelets = Kubelets::new(&KubeletClient { ca_pem: cert_pem.clone(), cert_pem, key_pem }).unwrap();
+        let mut chain = vec![own.cert.der().clone()];
+        chain.resize(1 + entries, CertificateDer::from(vec![0_u8]));
+        let mut config =
+            rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(chain, PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into()))
+                .unwrap();
+        config.send_tls13_tickets = tickets;
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let endpoint = Endpoint {
+            node: "n".to_owned(),
+            host: "127.0.0.1".to_owned(),
+            port,
+            protocol: Protocol::Kubelet,
+            name: None,
+        };
+        let serve = async {
+            let mut stream = acceptor.accept(listener.accept().await?.0).await?;
+            stream.write_u8(1).await?;
+            stream.flush().await?;
+            Ok::<_, std::io::Error>(stream)
+        };
+        let read = async { kubelets.connect("user", &endpoint).await.ok()?.read_u8().await.ok() };
+        let (_stream, byte) = tokio::join!(Box::pin(serve), Box::pin(read));
+        byte.is_some()
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_session_tickets_or_certificates_ends_the_connection() {
+        assert!(can_read_after(16, 0).await);
+        assert_eq!([can_read_after(200, 0).await, can_read_after(2, 1000).await], [false, false]);
+    }
 
     #[tokio::test]
     async fn only_kubelets_on_other_machines_can_be_exempt_from_verification() {

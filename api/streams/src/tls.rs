@@ -3,9 +3,17 @@
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
-use tokio_rustls::TlsConnector;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::{Connect, TlsConnector};
+
+/// Entries in the chain of a server. A handshake can contain 11,000 tiny ones, which the connection would keep.
+const CHAIN_MAX: usize = 256;
+/// Readings of the clock per connection: up to three in the handshake, and one per session ticket. Two tickets are usual.
+const CLOCK_READINGS_MAX: usize = 100;
 
 /// Connects without a client certificate, and accepts every server. Pods are addressed by their IP address, which
 /// certificates rarely contain.
@@ -19,6 +27,30 @@ pub static UNVERIFIED: LazyLock<TlsConnector> = LazyLock::new(|| {
         .with_no_client_auth();
     TlsConnector::from(Arc::new(config))
 });
+
+/// Connects to a server that may be hostile. The connection fails after about 100 session tickets.
+pub fn connect<IO: AsyncRead + AsyncWrite + Unpin>(
+    connector: &TlsConnector,
+    name: ServerName<'static>,
+    io: IO,
+) -> Connect<IO> {
+    let mut config = ClientConfig::clone(connector.config());
+    config.time_provider = Arc::new(TicketLimit::default());
+    TlsConnector::from(Arc::new(config)).connect(name, io)
+}
+
+/// rustls accepts any number of tickets, and copies the server's chain for each one, even if resumption is disabled.
+/// The clock is the only callback on that path that can end the connection.
+#[derive(Debug, Default)]
+struct TicketLimit {
+    readings: AtomicUsize,
+}
+
+impl TimeProvider for TicketLimit {
+    fn current_time(&self) -> Option<UnixTime> {
+        (self.readings.fetch_add(1, Ordering::Relaxed) < CLOCK_READINGS_MAX).then(UnixTime::now)
+    }
+}
 
 /// Decides if the certificate of a server is trusted.
 pub trait CertificateCheck: std::fmt::Debug + Send + Sync {
@@ -48,6 +80,9 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if chain.len() > CHAIN_MAX {
+            return Err(rustls::CertificateError::BadEncoding.into());
+        }
         if let Some(check) = &self.check {
             check.check(leaf, chain, name, now)?;
         }

@@ -87,7 +87,8 @@ async fn send(target: &Target, request: &str, url: &Url, timeout: Duration) -> R
         return exchange(stream, request).await.map_err(Cause::Other);
     }
     let name = ServerName::try_from(url.host.clone()).map_err(|error| Cause::Other(error.to_string()))?;
-    let stream = api_streams::tls::UNVERIFIED.connect(name, stream).await.map_err(|error| tls_cause(&error))?;
+    let handshake = api_streams::tls::connect(&api_streams::tls::UNVERIFIED, name, stream);
+    let stream = handshake.await.map_err(|error| tls_cause(&error))?;
     exchange(stream, request).await.map_err(Cause::Other)
 }
 
