@@ -97,10 +97,10 @@ impl Rule {
                 || (!other.resource_names.is_empty() && has_all(&self.resource_names, &other.resource_names)))
     }
 
-    /// The number of texts that [`Self::covers`] looks up.
+    /// The number of texts that [`Self::covers`] looks up. Long texts count as several, because they are scanned.
     pub fn lookups(&self, other: &Rule) -> usize {
         let urls = other.non_resource_urls.len().saturating_mul(self.non_resource_urls.len());
-        1 + other.text_count() - other.non_resource_urls.len() + urls
+        1 + other.text_count() + other.text_bytes() / ITEM_BYTES + urls
     }
 
     /// The number of texts in all lists.
@@ -122,12 +122,12 @@ impl Rule {
         [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls]
     }
 
-    /// The number of rules that [`Self::breakdown`] returns.
+    /// The number of rules that [`Self::breakdown`] returns. A rule without verbs takes as many steps as one with one verb.
     pub fn breakdown_len(&self) -> usize {
         let resources =
             [&self.api_groups, &self.resources].iter().fold(1, |n: usize, list| n.saturating_mul(list.len()));
         let named = resources.saturating_mul(self.resource_names.len().max(1));
-        named.saturating_add(self.non_resource_urls.len()).saturating_mul(self.verbs.len())
+        named.saturating_add(self.non_resource_urls.len()).saturating_mul(self.verbs.len().max(1))
     }
 
     /// Splits the rule into rules with one verb, one group, one resource and at most one name.

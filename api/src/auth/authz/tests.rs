@@ -399,3 +399,12 @@ async fn a_review_of_an_empty_resource_uses_the_rules_for_resources() {
         assert_eq!(review::access(&authorizer, &jane, &jane, &spec).await["allowed"], want, "{attributes}");
     }
 }
+
+#[test]
+fn long_texts_and_rules_without_verbs_count_toward_the_limits_of_the_escalation_check() {
+    let long = Rule { resources: vec!["x".repeat(1 << 20)], ..Rule::everything() };
+    let many = vec!["x".to_owned(); 100];
+    let no_verbs = Rule { api_groups: many.clone(), resources: many, ..Rule::default() };
+    let costs = [Rule::everything().lookups(&long), no_verbs.breakdown_len()];
+    assert!(costs.iter().all(|cost| *cost > 4000), "{costs:?}");
+}
