@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use store_client::MemoryStore;
 
+#[global_allocator]
+static ALLOCATOR: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
+
 /// Stores a large object whose uid is its name. No watch cache is started.
 async fn create(kinds: &Kinds, (group, resource): (&str, &str), name: &str, mut value: Value) {
     let kind = kinds.stored(group, resource).expect("a kind");
@@ -85,6 +88,26 @@ async fn volumes(kinds: &Kinds, storage: &Storage) {
     .await;
 }
 
+/// A new pod must not cause a copy of the references of the other pods on its node.
+async fn new_pod(kinds: &Kinds, storage: &Storage) {
+    let authorizer = Authorizer::default().with_nodes(NodeAuthorizer::new(storage, Vec::new()));
+    let secrets: Vec<Value> = (0..1000).map(|n| json!({"name": format!("s{n}")})).collect();
+    for n in 0..50 {
+        let pod = json!({"spec": {"nodeName": "full", "imagePullSecrets": secrets}});
+        create(kinds, ("", "pods"), &format!("large-{n}"), pod).await;
+    }
+    let node = UserInfo::new("system:node:full", ["system:nodes"]);
+    let [last, small] =
+        ["large-49", "small"].map(|name| Attributes::on_object(&node, "get", "", "pods", name).in_namespace("a"));
+    assert!(authorizer.decide(&last).await.allowed);
+    create(kinds, ("", "pods"), "small", json!({"spec": {"nodeName": "full"}})).await;
+    let before = ALLOCATOR.current_usage();
+    ALLOCATOR.reset_peak_usage();
+    assert!(authorizer.decide(&small).await.allowed);
+    let used = ALLOCATOR.peak_usage().saturating_sub(before);
+    assert!(used < 1 << 20, "{used} bytes");
+}
+
 #[tokio::test]
 async fn tokens_and_nodes_are_checked_without_decoding_an_object_again() {
     let store = Arc::new(MemoryStore::new());
@@ -92,4 +115,5 @@ async fn tokens_and_nodes_are_checked_without_decoding_an_object_again() {
     let kinds = Kinds::new(api::resources::TABLE, &storage);
     tokens(&kinds, &store).await;
     volumes(&kinds, &storage).await;
+    new_pod(&kinds, &storage).await;
 }

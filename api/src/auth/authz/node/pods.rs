@@ -50,21 +50,45 @@ struct Object {
     name: Arc<str>,
 }
 
-/// The claims that the pods of a node refer to, sorted.
+impl Object {
+    fn place(&self) -> Place<'_> {
+        (&*self.namespace, &*self.name)
+    }
+}
+
+/// The claims that the pods of a node refer to. A claim appears once for each of its pods.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Claims<'a>(&'a [Object]);
+pub(super) struct Claims<'a>(&'a Related);
 
 impl<'a> Claims<'a> {
     pub(super) fn count(self) -> usize {
-        self.0.len()
+        self.by_pod().map(<[Object]>::len).sum()
     }
 
-    pub(super) fn contains(self, claim: Place<'_>) -> bool {
-        self.0.binary_search_by(|one| (&*one.namespace, &*one.name).cmp(&claim)).is_ok()
+    /// True if a pod refers to one of these claims, which must be sorted.
+    pub(super) fn contains_any(self, wanted: &[Place<'_>]) -> bool {
+        self.by_pod().any(|own| {
+            let (Some(first), Some(last)) = (own.first(), own.last()) else { return false };
+            // Skips the claims of other namespaces.
+            let start = wanted.partition_point(|claim| *claim < first.place());
+            let end = wanted.partition_point(|claim| *claim <= last.place());
+            if own.len() < end - start {
+                return own.iter().any(|one| wanted.binary_search(&one.place()).is_ok());
+            }
+            wanted[start..end].iter().any(|claim| own.binary_search_by(|one| one.place().cmp(claim)).is_ok())
+        })
     }
 
     pub(super) fn places(self) -> impl Iterator<Item = Place<'a>> {
-        self.0.iter().map(|claim| (&*claim.namespace, &*claim.name))
+        self.by_pod().flatten().map(Object::place)
+    }
+
+    fn by_pod(self) -> impl Iterator<Item = &'a [Object]> {
+        self.0.by_pod.values().map(|(_, objects)| {
+            let start = objects.partition_point(|object| object.kind < Kind::PersistentVolumeClaim);
+            let end = objects.partition_point(|object| object.kind <= Kind::PersistentVolumeClaim);
+            &objects[start..end]
+        })
     }
 }
 
@@ -72,10 +96,9 @@ impl<'a> Claims<'a> {
 #[derive(Debug, Default)]
 struct Related {
     version: Option<MembersVersion>,
-    /// By the uid of the pod, with the revision of the pod that they were collected from.
+    /// By the uid of the pod, with the revision of the pod that they were collected from. Each list is sorted.
+    /// They are not merged: a tenant could make each request sort millions of references by changing one small pod.
     by_pod: HashMap<Box<str>, (i64, Arc<[Object]>)>,
-    /// All of them, sorted.
-    objects: Vec<Object>,
 }
 
 /// The pods of all nodes.
@@ -109,9 +132,7 @@ impl Pods {
     pub(super) fn with_claims<R>(&self, node: &str, act: impl FnOnce(Claims<'_>) -> R) -> Option<R> {
         let members = self.store.members(NODE_NAME, node)?;
         let related = self.related(node, &members);
-        let start = related.objects.partition_point(|object| object.kind < Kind::PersistentVolumeClaim);
-        let end = related.objects.partition_point(|object| object.kind <= Kind::PersistentVolumeClaim);
-        Some(act(Claims(&related.objects[start..end])))
+        Some(act(Claims(&related)))
     }
 
     fn related(&self, node: &str, members: &Members) -> Arc<Related> {
@@ -147,15 +168,14 @@ impl Related {
             let known = before.by_pod.get(pod.uid()).filter(|(known, _)| !again || *known == revision);
             by_pod.insert(pod.uid().into(), known.cloned().unwrap_or_else(|| (revision, objects_of(pod))));
         }
-        let mut objects: Vec<Object> = by_pod.values().flat_map(|(_, objects)| objects.iter().cloned()).collect();
-        objects.sort_unstable();
-        objects.dedup();
-        Self { version: Some(members.version()), by_pod, objects }
+        Self { version: Some(members.version()), by_pod }
     }
 
     fn contains(&self, kind: Kind, namespace: &str, name: &str) -> bool {
         let wanted = (kind, namespace, name);
-        self.objects.binary_search_by(|one| (one.kind, &*one.namespace, &*one.name).cmp(&wanted)).is_ok()
+        self.by_pod.values().any(|(_, objects)| {
+            objects.binary_search_by(|one| (one.kind, &*one.namespace, &*one.name).cmp(&wanted)).is_ok()
+        })
     }
 
     /// True if a pod has changed since its references were collected.
@@ -180,6 +200,8 @@ fn objects_of(pod: &Stored) -> Arc<[Object]> {
             tracing::warn!(%error, "failed to decode a pod; its node gets no access to the objects that it refers to")
         }
     }
+    objects.sort_unstable();
+    objects.dedup();
     objects.into()
 }
 

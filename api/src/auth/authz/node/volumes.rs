@@ -58,7 +58,7 @@ impl Volumes {
     /// True if the volume is bound to one of these claims.
     pub(super) fn is_bound(&self, volume: &str, claims: Claims<'_>) -> bool {
         let volume = self.volumes.cached_object(None, volume);
-        volume.is_some_and(|volume| claims.contains(Mount::of(&volume).claim()))
+        volume.is_some_and(|volume| claims.contains_any(&[Mount::of(&volume).claim()]))
     }
 
     /// True if the attachment is for this node.
@@ -69,18 +69,22 @@ impl Volumes {
 
     /// True if a kubelet needs the secret to mount the volume of one of these claims.
     pub(super) fn need_secret(&self, secret: Place<'_>, claims: Claims<'_>) -> bool {
-        let needs = |volume: Arc<Stored>| {
+        let with_secret = |volume: Arc<Stored>| {
             let mount = Mount::of(&volume);
             let has_secret = mount.places().skip(1).any(|own| own == secret);
-            has_secret
-                && claims.contains(mount.claim())
-                && self.volume_of(mount.claim()).is_some_and(|bound| bound.name() == volume.name())
+            let is_needed =
+                has_secret && self.volume_of(mount.claim()).is_some_and(|bound| bound.name() == volume.name());
+            is_needed.then_some(mount)
         };
         // The pods of a tenant can name far more claims than the cluster has volumes.
-        if claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0) {
-            return self.volumes.cached_in("").into_iter().flatten().any(needs);
-        }
-        claims.places().filter_map(|claim| self.volume_of(claim)).any(needs)
+        let mounts: Vec<Mount> = if claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0) {
+            self.volumes.cached_in("").into_iter().flatten().filter_map(with_secret).collect()
+        } else {
+            claims.places().filter_map(|claim| self.volume_of(claim)).filter_map(with_secret).collect()
+        };
+        let mut wanted: Vec<Place<'_>> = mounts.iter().map(Mount::claim).collect();
+        wanted.sort_unstable();
+        claims.contains_any(&wanted)
     }
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
