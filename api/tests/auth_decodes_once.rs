@@ -108,6 +108,29 @@ async fn new_pod(kinds: &Kinds, storage: &Storage) {
     assert!(used < 1 << 20, "{used} bytes");
 }
 
+/// Concurrent requests of a node share the decoding of its pods, and other tasks run after each large pod.
+async fn large_pods(kinds: &Kinds, storage: &Storage) {
+    let authorizer = Authorizer::default().with_nodes(NodeAuthorizer::new(storage, Vec::new()));
+    for n in 0..10 {
+        create(kinds, ("", "pods"), &format!("busy-{n}"), json!({"spec": {"nodeName": "busy"}})).await;
+    }
+    let node = UserInfo::new("system:node:busy", ["system:nodes"]);
+    let last = Attributes::on_object(&node, "get", "", "pods", "busy-9").in_namespace("a");
+    let start = decodes();
+    let ask = async || {
+        let mut decision = Box::pin(authorizer.decide(&last));
+        let decision = std::future::poll_fn(|task| {
+            let before = decodes();
+            let outcome = decision.as_mut().poll(task);
+            assert!(decodes() - before <= 1, "several large pods were decoded without yielding");
+            outcome
+        });
+        decision.await.allowed
+    };
+    assert_eq!(tokio::join!(ask(), ask()), (true, true));
+    assert_eq!(decodes() - start, 10);
+}
+
 #[tokio::test]
 async fn tokens_and_nodes_are_checked_without_decoding_an_object_again() {
     let store = Arc::new(MemoryStore::new());
@@ -116,4 +139,5 @@ async fn tokens_and_nodes_are_checked_without_decoding_an_object_again() {
     tokens(&kinds, &store).await;
     volumes(&kinds, &storage).await;
     new_pod(&kinds, &storage).await;
+    large_pods(&kinds, &storage).await;
 }

@@ -67,7 +67,7 @@ impl Authorizer {
             || self.policy.read().grant(attributes).is_some()
     }
 
-    /// The decision by the cached state, with its reason. It ignores webhooks.
+    /// The decision by the cached state, with its reason. It ignores webhooks, and pods that are not decoded yet.
     pub fn authorize(&self, attributes: &Attributes<'_>) -> Decision {
         if attributes.user.in_group(MASTERS) {
             return Decision { allowed: true, reason: String::new(), ..Decision::default() };
@@ -99,17 +99,30 @@ impl Authorizer {
     /// As [`Self::decide`], but without the reason, which costs more than the decision.
     pub async fn permits(&self, attributes: &Attributes<'_>) -> bool {
         let has_chain = self.chain.read().is_some();
-        if has_chain { self.decide(attributes).boxed().await.allowed } else { self.allows(attributes) }
+        if has_chain {
+            return self.decide(attributes).boxed().await.allowed;
+        }
+        if self.allows(attributes) {
+            return true;
+        }
+        let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return false };
+        match nodes.authorize(node, attributes) {
+            // A concurrent request has decoded the pod.
+            Ok(()) => true,
+            Err(denial) => denial.is_unrelated && nodes.find_relation(node, attributes).boxed().await,
+        }
     }
 
     /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache
-    /// has caught up. Returns true for such a request.
+    /// has caught up and its pods are decoded. Returns true if an earlier denial may no longer hold.
     async fn catch_up(&self, attributes: &Attributes<'_>) -> bool {
-        let is_unrelated = matches!(self.authorize_node(attributes), Some(Err(denial)) if denial.is_unrelated);
-        if is_unrelated && let Some(nodes) = &self.nodes {
+        let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return false };
+        let Err(denial) = nodes.authorize(node, attributes) else { return true };
+        if denial.is_unrelated && !nodes.find_relation(node, attributes).boxed().await {
             nodes.catch_up(attributes).await;
+            nodes.find_relation(node, attributes).boxed().await;
         }
-        is_unrelated
+        denial.is_unrelated
     }
 
     /// The decision of the Node authorizer; `None` if the user is not a node.

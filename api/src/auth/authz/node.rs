@@ -11,7 +11,7 @@ mod volumes;
 use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
 use api_storage::Storage;
-use pods::{Kind, Pods};
+use pods::{Collect, Kind, Pods};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub struct NodeAuthorizer {
 pub(super) struct Denial {
     /// kube-apiserver's message; may be empty.
     pub reason: Cow<'static, str>,
-    /// True if no pod of the node refers to the object. A pod that is not yet in the cache may refer to it.
+    /// True if no pod of the node refers to the object. A pod that is not yet cached or decoded may refer to it.
     pub is_unrelated: bool,
 }
 
@@ -51,6 +51,17 @@ impl NodeAuthorizer {
     /// An authorizer that reads the pods and volumes of the nodes from this storage. `rules` are those of the ClusterRole `system:node`.
     pub fn new(storage: &Storage, rules: Vec<Rule>) -> Self {
         Self { pods: Pods::new(storage), volumes: Volumes::new(storage), rules }
+    }
+
+    /// Decodes the node's new pods in the cache, and if necessary its changed ones. Returns true if the request is then allowed.
+    pub(super) async fn find_relation(&self, node: &str, attributes: &Attributes<'_>) -> bool {
+        for which in [Collect::New, Collect::NewAndChanged] {
+            self.pods.collect(node, which).await;
+            if self.authorize(node, attributes).is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Waits until the caches that decide about the request are as new as this call, or for [`CATCH_UP_SECONDS_MAX`].
@@ -78,7 +89,7 @@ impl NodeAuthorizer {
         self.volumes.drivers_request_token(pod, audience).await
     }
 
-    /// Authorizes a request of the node by the pods in the cache.
+    /// Authorizes a request of the node by the pods that [`Self::find_relation`] has decoded.
     pub(super) fn authorize(&self, node: &str, attributes: &Attributes<'_>) -> Outcome {
         if node.is_empty() {
             return deny(format!("unknown node for user {}", quote(&attributes.user.name)));

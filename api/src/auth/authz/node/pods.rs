@@ -1,13 +1,14 @@
 //! Finds the pods of a node and the objects that they refer to, through the index of the pod cache by `spec.nodeName`.
 //!
-//! The references are collected on the first request of a node, and again after a pod was added or removed. Ephemeral
-//! containers can add references to a bound pod, so changed pods are parsed again before a request is denied.
+//! Lookups decode no pods: they know only the references that [`Pods::collect`] has found, which runs before a request is denied.
+//! A pod that has left the cache gives no access, even without such a call.
 
 use super::volumes::Place;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::resources::core::pod::references::{Referenced, references};
 use api_machinery::meta;
 use api_machinery::value::{items_at, str_at};
-use api_storage::{Members, MembersVersion, Resource, ResourceStore, Storage, StorageError, Stored};
+use api_storage::{MembersVersion, Resource, ResourceStore, Storage, StorageError, Stored};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 const NODE_NAME: &str = "spec.nodeName";
 /// The annotation of mirror pods. The node chooses their content, so they must not give it access to other objects.
 pub(crate) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-/// Number of nodes whose references are cached. Above this the cache is cleared.
+/// Number of nodes whose references are cached. Above this, all that are not in use are forgotten.
 const NODES_MAX: usize = 16_384;
 
 /// A kind of object that can be related to a node.
@@ -93,19 +94,35 @@ impl<'a> Claims<'a> {
 }
 
 /// The pods of one node and the objects that they refer to.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Related {
+    /// A version of the node's set of pods that has all pods of `by_pod`.
     version: Option<MembersVersion>,
     /// By the uid of the pod, with the revision of the pod that they were collected from. Each list is sorted.
     /// They are not merged: a tenant could make each request sort millions of references by changing one small pod.
     by_pod: HashMap<Box<str>, (i64, Arc<[Object]>)>,
 }
 
+#[derive(Debug, Default)]
+struct Node {
+    related: Mutex<Arc<Related>>,
+    /// Held by the request that decodes pods, so that others do not repeat its work.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// The pods that [`Pods::collect`] decodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Collect {
+    New,
+    /// Ephemeral containers can add references to a bound pod.
+    NewAndChanged,
+}
+
 /// The pods of all nodes.
 #[derive(Debug)]
 pub(super) struct Pods {
     store: ResourceStore,
-    nodes: Mutex<HashMap<Box<str>, Arc<Related>>>,
+    nodes: Mutex<HashMap<Box<str>, Arc<Node>>>,
 }
 
 impl Pods {
@@ -119,58 +136,81 @@ impl Pods {
         self.store.catch_up().await
     }
 
+    /// Collects the references of the node's pods. Yields between large pods.
+    pub(super) async fn collect(&self, name: &str, which: Collect) {
+        let Some(node) = self.find_or_add(name) else { return };
+        let _turn = node.turn.lock().await;
+        let mut bytes = 0;
+        for pod in self.uncollected(name, which) {
+            node.add(&pod);
+            bytes += pod.json_bytes_max();
+            if bytes > BRIEF_OBJECT_BYTES_MAX {
+                bytes = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
     /// True if the object is a pod of the node, or if a pod of the node refers to it. False until the cache is filled.
     pub(super) fn refer_to(&self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
-        let Some(members) = self.store.members(NODE_NAME, node) else { return false };
-        let related = self.related(node, &members);
-        related.contains(kind, namespace, name)
-            || related.is_outdated(&members)
-                && self.collect(node, &members, &related, true).contains(kind, namespace, name)
+        self.related(node).is_some_and(|related| related.contains(kind, namespace, name))
     }
 
     /// Passes the claims that pods of the node refer to.
     pub(super) fn with_claims<R>(&self, node: &str, act: impl FnOnce(Claims<'_>) -> R) -> Option<R> {
-        let members = self.store.members(NODE_NAME, node)?;
-        let related = self.related(node, &members);
+        let related = self.related(node)?;
         Some(act(Claims(&related)))
     }
 
-    fn related(&self, node: &str, members: &Members) -> Arc<Related> {
-        let known = self.nodes.lock().get(node).cloned();
-        match known {
-            Some(known) if known.version == Some(members.version()) => known,
-            known => self.collect(node, members, &known.unwrap_or_default(), false),
+    /// The collected references of the pods that the node still has.
+    fn related(&self, name: &str) -> Option<Arc<Related>> {
+        let node = self.nodes.lock().get(name).cloned()?;
+        let mut related = node.related.lock();
+        // Read under the lock: an older set could remove a pod that was just collected.
+        let members = self.store.members(NODE_NAME, name)?;
+        if related.version != Some(members.version()) {
+            let by_pod = members
+                .objects()
+                .filter_map(|pod| related.by_pod.get_key_value(pod.uid()))
+                .map(|(uid, known)| (uid.clone(), known.clone()))
+                .collect();
+            *related = Arc::new(Related { version: Some(members.version()), by_pod });
         }
+        Some(Arc::clone(&*related))
     }
 
-    /// Collects the references of new pods, and if `again` is true also those of changed ones.
-    fn collect(&self, node: &str, members: &Members, before: &Related, again: bool) -> Arc<Related> {
-        let related = Arc::new(Related::collect(members, before, again));
-        let mut nodes = self.nodes.lock();
-        if related.by_pod.is_empty() {
-            // Clients can send names of nodes that do not exist; these must not fill the cache.
-            nodes.remove(node);
-        } else {
-            if nodes.len() >= NODES_MAX {
-                nodes.clear();
-            }
-            nodes.insert(node.into(), Arc::clone(&related));
+    fn uncollected(&self, name: &str, which: Collect) -> Vec<Arc<Stored>> {
+        let related = self.related(name).unwrap_or_default();
+        let Some(members) = self.store.members(NODE_NAME, name) else { return Vec::new() };
+        members.objects().filter(|pod| !related.has_collected(pod, which)).cloned().collect()
+    }
+
+    /// `None` for a node without pods: clients can send names of nodes that do not exist, which must not fill the cache.
+    fn find_or_add(&self, name: &str) -> Option<Arc<Node>> {
+        if self.store.members(NODE_NAME, name)?.count() == 0 {
+            return None;
         }
-        related
+        let mut nodes = self.nodes.lock();
+        if nodes.len() >= NODES_MAX && !nodes.contains_key(name) {
+            nodes.retain(|_, node| Arc::strong_count(node) > 1);
+        }
+        let node: &Arc<Node> = nodes.entry(name.into()).or_default();
+        Some(Arc::clone(node))
+    }
+}
+
+impl Node {
+    fn add(&self, pod: &Stored) {
+        let objects = objects_of(pod);
+        let mut guard = self.related.lock();
+        let related = Arc::make_mut(&mut *guard);
+        related.by_pod.insert(pod.uid().into(), (pod.resource_version(), objects));
+        // The pod may have been deleted in the meantime.
+        related.version = None;
     }
 }
 
 impl Related {
-    fn collect(members: &Members, before: &Self, again: bool) -> Self {
-        let mut by_pod = HashMap::new();
-        for pod in members.objects() {
-            let revision = pod.resource_version();
-            let known = before.by_pod.get(pod.uid()).filter(|(known, _)| !again || *known == revision);
-            by_pod.insert(pod.uid().into(), known.cloned().unwrap_or_else(|| (revision, objects_of(pod))));
-        }
-        Self { version: Some(members.version()), by_pod }
-    }
-
     fn contains(&self, kind: Kind, namespace: &str, name: &str) -> bool {
         let wanted = (kind, namespace, name);
         self.by_pod.values().any(|(_, objects)| {
@@ -178,11 +218,9 @@ impl Related {
         })
     }
 
-    /// True if a pod has changed since its references were collected.
-    fn is_outdated(&self, members: &Members) -> bool {
-        members
-            .objects()
-            .any(|pod| self.by_pod.get(pod.uid()).is_none_or(|(known, _)| *known != pod.resource_version()))
+    fn has_collected(&self, pod: &Stored, which: Collect) -> bool {
+        let known = self.by_pod.get(pod.uid());
+        known.is_some_and(|(revision, _)| which == Collect::New || *revision == pod.resource_version())
     }
 }
 
