@@ -130,7 +130,8 @@ async fn start_agent(
             node_name: options.node_name.clone(),
             logs: options.real.as_ref().map(Real::logs).unwrap_or_default(),
         };
-        options.server_port = server::start(server, backend, supervisor).await?.port();
+        let restrictions = options.real.as_ref().map(|real| real.kubelet.restrictions).unwrap_or_default();
+        options.server_port = server::start(server, restrictions, backend, supervisor).await?.port();
     }
     let machine = Machine::read(format!("{}://{}", version.name, reported_version(&version.version)));
     let options = Arc::new(options);

@@ -9,6 +9,7 @@ use crate::eviction::{self, Signal};
 use crate::memory::swap;
 use crate::options::Capacity;
 use crate::pods::admission::sysctls;
+use crate::server::access::Restrictions;
 use crate::{hardware, image_gc, shutdown, user_namespaces};
 use api_machinery::codec::{self, Format};
 use api_machinery::quantity::Quantity;
@@ -53,6 +54,9 @@ pub struct KubeletConfig {
     pub cluster_domain: Option<String>,
     /// `authentication.x509.clientCAFile`.
     pub(crate) client_ca_file: Option<PathBuf>,
+    /// Address of the agent's server; `None` for `0.0.0.0` and `::`.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) restrictions: Restrictions,
     pub(crate) shutdown: Vec<shutdown::Stage>,
 }
 
@@ -121,12 +125,16 @@ impl KubeletConfig {
         if pod_logs_dir.as_ref().is_some_and(|path| path.is_relative() || path.file_name().is_none()) {
             return Err("podLogsDir: must be an absolute path that ends with the name of a folder".to_owned());
         }
+        let address = fields.text("address")?.map(|text| text.parse::<IpAddr>()).transpose();
+        let address = address.map_err(|error| format!("address: {error}"))?;
         Ok(Self {
             runtime_socket,
             pod_logs_dir,
             cluster_dns: fields.take("clusterDNS")?.unwrap_or_default(),
             cluster_domain: fields.text("clusterDomain")?,
             client_ca_file: client_ca_file(fields)?,
+            address: address.filter(|address| !address.is_unspecified()),
+            restrictions: restrictions(fields)?,
             max_pods: fields.take("maxPods")?.filter(|pods| *pods > 0),
             pod_pids_limit: fields.take::<i64>("podPidsLimit")?.filter(|pids| *pids > 0).map(i64::unsigned_abs),
             reserved: reserved(fields)?,
@@ -180,6 +188,16 @@ fn client_ca_file(fields: &Fields) -> Result<Option<PathBuf>, String> {
         Some(Value::String(path)) => Ok((!path.is_empty()).then(|| PathBuf::from(path))),
         Some(_) => Err("authentication: x509.clientCAFile must be a path".to_owned()),
     }
+}
+
+fn restrictions(fields: &mut Fields) -> Result<Restrictions, String> {
+    let rejects_tokens = match fields.0.get("authentication").and_then(|all| all.pointer("/webhook/enabled")) {
+        None | Some(Value::Null) => false,
+        Some(Value::Bool(is_enabled)) => !*is_enabled,
+        Some(_) => return Err("authentication: webhook.enabled must be true or false".to_owned()),
+    };
+    let rejects_debugging = fields.take::<bool>("enableDebuggingHandlers")? == Some(false);
+    Ok(Restrictions { rejects_tokens, rejects_debugging })
 }
 
 fn reserved(fields: &mut Fields) -> Result<Reserved, String> {
@@ -248,6 +266,9 @@ mod tests {
             "allowedUnsafeSysctls: [vm.swappiness]",
             "containerRuntimeEndpoint: tcp://a:1",
             "authentication: {x509: {clientCAFile: [a]}}",
+            "authentication: {webhook: {enabled: never}}",
+            "enableDebuggingHandlers: never",
+            "address: localhost",
         ] {
             let error = kubelet_config(text).unwrap_err();
             assert_eq!(error.split(':').next(), text.split(':').next(), "{error}");

@@ -45,6 +45,16 @@ impl Options {
         });
     }
 
+    /// Makes the server listen on the `address` of the KubeletConfiguration, unless `--bind-address` names a single address.
+    pub fn use_kubelet_address(&mut self, bind_address: Option<IpAddr>) {
+        if bind_address.is_none_or(|address| address.is_unspecified())
+            && let Some(address) = self.real.as_ref().and_then(|real| real.kubelet.address)
+            && let Some(server) = &mut self.server
+        {
+            server.listen.set_ip(address);
+        }
+    }
+
     /// The addresses of the node, one for each of its IP families.
     pub(crate) fn node_ips(&self) -> Vec<String> {
         std::iter::once(self.node_ip).chain(self.second_ip).map(|ip| ip.to_string()).collect()
@@ -171,6 +181,22 @@ impl Default for HollowOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_address_of_the_kubelet_applies_unless_the_flag_names_one() {
+        let listen = |config: &str, flag: Option<[u8; 4]>| {
+            let (mut options, real) = crate::testing::options(std::path::Path::new("unused"));
+            options.real = Some(Real { kubelet: Arc::new(crate::testing::kubelet_config(config).unwrap()), ..real });
+            let certificates = CertificateSource::new(|| Err(String::new()));
+            options.server = Some(ServerOptions { listen: SocketAddr::new(options.node_ip, 1), certificates });
+            options.use_kubelet_address(flag.map(IpAddr::from));
+            options.server.unwrap().listen.to_string()
+        };
+        assert_eq!(listen("address: 127.0.0.1", None), "127.0.0.1:1");
+        assert_eq!(listen("address: 127.0.0.1", Some([0; 4])), "127.0.0.1:1");
+        assert_eq!(listen("address: 127.0.0.1", Some([192, 0, 2, 1])), "192.0.2.1:1");
+        assert_eq!(listen("address: 0.0.0.0", None), "192.0.2.1:1");
+    }
 
     #[test]
     fn the_client_ca_file_replaces_the_ca_of_the_api_server() {

@@ -12,7 +12,7 @@ pub mod tls;
 use crate::logs::folders::LogFolders;
 use crate::options::ServerOptions;
 use crate::tasks;
-use access::{Access, Subject};
+use access::{Access, Restrictions, Subject};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -76,6 +76,7 @@ pub struct Backend {
 /// The address cannot be bound, or the certificates are invalid.
 pub async fn start(
     options: &ServerOptions,
+    restrictions: Restrictions,
     backend: Backend,
     supervisor: &Supervisor,
 ) -> Result<SocketAddr, ServeError> {
@@ -83,7 +84,7 @@ pub async fn start(
     let statistics = backend.samples.routes();
     let listener = TcpListener::bind(options.listen).await?;
     let address = listener.local_addr()?;
-    let access = Arc::new(Access::new(&backend.client, &backend.node_name));
+    let access = Arc::new(Access::new(&backend.client, &backend.node_name, restrictions));
     let router = streams::routes()
         .route("/healthz", get(async || "ok"))
         .route("/metrics", get(async || metrics()))

@@ -103,7 +103,6 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
         let machine = link.client(Identity::Machine);
         config.service_cidr = retry("read the network of Services", async || service_network(&machine).await).await;
         crate::network::add_second_family(&mut config).await?;
-        spawn(supervisor, "tunnels", tunnel::run(link, given_server.clone(), known_servers.clone(), listen));
         let volumes = [(config.node.name.clone(), Some(config.data_dir.join("node/storage")))];
         node::provisioner::start(machine.clone(), volumes.into(), supervisor);
         Peers::All(machine)
@@ -112,7 +111,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     };
     let network = match &peers {
         Peers::All(machine) => {
-            let addresses = servers::resolve_all(given_server, &known_servers).await;
+            let addresses = servers::resolve_all(given_server.clone(), &known_servers).await;
             crate::network::start(machine.clone(), &config, &addresses, supervisor).await?
         }
         // Another cluster has its own service proxy and DNS.
@@ -127,6 +126,10 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     // Raftsman and kubeadm have one CA for servers and clients. The file in kubeadm's settings exists only after `kubeadm join`.
     if matches!(cluster, Cluster::Other { .. }) {
         options.use_client_ca_file();
+    }
+    options.use_kubelet_address(given.bind_address);
+    if is_raftsman && let Some(server) = &options.server {
+        spawn(supervisor, "tunnels", tunnel::run(link, given_server, known_servers.clone(), server.listen));
     }
     node::start_real(client, options, nodes::engine(&config, peers)?, supervisor).await;
     tracing::info!(node = config.node.name, address = %config.advertise_address, "ready");

@@ -51,7 +51,17 @@ impl Subject {
     }
 }
 
+/// Parts of the server that the KubeletConfiguration disables.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Restrictions {
+    /// `authentication.webhook.enabled: false`.
+    pub rejects_tokens: bool,
+    /// `enableDebuggingHandlers: false`. It also applies to administrators.
+    pub rejects_debugging: bool,
+}
+
 pub(super) struct Access {
+    restrictions: Restrictions,
     node_name: String,
     tokens: Reviews,
     subjects: Reviews,
@@ -72,7 +82,7 @@ pub(super) async fn guard(
 }
 
 impl Access {
-    pub(super) fn new(client: &Client, node_name: &str) -> Self {
+    pub(super) fn new(client: &Client, node_name: &str, restrictions: Restrictions) -> Self {
         let reviews = |path, verdict| Reviews {
             client: client.clone(),
             path,
@@ -81,6 +91,7 @@ impl Access {
             results: Mutex::default(),
         };
         Self {
+            restrictions,
             node_name: node_name.to_owned(),
             tokens: reviews("/apis/authentication.k8s.io/v1/tokenreviews", "authenticated"),
             subjects: reviews("/apis/authorization.k8s.io/v1/subjectaccessreviews", "allowed"),
@@ -88,6 +99,17 @@ impl Access {
     }
 
     async fn check(&self, subject: Option<&Subject>, head: &Parts) -> Result<(), Failure> {
+        self.authorize(subject, head).await?;
+        let endpoint = head.uri.path().split('/').nth(1).unwrap_or_default();
+        if self.restrictions.rejects_debugging
+            && matches!(endpoint, "exec" | "attach" | "portForward" | "containerLogs")
+        {
+            return Err((StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n".to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn authorize(&self, subject: Option<&Subject>, head: &Parts) -> Result<(), Failure> {
         let user = match subject {
             Some(subject) if subject.is_administrator() => return Ok(()),
             Some(subject) => json!({"username": subject.name, "groups": subject.groups}),
@@ -115,7 +137,7 @@ impl Access {
 
     async fn user_of_token(&self, head: &Parts) -> Option<Value> {
         let (scheme, token) = head.headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("bearer") || token.len() > TOKEN_BYTES_MAX {
+        if self.restrictions.rejects_tokens || !scheme.eq_ignore_ascii_case("bearer") || token.len() > TOKEN_BYTES_MAX {
             return None;
         }
         self.tokens.ask(&json!({"token": token})).await.ok()??.get("user").cloned()
@@ -218,11 +240,31 @@ mod tests {
         Client::new(tower::service_fn(respond), "default")
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn the_configuration_can_disable_tokens_and_debugging() {
+        let ask = async |config: &str, subject: Option<&Subject>, path: &str| {
+            let restrictions = crate::testing::kubelet_config(config).unwrap().restrictions;
+            let access = Access::new(&api_server(Arc::default()), "n", restrictions);
+            let request = Request::get(path).header(header::AUTHORIZATION, "Bearer good").body(()).unwrap();
+            let outcome = access.check(subject, &request.into_parts().0).await;
+            outcome.map_or_else(|(code, _)| code.as_u16(), |()| 200)
+        };
+        let admin = Subject { name: "admin".into(), groups: vec![ADMINISTRATORS.into()] };
+        let (no_tokens, no_debugging) =
+            ("authentication: {webhook: {enabled: false}}", "enableDebuggingHandlers: false");
+        assert_eq!(ask(no_tokens, None, "/pods").await, 401);
+        assert_eq!(ask(no_debugging, None, "/pods").await, 200);
+        for path in ["/exec/a/b/c", "/attach/a/b/c", "/portForward/a/b", "/containerLogs/a/b/c"] {
+            assert_eq!(ask(no_tokens, Some(&admin), path).await, 200);
+            assert_eq!(ask(no_debugging, Some(&admin), path).await, 405);
+        }
+    }
+
     // proves: KL-15
     #[tokio::test(start_paused = true)]
     async fn the_api_server_decides_and_its_results_are_kept_for_a_while() {
         let reviews = Arc::new(AtomicUsize::new(0));
-        let access = Access::new(&api_server(Arc::clone(&reviews)), "n");
+        let access = Access::new(&api_server(Arc::clone(&reviews)), "n", Restrictions::default());
         let ask = async |subject: Option<(&str, &str)>, token: &str, path: &str| {
             let subject = subject.map(|(name, group)| Subject { name: name.into(), groups: vec![group.into()] });
             let request = Request::get(path).header(header::AUTHORIZATION, format!("Bearer {token}")).body(()).unwrap();

@@ -74,8 +74,9 @@ pub(super) async fn start(
     };
     volumes::start(config, api, true, &hollow, supervisor)?;
     super::network::start_ingress(config, api, supervisor);
-    let options =
+    let mut options =
         options(config, own_server(config, pki), network).context("cannot configure the node of this machine")?;
+    options.use_kubelet_address(Some(config.bind_address));
     let client = client(&options.node_name);
     node::start_real(client, options, engine, supervisor).await;
     Ok(())
