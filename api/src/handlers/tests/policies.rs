@@ -264,3 +264,27 @@ async fn a_binding_or_eviction_cannot_show_false_metadata_to_a_policy() {
     let eviction = json!({"metadata": {"name": "p", "deletionTimestamp": "2020-01-01T00:00:00Z"}});
     server.post(&format!("{PODS}/p/eviction"), &eviction).await.expect(422);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_first_policy_that_is_added_during_a_create_sees_the_owners() {
+    let claim = json!({"metadata": {"name": "c"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let range = json!({"metadata": {"name": "large", "annotations": {"a": "x".repeat(70_000)}},
+        "spec": {"limits": [{"type": "Container"}]}});
+    // With a large LimitRange, a pod waits for the slow lane before mutating policies, and a claim after them.
+    for (resource, object) in [("pods", pod("p")), ("persistentvolumeclaims", claim)] {
+        let (server, path) = (Server::start().await, format!("/api/v1/namespaces/default/{resource}"));
+        server.post("/api/v1/namespaces/default/limitranges", &range).await.expect(201);
+        let slots = server.handlers.registry().lane().fill();
+        let mut create = Box::pin(server.post(&path, &object));
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut create).await.is_err(), "{resource}");
+        let spec = json!({"matchConstraints": {"resourceRules": rules(resource)},
+            "validations": [{"expression": "!has(object.metadata.managedFields)", "message": "has owners"}]});
+        server.policy("validating", spec, json!({"validationActions": ["Warn"]})).await;
+        drop(slots);
+        let reply = create.await;
+        assert!(reply.warnings.iter().any(|text| text.ends_with("has owners")), "{reply:?}");
+        assert_eq!(String::from_utf8_lossy(&reply.bytes).matches("\"fieldsV1\"").count(), 1);
+        reply.expect(201);
+    }
+}
