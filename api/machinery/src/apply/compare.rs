@@ -94,7 +94,7 @@ impl Kind<'_> {
     }
 
     /// True for fields that never have an owner, or not one that writes like the present one.
-    fn is_unowned(&self, path: &[&str]) -> bool {
+    pub(super) fn is_unowned(&self, path: &[&str]) -> bool {
         let is_system = match path {
             [name] => matches!(*name, "apiVersion" | "kind"),
             [_, name] => UNOWNED_METADATA.contains(name),
@@ -202,7 +202,7 @@ fn is_owned_itself(step: &Step, value: &Value) -> bool {
 }
 
 /// The items of a list with their identities, sorted. Items without a key are identified by their content.
-fn identified<'v>(schema: &Schema, of: Type<'_>, items: &'v [Value]) -> Vec<(Box<str>, &'v Value)> {
+pub(super) fn identified<'v>(schema: &Schema, of: Type<'_>, items: &'v [Value]) -> Vec<(Box<str>, &'v Value)> {
     let identity = |item: &Value| of.identity(schema, item).unwrap_or_else(|| item.to_string().into());
     let mut identified: Vec<_> = items.iter().map(|item| (identity(item), item)).collect();
     identified.sort_by(|a, b| a.0.cmp(&b.0));
@@ -291,7 +291,7 @@ fn compare(schema: &Schema, of: Type<'_>, old: Old<'_>, new: Option<&Value>) -> 
 }
 
 /// True for a scalar that Go writes even if it is zero, so that an empty struct has it too.
-fn is_written_if_zero(field: &Field, new: Option<&Value>) -> bool {
+pub(super) fn is_written_if_zero(field: &Field, new: Option<&Value>) -> bool {
     !field.pointer && new.is_some_and(|value| !value.is_array() && !value.is_object() && is_zero(value))
 }
 
@@ -339,7 +339,7 @@ fn whole(old: Old<'_>, new: Option<&Value>) -> NodeDifference {
     change
 }
 
-fn is_zero(value: &Value) -> bool {
+pub(super) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(value) => !value,

@@ -4,18 +4,12 @@
 use super::Kind;
 use super::fields::{FieldSet, Step, below, step_to};
 use super::types::Type;
-use crate::codec::write;
 use crate::schema::Schema;
 use serde_json::{Map, Value};
 
 impl Kind<'_> {
     pub(super) fn encode(&self, fields: &FieldSet) -> Value {
         Value::Object(encode(self.schema, self.root(), fields, false))
-    }
-
-    /// Appends the JSON of [`Self::encode`] without building its maps.
-    pub(super) fn write(&self, fields: &FieldSet, out: &mut Vec<u8>) {
-        write_set(self.schema, self.root(), fields, false, out);
     }
 
     /// Reads `fieldsV1`. Fields that the schema does not have are dropped.
@@ -45,38 +39,6 @@ fn encode(schema: &Schema, of: Type<'_>, fields: &FieldSet, contained: bool) -> 
         encoded.insert([prefix, name].concat(), Value::Object(value));
     }
     encoded
-}
-
-fn write_set(schema: &Schema, of: Type<'_>, fields: &FieldSet, contained: bool, out: &mut Vec<u8>) {
-    if let [first, .., last] = fields.nodes()
-        && matches!((&first.step, &last.step), (Step::Field(_), Step::Text(_)))
-    {
-        // A mix of declared and unknown fields is not sorted by name.
-        return write::value(out, &Value::Object(encode(schema, of, fields, contained)));
-    }
-    out.push(b'{');
-    if contained && !fields.is_empty() {
-        out.extend_from_slice(br#"".":{},"#);
-    }
-    for node in fields.nodes() {
-        let Some((prefix, name)) = key(of, &node.step) else { continue };
-        if write::needs_escape(name) {
-            write::string(out, &[prefix, name].concat());
-        } else {
-            out.push(b'"');
-            out.extend_from_slice(prefix.as_bytes());
-            out.extend_from_slice(name.as_bytes());
-            out.push(b'"');
-        }
-        if node.below.is_empty() {
-            out.extend_from_slice(b":{},");
-        } else {
-            out.push(b':');
-            write_set(schema, below(schema, of, &node.step), &node.below, node.contained, out);
-            out.push(b',');
-        }
-    }
-    write::close(out, b'}');
 }
 
 /// The prefix and the rest of the key for a step.

@@ -4,6 +4,7 @@ use super::{Object, custom};
 use crate::apply::compare::Old;
 use crate::apply::{Author, Kind, first_owners, record};
 use crate::codec::encode_into;
+use crate::schema::Shape;
 use serde_json::{Value, json};
 
 fn samples() -> [(Kind<'static>, Value); 3] {
@@ -51,6 +52,24 @@ fn owners_as_json_are_stored_like_recorded_ones() {
             assert!(owners.is_some());
             assert_eq!(stored(&object, owners.as_deref()), stored(&recorded, None));
             assert_eq!(stored(&recorded, owners.as_deref()), stored(&recorded, None), "a second attempt");
+        }
+    }
+}
+
+#[test]
+fn owners_as_json_equal_recorded_ones_for_all_fields_of_all_specs() {
+    let pod = Object::pod().kind;
+    let values = json!([null, 0, 1, "", "a", [], ["a", "a"], [{"name": "a"}], {}, {"name": "a", "spec": {}}]);
+    for definition in pod.schema.definitions() {
+        let Some(Shape::Ref(spec)) = definition.field("spec").map(|field| &field.shape) else { continue };
+        let kind = Kind { definition, ..pod };
+        for value in values.as_array().unwrap() {
+            let fields: Value = pod.schema.at(*spec).fields().map(|(name, _)| (name, value.clone())).collect();
+            let object = json!({"metadata": {"labels": value}, "spec": fields});
+            let owners = first_owners(&kind, &object, &AUTHOR);
+            let written = owners.map(|list| serde_json::from_slice::<Value>(&list).unwrap()[0]["fieldsV1"].clone());
+            let changed = kind.compare(Old::Empty, &object).changed;
+            assert_eq!(written, (!changed.is_empty()).then(|| kind.encode(&changed)), "{}: {value}", definition.name);
         }
     }
 }
