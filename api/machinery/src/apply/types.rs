@@ -75,9 +75,14 @@ impl<'s> Type<'s> {
             text.push('"');
             text.push_str(key);
             text.push_str("\":");
-            match found.as_str().filter(|name| name.bytes().all(needs_no_escape)) {
-                Some(name) => text.extend(["\"", name, "\""]),
-                None => text.push_str(&json(&found)),
+            if let Some(name) = found.as_str().filter(|name| name.bytes().all(needs_no_escape)) {
+                text.push('"');
+                text.push_str(name);
+                text.push('"');
+            } else if let Some(number) = found.as_i64() {
+                text.push_str(itoa::Buffer::new().format(number));
+            } else {
+                text.push_str(&json(&found));
             }
         };
         if keys.is_sorted() {
@@ -91,7 +96,8 @@ impl<'s> Type<'s> {
             return None;
         }
         text.push('}');
-        Some(text.into())
+        // A copy is faster than shrinking the allocation.
+        Some(text.as_str().into())
     }
 }
 
