@@ -34,9 +34,9 @@ mod webhook_users;
 
 use crate::registry::memory::Reserved;
 use crate::registry::{Cx, Kind, Part, Registry};
-use api_machinery::meta;
 use api_machinery::status::Status;
-use api_storage::{ListOptions, ListRevision, ReadRevision, StorageError, Stored};
+use api_machinery::{codec, meta};
+use api_storage::{EncodingKey, ListOptions, ListRevision, ReadRevision, StorageError, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -309,6 +309,25 @@ async fn cluster_object(registry: &Registry, resource: &str, name: &str) -> Resu
         found => found,
     };
     found.map_err(|error| kind.status(&error, name))
+}
+
+/// The top-level fields of an object that `needed` names. They are kept with its stored version, so that plugins do not decode the
+/// whole object for each pod.
+fn excerpt(
+    stored: &Stored,
+    key: EncodingKey,
+    needed: fn(&Value) -> &'static [&'static str],
+) -> Result<Value, StorageError> {
+    let json = stored.encoded(key, |stored| {
+        let Ok(mut object) = stored.decode() else { return bytes::Bytes::new() };
+        let names = needed(&object);
+        if let Some(fields) = object.as_object_mut() {
+            fields.retain(|name, _| names.contains(&name.as_str()));
+        }
+        bytes::Bytes::copy_from_slice(&codec::encode(&object))
+    });
+    // An undecodable object has no excerpt; the second attempt returns its error.
+    serde_json::from_slice::<Value>(&json).or_else(|_| stored.decode())
 }
 
 /// Runs `work`, which decodes the objects and compares each with that of the request. If they are many or large, it runs in the slow

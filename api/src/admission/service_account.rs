@@ -9,12 +9,13 @@ use crate::registry::memory::Reserved;
 use crate::registry::metadata::generate_name;
 use crate::registry::{Cx, Kind, Registry};
 use crate::resources::core::pod::references::{Referenced, references};
+use api_machinery::codec::memory_bytes;
 use api_machinery::gotext::quote;
 use api_machinery::meta;
 use api_machinery::names::is_dns1123_label;
 use api_machinery::status::Status;
 use api_machinery::value;
-use api_storage::{ReadRevision, StorageError, Stored};
+use api_storage::{EncodingKey, ReadRevision, StorageError, Stored};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,9 @@ const DEFAULT_ATTEMPTS_MAX: u32 = 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Approximate memory of the token mount of one container.
 const MOUNT_BYTES: usize = 1024;
+const POD_SETTINGS: EncodingKey = EncodingKey("admission/pod-settings");
+/// Longer accounts are decoded for each pod, which may have to wait for its turn.
+const EXCERPTED_BYTES_MAX: usize = 2048;
 
 /// Returns the memory for the token mounts and the pull secrets that the pod got. They can be far larger than the request.
 pub(super) async fn create(
@@ -49,7 +53,7 @@ pub(super) async fn create(
         let why = format!("error looking up service account {}/{name}: {why}", cx.namespace);
         Status::forbidden(kind.resource(), super::name_of(pod), why)
     })?;
-    let (account, memory) = registry.decode(cx, accounts, &account).await?;
+    let (account, memory) = pod_settings(registry, cx, accounts, &account).await?;
     let automount = value::bool_at(pod, &["spec", "automountServiceAccountToken"])
         .or_else(|| value::bool_at(&account, &["automountServiceAccountToken"]))
         .unwrap_or(true);
@@ -107,8 +111,33 @@ async fn enforcing_account(
     let account = find(accounts, cx.namespace, name)
         .await
         .map_err(|why| forbidden(format!("error looking up service account {}/{name}: {why}", cx.namespace)))?;
-    let (account, memory) = registry.decode(cx, accounts, &account).await?;
+    let (account, memory) = pod_settings(registry, cx, accounts, &account).await?;
     Ok(mountable::is_enforced(&account).then_some((account, memory)))
+}
+
+/// Decodes at least those fields of an account that affect its pods.
+async fn pod_settings(
+    registry: &Registry,
+    cx: &Cx<'_>,
+    accounts: &Kind,
+    stored: &Stored,
+) -> Result<(Value, Reserved), Status> {
+    if stored.json_bytes_max() > EXCERPTED_BYTES_MAX {
+        return registry.decode(cx, accounts, stored).await;
+    }
+    cx.deadline.check()?;
+    let account = super::excerpt(stored, POD_SETTINGS, fields_for_pods);
+    let account = account.map_err(|error| accounts.status(&error, stored.name()))?;
+    // Twice, because the pod gets a copy of the pull secrets.
+    let memory = registry.memory().reserve(cx.user.owner(), 2 * memory_bytes(&account))?;
+    Ok((account, memory))
+}
+
+fn fields_for_pods(account: &Value) -> &'static [&'static str] {
+    if mountable::is_enforced(account) {
+        return &["automountServiceAccountToken", "imagePullSecrets", "metadata", "secrets"];
+    }
+    &["automountServiceAccountToken", "imagePullSecrets"]
 }
 
 async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Arc<Stored>, String> {
