@@ -4,12 +4,12 @@ use crate::registry::{Kind, Registry};
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::value;
-use api_storage::{ListOptions, ReadRevision, StorageError};
+use api_storage::{EncodingKey, ListOptions, ReadRevision, StorageError, Stored};
 use serde_json::Value;
 
 const PREEMPT_LOWER: &str = "PreemptLowerPriority";
-/// Text in the JSON of every default class, but not in that of most others.
-const GLOBAL_DEFAULT: &[u8] = b"\"globalDefault\"";
+const SETTINGS: EncodingKey = EncodingKey("admission/priority");
+const GLOBAL_DEFAULT: EncodingKey = EncodingKey("admission/global-default");
 
 struct Class {
     name: String,
@@ -36,7 +36,7 @@ pub(super) async fn create_pod(registry: &Registry, kind: &Kind, pod: &mut Value
     } else {
         let fail = |error| classes.status(&error, &name);
         match classes.store()?.get(None, &name, ReadRevision::Any).await {
-            Ok(stored) => Some(read(&stored.decode().map_err(fail)?)),
+            Ok(stored) => Some(read(&stored).map_err(fail)?),
             Err(StorageError::NotFound { .. }) => {
                 return Err(reject(format!("no PriorityClass with name {name} was found")));
             }
@@ -95,16 +95,19 @@ pub(super) async fn check_class(registry: &Registry, kind: &Kind, class: &Value)
 /// The class for pods without one. If several are marked as default, the one with the lowest priority.
 async fn default_class(classes: &Kind) -> Result<Option<Class>, Status> {
     let fail = |error| classes.status(&error, "");
-    let options = ListOptions { revision: api_storage::ListRevision::Any, ..ListOptions::default() };
-    let mut found: Option<Class> = None;
-    for stored in classes.store()?.list(options).await.map_err(fail)?.items {
-        // This runs for every pod without a class, so only parse possible defaults.
-        if memchr::memmem::find(&stored.stored_json(), GLOBAL_DEFAULT).is_none() {
-            continue;
+    let store = classes.store()?;
+    let all = match store.cached_in("") {
+        Some(all) => all,
+        None => {
+            let options = ListOptions { revision: api_storage::ListRevision::Any, ..ListOptions::default() };
+            store.list(options).await.map_err(fail)?.items
         }
-        let object = stored.decode().map_err(fail)?;
+    };
+    let mut found: Option<Class> = None;
+    for stored in all {
+        let object = super::excerpt(&stored, GLOBAL_DEFAULT, |_| &["globalDefault"]).map_err(fail)?;
         if value::bool_at(&object, &["globalDefault"]) == Some(true) {
-            let class = read(&object);
+            let class = read(&stored).map_err(fail)?;
             if found.as_ref().is_none_or(|found| class.priority < found.priority) {
                 found = Some(class);
             }
@@ -113,10 +116,11 @@ async fn default_class(classes: &Kind) -> Result<Option<Class>, Status> {
     Ok(found)
 }
 
-fn read(object: &Value) -> Class {
-    Class {
-        name: meta::name(object).to_owned(),
-        priority: value::i64_at(object, &["value"]).unwrap_or(0),
-        preemption: value::str_at(object, &["preemptionPolicy"]).unwrap_or(PREEMPT_LOWER).to_owned(),
-    }
+fn read(stored: &Stored) -> Result<Class, StorageError> {
+    let object = super::excerpt(stored, SETTINGS, |_| &["preemptionPolicy", "value"])?;
+    Ok(Class {
+        name: stored.name().to_owned(),
+        priority: value::i64_at(&object, &["value"]).unwrap_or(0),
+        preemption: value::str_at(&object, &["preemptionPolicy"]).unwrap_or(PREEMPT_LOWER).to_owned(),
+    })
 }
