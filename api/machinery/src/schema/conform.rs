@@ -320,6 +320,7 @@ pub(super) fn is_omitted(value: &Value, field: &Field) -> bool {
 fn conform_scalar(scalar: Scalar, value: &mut Value) -> Result<(), String> {
     match scalar {
         Scalar::Any | Scalar::SchemaOrArray | Scalar::SchemaOrBoolean | Scalar::SchemaOrStrings => Ok(()),
+        Scalar::Quantity if value.as_str().is_some_and(Quantity::is_plain) => Ok(()),
         Scalar::Quantity => {
             let canonical = Quantity::from_value(value).map_err(|error| error.to_string())?.to_string();
             if value.as_str() != Some(&canonical) {

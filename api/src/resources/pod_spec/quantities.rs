@@ -134,6 +134,9 @@ fn validate_claims(requirements: &Value, known: &BTreeSet<&str>, path: &Path, er
 }
 
 fn validate_amount(name: &str, amount: &Value, path: &Path, errors: &mut ErrorList) {
+    if matches!(name, "cpu" | "memory") && amount.as_str().is_some_and(Quantity::is_plain) {
+        return;
+    }
     validate_value(name, amount, path, errors);
     if let Some(page) = name.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok())
         && let Some(amount) = quantity(amount)
