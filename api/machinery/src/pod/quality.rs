@@ -1,14 +1,12 @@
 //! Quality-of-service (QoS) class of a pod, computed from its requests and limits of CPU and memory.
 
 use crate::quantity::Quantity;
-use crate::value::{items_at, map_at};
+use crate::value::{field, items_at};
 use serde_json::Value;
-use std::collections::BTreeMap;
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort` for the spec of a pod.
 pub fn class(spec: &Value) -> &'static str {
-    let mut requests = BTreeMap::new();
-    let mut limits = BTreeMap::new();
+    let (mut requests, mut limits) = ([0_i64; 2], [0_i64; 2]);
     let mut guaranteed = true;
     let whole_pod = spec.get("resources").filter(|resources| resources.as_object().is_some_and(|map| !map.is_empty()));
     let each = items_at(spec, &["containers"])
@@ -23,7 +21,7 @@ pub fn class(spec: &Value) -> &'static str {
         add(resources, "requests", &mut requests);
         guaranteed &= add(resources, "limits", &mut limits) == 2;
     }
-    if requests.is_empty() && limits.is_empty() {
+    if requests == [0, 0] && limits == [0, 0] {
         "BestEffort"
     } else if guaranteed && requests == limits {
         "Guaranteed"
@@ -33,13 +31,14 @@ pub fn class(spec: &Value) -> &'static str {
 }
 
 /// Adds the non-zero amounts of CPU and memory, in thousandths, and returns their number.
-fn add<'a>(resources: &'a Value, key: &str, sums: &mut BTreeMap<&'a str, i64>) -> usize {
+fn add(resources: &Value, key: &str, sums: &mut [i64; 2]) -> usize {
+    let amounts = field(resources, key);
     let mut found = 0;
-    for (name, amount) in map_at(resources, &[key]).into_iter().flatten() {
+    for (name, sum) in ["cpu", "memory"].into_iter().zip(sums) {
+        let Some(amount) = amounts.get(name) else { continue };
         let amount = Quantity::from_value(amount).map_or(0, Quantity::milli_value);
-        if matches!(name.as_str(), "cpu" | "memory") && amount > 0 {
+        if amount > 0 {
             found += 1;
-            let sum: &mut i64 = sums.entry(name).or_default();
             *sum = sum.saturating_add(amount);
         }
     }
