@@ -195,5 +195,8 @@ pub(crate) fn drop_zero(object: &mut Value, keys: &[&str]) {
         Value::Number(number) => number.as_i64() == Some(0),
         _ => false,
     };
-    map.retain(|key, value| !(is_zero(value) && keys.contains(&key.as_str())));
+    // Zeros are rare, and a scan is faster than `retain`.
+    if map.values().any(is_zero) {
+        map.retain(|key, value| !(is_zero(value) && keys.contains(&key.as_str())));
+    }
 }

@@ -122,35 +122,45 @@ fn default_container(container: &mut Value) {
     }
     default_zero(container, "terminationMessagePath", "/dev/termination-log");
     default_zero(container, "terminationMessagePolicy", "File");
-    if let Some(resources) = child(container, "resources") {
-        canonical_quantities(resources, "limits");
-        canonical_quantities(resources, "requests");
-    }
-    for port in items_mut(container, "ports") {
-        default_zero(port, "protocol", "TCP");
-        drop_zero(port, PORT_ZEROS);
-    }
-    for mount in items_mut(container, "volumeMounts") {
-        drop_zero(mount, MOUNT_ZEROS);
+    if !has(container, "resources") {
+        default_absent(container, "resources", json!({}));
     }
     drop_zero(container, CONTAINER_ZEROS);
-    for variable in items_mut(container, "env") {
-        if let Some(source) = existing_mut(variable, "valueFrom") {
-            default_field_sources(source);
-        }
-        drop_zero(variable, &["value"]);
+    for (name, value) in container.as_object_mut().into_iter().flatten() {
+        default_container_field(name, value);
     }
-    for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(probe) = existing_mut(container, key) {
-            default_probe(probe);
+}
+
+fn default_container_field(name: &str, value: &mut Value) {
+    match (name, value) {
+        ("resources", resources) => {
+            canonical_quantities(resources, "limits");
+            canonical_quantities(resources, "requests");
         }
-    }
-    if let Some(lifecycle) = existing_mut(container, "lifecycle") {
-        for key in ["postStart", "preStop"] {
-            if let Some(http) = existing_mut(lifecycle, key).and_then(|handler| existing_mut(handler, "httpGet")) {
-                default_http(http);
+        ("ports", Value::Array(ports)) => {
+            for port in ports {
+                default_zero(port, "protocol", "TCP");
+                drop_zero(port, PORT_ZEROS);
             }
         }
+        ("volumeMounts", Value::Array(mounts)) => mounts.iter_mut().for_each(|mount| drop_zero(mount, MOUNT_ZEROS)),
+        ("env", Value::Array(variables)) => {
+            for variable in variables {
+                if let Some(source) = existing_mut(variable, "valueFrom") {
+                    default_field_sources(source);
+                }
+                drop_zero(variable, &["value"]);
+            }
+        }
+        ("livenessProbe" | "readinessProbe" | "startupProbe", probe) => default_probe(probe),
+        ("lifecycle", lifecycle) => {
+            for key in ["postStart", "preStop"] {
+                if let Some(http) = existing_mut(lifecycle, key).and_then(|handler| existing_mut(handler, "httpGet")) {
+                    default_http(http);
+                }
+            }
+        }
+        _ => {}
     }
 }
 
