@@ -5,14 +5,11 @@ const ID_DIGITS: usize = 64;
 
 /// The default pull policy of an image: `Always` for the tag `latest` and for references with neither tag nor digest.
 pub(crate) fn default_pull_policy(image: &str) -> &'static str {
-    if tag(image) == "latest" { "Always" } else { "IfNotPresent" }
+    if tag(image) == "latest" && is_reference(image) { "Always" } else { "IfNotPresent" }
 }
 
-/// The tag of an image reference: `latest` if it has neither tag nor digest, empty if it has only a digest or is invalid.
+/// The tag of an image reference: `latest` if it has neither tag nor digest, empty if it has only a digest.
 fn tag(image: &str) -> &str {
-    if !is_reference(image) {
-        return "";
-    }
     let (name, digest) = match image.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
         None => (image, None),
