@@ -17,7 +17,7 @@ use api_machinery::status::Status;
 use api_machinery::value;
 use api_storage::{EncodingKey, ReadRevision, StorageError, Stored};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 const DEFAULT: &str = "default";
@@ -43,7 +43,6 @@ pub(super) async fn create(
     if meta::annotation(pod, MIRROR_ANNOTATION).is_some() {
         return check_mirror(kind, pod).map(|()| Vec::new());
     }
-    value::set_default(pod, &["spec", "serviceAccountName"], DEFAULT);
     if value::str_or_empty(pod, &["spec", "serviceAccountName"]).is_empty() {
         value::set(pod, &["spec", "serviceAccountName"], DEFAULT);
     }
@@ -183,23 +182,19 @@ fn mount_token(pod: &mut Value) {
         // An invalid name can be very long, and would be copied to each container before the validation rejects it.
         (name.starts_with("kube-api-access-") && is_dns1123_label(name).is_empty()).then(|| name.to_owned())
     });
-    let needed = ["containers", "initContainers"]
-        .iter()
-        .any(|list| value::items_at(pod, &["spec", list]).iter().any(|container| !has_mount(container)));
-    if !needed {
-        return;
-    }
     let name = existing.clone().unwrap_or_else(|| generate_name("kube-api-access-"));
+    let mut is_mounted = false;
     for list in ["initContainers", "containers"] {
         for container in value::items_mut(pod, &["spec", list]) {
             if has_mount(container) {
                 continue;
             }
-            let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
+            let mount = json!({"mountPath": MOUNT_PATH, "name": name, "readOnly": true});
             push(container, &[], "volumeMounts", mount);
+            is_mounted = true;
         }
     }
-    if existing.is_none() {
+    if is_mounted && existing.is_none() {
         push(pod, &["spec"], "volumes", token_volume(&name));
     }
 }
@@ -216,12 +211,18 @@ fn push(object: &mut Value, path: &[&str], list: &str, item: Value) {
 }
 
 fn token_volume(name: &str) -> Value {
-    json!({"name": name, "projected": {"defaultMode": 420, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
-        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-        {"downwardAPI": {"items": [
-            {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
-    ]}})
+    // A copy of a map needs no comparisons of names.
+    static PROJECTED: LazyLock<Value> = LazyLock::new(|| {
+        json!({"defaultMode": 420, "sources": [
+            {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
+            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+            {"downwardAPI": {"items": [
+                {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
+        ]})
+    });
+    let mut volume = json!({"name": name});
+    value::set(&mut volume, &["projected"], Value::clone(&PROJECTED));
+    volume
 }
 
 #[cfg(test)]
