@@ -19,7 +19,7 @@ use api_machinery::status::{Status, reason};
 use api_storage::{NewObject, ReadRevision, StorageError};
 use serde_json::Value;
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use tracing::Instrument;
 
 /// Seconds after which a client may retry with another generated name.
@@ -273,7 +273,7 @@ fn unusable_name(name: &str) -> Option<Error> {
 
 /// Joins the warnings of the kind and of admission, up to the limit of a response. They do not count as memory while the write waits.
 pub(super) fn kept_warnings(warnings: Vec<String>, admitted: Vec<String>) -> Vec<String> {
-    let mut seen = HashSet::new();
+    let mut seen = BTreeSet::new();
     let distinct = warnings.into_iter().chain(admitted).filter(|text| !text.is_empty() && seen.insert(text.clone()));
     distinct.take(WARNINGS_MAX).collect()
 }

@@ -111,7 +111,7 @@ impl fmt::Display for Path {
 impl Step<'_> {
     fn write(self, is_first: bool, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Name(name) if !is_first => write!(f, ".{name}"),
+            Step::Name(name) if !is_first => f.write_str(".").and_then(|()| f.write_str(name)),
             Step::Name("") => f.write_str("[]"),
             Step::Name(name) => f.write_str(name),
             Step::Index(index) => write!(f, "[{index}]"),

@@ -3,7 +3,7 @@
 use crate::resources::value::{has, int, list, quantity, text};
 use api_machinery::field::Path;
 use serde_json::Value;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of earlier ports with the same number and protocol that a port is compared with.
 const SAME_PORTS_MAX: usize = 100;
@@ -29,14 +29,16 @@ pub(super) fn of_all(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
     for key in ["initContainers", "containers"] {
         containers.extend(list(spec, key).iter().enumerate().map(|(index, one)| (one, path.child(key).index(index))));
     }
+    let overhead = &spec["overhead"];
     for resource in IN_BYTES {
-        fractional_bytes(&spec["overhead"], resource, || path.child("overhead"), warnings);
+        fractional_bytes(overhead, resource, || path.child("overhead"), warnings);
     }
     for (container, path) in &containers {
         let resources = &container["resources"];
+        let lists = ["limits", "requests"].map(|key| (key, &resources[key]));
         for resource in IN_BYTES {
-            for key in ["limits", "requests"] {
-                fractional_bytes(&resources[key], resource, || path.child("resources").child(key), warnings);
+            for (key, amounts) in lists {
+                fractional_bytes(amounts, resource, || path.child("resources").child(key), warnings);
             }
         }
         shadowed_variables(container, &path.child("env"), warnings);
@@ -46,7 +48,7 @@ pub(super) fn of_all(spec: &Value, path: &Path, warnings: &mut Vec<String>) {
         let of_container = list(container, "ports").iter().enumerate();
         ports.extend(of_container.map(|(index, port)| Port::new(port, path.child("ports").index(index))));
     }
-    let mut earlier: HashMap<(i64, &str), Vec<&Port<'_>>> = HashMap::new();
+    let mut earlier: BTreeMap<(i64, &str), Vec<&Port<'_>>> = BTreeMap::new();
     let mut pairs_left = PORT_PAIRS_MAX;
     for port in &ports {
         if !port.host_address.is_empty() && port.host_port == 0 {
@@ -123,7 +125,7 @@ fn shadowed_variables(container: &Value, path: &Path, warnings: &mut Vec<String>
 
 /// Warns about repeated port names, because a lookup by name only finds the first.
 fn shared_port_names(ports: &[Port<'_>], warnings: &mut Vec<String>) {
-    let mut by_name = HashMap::new();
+    let mut by_name = BTreeMap::new();
     for Port { path, name, .. } in ports {
         let first = *by_name.entry(name).or_insert(path);
         if !name.is_empty() && !std::ptr::eq(first, path) {
