@@ -132,6 +132,7 @@ pub(crate) fn validate_ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &
 
 /// Validates rules for the containers of a new pod. Existing pods and templates may be older than these rules.
 pub(crate) fn validate_new_containers(spec: &Value, path: &Path, errors: &mut ErrorList) {
+    let has_own_users = spec["hostUsers"] == false;
     for key in ["initContainers", "containers"] {
         for (index, container) in list(spec, key).iter().enumerate() {
             let path = path.child(key).index(index);
@@ -143,7 +144,7 @@ pub(crate) fn validate_new_containers(spec: &Value, path: &Path, errors: &mut Er
                     errors.push(Error::invalid(&path, "RestartContainer", text));
                 }
             }
-            if spec["hostUsers"] == false && !list(container, "volumeDevices").is_empty() {
+            if has_own_users && !list(container, "volumeDevices").is_empty() {
                 errors.push(Error::forbidden(&path.child("volumeDevices"), "when `hostUsers` is false"));
             }
         }

@@ -29,7 +29,9 @@ pub(crate) fn validate_probe(probe: &Value, kind: Probe, path: &Path, errors: &m
     }
     validate_handler(probe, PROBE_HANDLERS, None, path, errors);
     for key in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
-        check::not_negative(int(probe, key).unwrap_or(0), &path.child(key), errors);
+        if let Some(negative) = int(probe, key).filter(|number| *number < 0) {
+            check::not_negative(negative, &path.child(key), errors);
+        }
     }
     if let Some(grace) = int(probe, "terminationGracePeriodSeconds") {
         let path = path.child("terminationGracePeriodSeconds");

@@ -120,13 +120,13 @@ fn validate_variables_of_files(spec: &Value, path: &Path, errors: &mut ErrorList
     let volumes = LazyCell::new(|| by_text(spec, "volumes", "name"));
     for key in ["initContainers", "containers", "ephemeralContainers"] {
         for (index, container) in list(spec, key).iter().enumerate() {
-            let path = path.child(key).index(index).child("env");
+            let path = || path.child(key).index(index).child("env");
             for (index, variable) in list(container, "env").iter().enumerate() {
                 let source = &variable["valueFrom"]["fileKeyRef"];
                 if source.is_null() {
                     continue;
                 }
-                let path = path.index(index).child("valueFrom").child("fileKeyRef").child("volumeName");
+                let path = path().index(index).child("valueFrom").child("fileKeyRef").child("volumeName");
                 let name = text(source, "volumeName");
                 match volumes.get(name) {
                     None => errors.push(Error::not_found(&path, name)),

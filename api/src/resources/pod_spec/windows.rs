@@ -121,6 +121,10 @@ fn is_domain(domain: &str) -> bool {
 pub(super) fn validate_host_processes(spec: &Value, path: &Path, errors: &mut ErrorList) {
     let of = |value: &Value| value["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
     let of_pod = of(spec);
+    let is_set_in = |key: &str| list(spec, key).iter().any(|container| of(container).is_some());
+    if of_pod.is_none() && !["initContainers", "containers", "ephemeralContainers"].into_iter().any(is_set_in) {
+        return;
+    }
     let (mut all, mut of_host) = (0, 0);
     for (container, path) in containers(spec, path) {
         let own = of(container);
