@@ -2,12 +2,16 @@
 
 use crate::gotext::quote;
 use jiff::Timestamp;
-use jiff::fmt::temporal::DateTimeParser;
+use jiff::fmt::temporal::{DateTimeParser, DateTimePrinter};
 
 static PARSER: DateTimeParser = DateTimeParser::new();
 
 /// `2026-11-21T10:04:00Z`.
 pub fn format_seconds(now: Timestamp) -> String {
+    // The printer is faster, but writes negative years differently.
+    if now >= Timestamp::UNIX_EPOCH {
+        return DateTimePrinter::new().precision(Some(0)).timestamp_to_string(&now);
+    }
     now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
