@@ -19,6 +19,8 @@ pub fn of(request: &HeaderMap) -> HeaderValue {
 }
 
 /// Sets the header of a response.
-pub fn write(id: HeaderValue, response: &mut HeaderMap) {
+pub fn write(mut id: HeaderValue, response: &mut HeaderMap) {
+    // Keeps the id out of the HPACK table, where it would evict the headers that repeat.
+    id.set_sensitive(true);
     response.insert(AUDIT_ID, id);
 }
