@@ -11,6 +11,8 @@ use bytes::Bytes;
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The media type that Go's `http.Error` sends.
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+/// Number of headers of most responses, after the filters and hyper have added theirs.
+const USUAL_HEADERS: usize = 7;
 
 /// A response with a [`Status`], its code, and `Retry-After` if the status has a delay.
 pub fn status(status: &Status) -> Response<Body> {
@@ -29,15 +31,17 @@ pub fn json(code: StatusCode, bytes: Bytes) -> Response<Body> {
 
 /// A response with JSON that is encoded while it is sent.
 pub fn with_body(code: StatusCode, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = code;
-    response.headers_mut().insert(CONTENT_TYPE, JSON);
-    response
+    typed(code, JSON, body)
 }
 
 /// A response with bytes of any media type.
 pub fn with_type(code: StatusCode, media_type: HeaderValue, bytes: Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::full(bytes));
+    typed(code, media_type, Body::full(bytes))
+}
+
+fn typed(code: StatusCode, media_type: HeaderValue, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.headers_mut() = HeaderMap::with_capacity(USUAL_HEADERS);
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, media_type);
     response
