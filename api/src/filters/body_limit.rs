@@ -23,8 +23,11 @@ pub async fn buffer(body: RequestBody) -> RequestBody {
 /// 413 above [`BODY_BYTES_MAX`]; 400 if the client disconnects before the end of the body; 429 after
 /// `UNBUFFERED_WAIT_MAX`.
 pub async fn read(body: RequestBody) -> Result<Bytes, Status> {
-    let Ok(outcome) = tokio::time::timeout(UNBUFFERED_WAIT_MAX, body.read(BODY_BYTES_MAX)).await else {
-        return Err(Status::too_many_requests("timed out reading the request body, please try again", 1));
+    let outcome = if body.is_buffered() {
+        body.read(BODY_BYTES_MAX).await
+    } else {
+        let timed = tokio::time::timeout(UNBUFFERED_WAIT_MAX, body.read(BODY_BYTES_MAX)).await;
+        timed.map_err(|_| Status::too_many_requests("timed out reading the request body, please try again", 1))?
     };
     outcome.map_err(|error| match error {
         ReadError::TooLarge { .. } => Status::request_entity_too_large(error),

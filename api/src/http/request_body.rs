@@ -86,6 +86,11 @@ impl RequestBody {
         Self(State::Read { outcome, _held: held })
     }
 
+    /// True if [`Self::read`] returns without waiting.
+    pub(crate) fn is_buffered(&self) -> bool {
+        matches!(self.0, State::Read { .. })
+    }
+
     /// Reads the whole body, at most `bytes_max`. A body of one frame is not copied.
     ///
     /// # Errors
