@@ -39,6 +39,8 @@ pub struct RequestContext {
     warnings: Mutex<Vec<String>>,
     snapshot: OnceLock<Arc<Snapshot>>,
     renewed: OnceLock<Arc<Snapshot>>,
+    /// Stays empty while the kind is not found, because a renewed snapshot may have it.
+    kind: OnceLock<Arc<Kind>>,
 }
 
 impl RequestContext {
@@ -56,6 +58,7 @@ impl RequestContext {
             warnings: Mutex::new(Vec::new()),
             snapshot: OnceLock::new(),
             renewed: OnceLock::new(),
+            kind: OnceLock::new(),
         }
     }
 
@@ -71,8 +74,12 @@ impl RequestContext {
 
     /// The kind that is served at the path of the request.
     pub fn kind(&self, registry: &Registry) -> Option<&Arc<Kind>> {
+        if let Some(kind) = self.kind.get() {
+            return Some(kind);
+        }
         let info = Some(&self.info).filter(|info| info.is_resource())?;
-        self.snapshot(registry).kinds().shared(info.group(), info.version(), info.resource())
+        let kind = self.snapshot(registry).kinds().shared(info.group(), info.version(), info.resource())?;
+        Some(self.kind.get_or_init(|| Arc::clone(kind)))
     }
 
     /// Adds the audit record of the request.
