@@ -45,15 +45,13 @@ impl Watches {
     /// The number of watches that get the event of a write.
     pub(super) fn interested(&self, info: &RequestInfo) -> u32 {
         let (namespace, name) = (info.namespace(), info.name());
-        let mut keys = vec![self.key(info, "", "")];
-        if !namespace.is_empty() {
-            keys.push(self.key(info, namespace, ""));
-        }
-        if !name.is_empty() {
-            keys.push(self.key(info, namespace, name));
-        }
+        let keys = [
+            Some(self.key(info, "", "")),
+            (!namespace.is_empty()).then(|| self.key(info, namespace, "")),
+            (!name.is_empty()).then(|| self.key(info, namespace, name)),
+        ];
         let counts = self.counts.lock();
-        keys.iter().filter_map(|key| counts.get(key)).sum()
+        keys.iter().flatten().filter_map(|key| counts.get(key)).sum()
     }
 }
 
