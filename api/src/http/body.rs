@@ -19,15 +19,15 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A longer body that is in memory is sent in pieces of this size, so that the server sees how fast the client reads it.
 const PIECE_BYTES_MAX: usize = 1024 * 1024;
 
-/// A response body: bytes in memory, or a stream.
+/// A response body: bytes in memory, or a stream. Rarely used parts are boxed, because each filter moves the response.
 pub struct Body {
     kind: Kind,
     /// Memory that a stream occupies beside the frames it returns.
     stream_bytes: usize,
     /// The slot of a long-running request, held until the response ends.
-    slot: Option<Slot>,
+    slot: Option<Box<Slot>>,
     /// The capacity that a long response occupies while it is sent.
-    sending: Option<Slot>,
+    sending: Option<Box<Slot>>,
     permit: Option<Box<Permit>>,
     delivery: Option<Delivery>,
     kept: Option<Weak<dyn Kept>>,
@@ -121,13 +121,13 @@ impl Body {
 
     /// Makes this the body of a long-running request.
     pub(crate) fn long_running(mut self, slot: Slot) -> Self {
-        self.slot = Some(slot);
+        self.slot = Some(Box::new(slot));
         self
     }
 
     /// Frees the capacity of a request whose response is ready. Long responses keep it while they are sent.
     pub(crate) fn ready(mut self, slot: Slot) -> Self {
-        self.sending = slot.is_kept_for(http_body::Body::size_hint(&self).lower()).then_some(slot);
+        self.sending = slot.is_kept_for(http_body::Body::size_hint(&self).lower()).then(|| Box::new(slot));
         self
     }
 
