@@ -61,7 +61,7 @@ impl Encryption {
     }
 
     pub(crate) fn reader<'a>(&self, resource: &'a Resource) -> Reader<'a> {
-        Reader { resource, prefix_bytes: resource.prefix().len(), transformer: self.of(resource) }
+        Reader { resource, prefix_bytes: resource.prefix_bytes(), transformer: self.of(resource) }
     }
 }
 

@@ -79,6 +79,12 @@ impl Resource {
         format!("{ROOT}{}/", self.qualified_name()).into()
     }
 
+    /// Length of [`Self::prefix`], without building it.
+    pub(crate) fn prefix_bytes(&self) -> usize {
+        let group_bytes = if self.group.is_empty() { 0 } else { ".".len() + self.group.len() };
+        ROOT.len() + self.resource.len() + group_bytes + "/".len()
+    }
+
     /// Key of one object.
     pub(crate) fn key(&self, namespace: Option<&str>, name: &str) -> Result<Bytes, StorageError> {
         check_segment(name).map_err(|problem| match problem {
@@ -192,5 +198,12 @@ mod tests {
         let key = pods().key(Some("default"), "web").unwrap();
         let start = pods().name_start(&key, pods().prefix().len()).unwrap();
         assert_eq!(&key[start..], b"web");
+    }
+
+    #[test]
+    fn the_length_of_the_prefix_is_known_with_and_without_a_group() {
+        for resource in [pods(), Resource::new("batch", "v1", "jobs", "Job", true)] {
+            assert_eq!(resource.prefix_bytes(), resource.prefix().len());
+        }
     }
 }

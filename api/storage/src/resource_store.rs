@@ -38,7 +38,7 @@ pub struct ResourceStore {
 
 impl ResourceStore {
     pub(crate) fn new(hub: Arc<Hub>, resource: Arc<Resource>) -> Self {
-        Self { prefix_bytes: resource.prefix().len(), hub, resource, cache: Arc::default(), own_feed: None }
+        Self { prefix_bytes: resource.prefix_bytes(), hub, resource, cache: Arc::default(), own_feed: None }
     }
 
     pub(crate) fn with_own_cache(self) -> Self {

@@ -48,7 +48,7 @@ impl Scope {
 
     /// The name under which the scope waits in shared queues: its namespace, or else the key prefix of the resource.
     pub(crate) fn owner(&self, resource: &Resource) -> String {
-        let (prefix, rest) = self.range.start()[..].split_at(resource.prefix().len());
+        let (prefix, rest) = self.range.start()[..].split_at(resource.prefix_bytes());
         let owner = memchr::memchr(b'/', rest).map_or(prefix, |end| &rest[..end]);
         String::from_utf8_lossy(owner).into_owned()
     }
