@@ -23,22 +23,13 @@ pub(crate) struct RevisionChanges {
 
 impl RevisionChanges {
     /// The changes of one revision, in order; at least one.
-    pub(crate) fn new(changes: impl IntoIterator<Item = Change>) -> Self {
-        let mut revision = 0;
-        let mut weight_bytes = size_of::<Self>();
-        let (events, previous): (Vec<Event>, Vec<Option<Revision>>) = changes
-            .into_iter()
-            .map(|change| {
-                revision = change.revision.main;
-                weight_bytes += size_of::<Event>() + change.kv().key.len() + change.kv().value.len();
-                (change.event, change.previous)
-            })
-            .unzip();
+    pub(crate) fn new(changes: Vec<Change>) -> Self {
+        let weight = |change: &Change| size_of::<Event>() + change.kv().key.len() + change.kv().value.len();
         Self {
-            revision,
-            events: events.into(),
-            previous: previous.into(),
-            weight_bytes,
+            revision: changes.last().map_or(0, |change| change.revision.main),
+            weight_bytes: size_of::<Self>() + changes.iter().map(weight).sum::<usize>(),
+            previous: changes.iter().map(|change| change.previous).collect(),
+            events: changes.into_iter().map(|change| change.event).collect(),
             with_previous: OnceLock::new(),
             encoded: OnceLock::new(),
             encoded_with_previous: OnceLock::new(),
@@ -138,7 +129,7 @@ mod tests {
             previous: Some(Revision::new(3, 0)),
         };
         let stored = Stored(BTreeMap::from([(Revision::new(3, 0), Record::Put(kv("old", 3)))]));
-        let changes = RevisionChanges::new([change]);
+        let changes = RevisionChanges::new(vec![change]);
         let plain = WatchResponse::decode(changes.encoded()[0].clone()).unwrap();
         assert_eq!(plain.events, changes.events().to_vec());
         let full = WatchResponse::decode(changes.encoded_with_previous(&stored).unwrap()[0].clone()).unwrap();
