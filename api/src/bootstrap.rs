@@ -72,6 +72,11 @@ fn is_transient(status: &Status) -> bool {
     is_of_the_store || matches!(status.reason.as_str(), reason::TIMEOUT | reason::TOO_MANY_REQUESTS)
 }
 
+/// True if the store does not serve requests at the moment. A full store still serves the reads and deletions that free space.
+fn is_unavailable(status: &Status) -> bool {
+    is_transient(status) && !StorageError::is_size_limit(status)
+}
+
 async fn run_once(registry: &Registry, advertise: Option<SocketAddr>) -> Result<(), Status> {
     let bootstrap = Bootstrap { registry, user: server() };
     namespaces::write(&bootstrap).await?;
@@ -81,10 +86,10 @@ async fn run_once(registry: &Registry, advertise: Option<SocketAddr>) -> Result<
     token_tracking::write(&bootstrap).await?;
     service_cidr::write(&bootstrap).await?;
     match service::write(&bootstrap, advertise).await {
-        // The service's address is allocated but the service does not exist: another server is about to create it, or
-        // stopped before it did. The keeper retries this and releases such allocations.
-        Err(status) if status.reason == reason::INVALID => {
-            tracing::warn!(error = %status, "failed to create the kubernetes service; retrying later");
+        // The address can be allocated, a quota used up or the store full. Users can cause this, and only a running server lets
+        // an administrator repair it. The keeper retries the write.
+        Err(status) if !is_unavailable(&status) => {
+            tracing::warn!(error = %status, "failed to write the kubernetes service; retrying later");
             Ok(())
         }
         outcome => outcome,

@@ -4,7 +4,7 @@
 use super::hooks::{Hook, Hooks};
 use super::identity::{self, Identity};
 use super::{
-    Bootstrap, client_ca, flow_control, is_transient, namespaces, server, service, service_cidr, token_tracking,
+    Bootstrap, client_ca, flow_control, is_unavailable, namespaces, server, service, service_cidr, token_tracking,
 };
 use crate::registry::Registry;
 use crate::registry::alloc::repair::Repair;
@@ -110,12 +110,43 @@ impl Keeper {
     /// Records the outcome of a task. Only an unavailable store keeps the server from becoming ready. Other errors also
     /// finish the task, because they would occur again and the server can work without it.
     fn record(&self, hook: Hook, outcome: Result<(), Status>) {
-        let is_over = outcome.as_ref().err().is_none_or(|status| !is_transient(status));
+        let is_over = outcome.as_ref().err().is_none_or(|status| !is_unavailable(status));
         if let Err(status) = outcome {
             tracing::warn!(error = %status, hook = hook.name(), "failed to update system objects; retrying");
         }
         if is_over {
             self.hooks.finish(hook);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::Settings;
+    use api_machinery::gvk::GroupResource;
+    use api_storage::{ContinueKey, Storage, StorageError};
+    use store_client::{Error, MemoryStore};
+
+    #[tokio::test]
+    async fn a_full_store_or_a_large_object_does_not_keep_a_server_from_becoming_ready() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let settings = Settings { service_cidr: "10.96.0.0/24".parse().unwrap(), node_ports: 30_000..=30_099 };
+        let registry = Arc::new(Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings));
+        for (error, is_ready) in [(Error::NO_LEADER, false), (Error::NO_SPACE, true), (Error::REQUEST_TOO_LARGE, true)]
+        {
+            let keeper = Keeper {
+                registry: Arc::clone(&registry),
+                advertise: None,
+                client_ca: Arc::default(),
+                front_proxy_ca: Arc::default(),
+                identity: Identity::new("host", None),
+                hooks: Hooks::default(),
+                flow_control_changed: Arc::default(),
+            };
+            let status = StorageError::Store(error).status(GroupResource { group: "", resource: "endpoints" }, "a");
+            keeper.record(Hook::KubernetesService, Err(status.clone()));
+            assert_eq!(keeper.hooks.has_finished(Hook::KubernetesService), is_ready, "{status}");
         }
     }
 }

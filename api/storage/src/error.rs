@@ -98,6 +98,12 @@ impl StorageError {
         matches!(self, Self::Store(error) if *error == store_client::Error::REQUEST_TOO_LARGE)
     }
 
+    /// True if `status` reports that the store is full, or that an object is too large for it.
+    pub fn is_size_limit(status: &Status) -> bool {
+        let limits = [store_client::Error::NO_SPACE, store_client::Error::REQUEST_TOO_LARGE];
+        limits.iter().any(|error| *status == store_status(error))
+    }
+
     /// The response for the client, with kube-apiserver's message.
     pub fn status(&self, resource: GroupResource<'_>, name: &str) -> Status {
         match self {

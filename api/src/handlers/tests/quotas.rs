@@ -132,3 +132,13 @@ async fn a_create_that_loses_the_race_for_a_quota_is_charged_for_its_content() {
     futures::future::join_all(requests).await;
     assert_eq!(used(&servers[0], "q").await, json!({"requests.storage": "30Gi"}));
 }
+
+#[tokio::test]
+async fn a_server_starts_although_a_quota_forbids_the_kubernetes_service() {
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    server.delete("/api/v1/namespaces/default/services/kubernetes").await.expect(200);
+    create_quota(&server, "q", json!({"services": "0"})).await;
+    let restarted = Server::on(store, |registry| registry).await;
+    restarted.get(MAPS).await.expect(200);
+}
