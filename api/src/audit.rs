@@ -22,6 +22,7 @@ use crate::filters::request_info::RequestInfo;
 use crate::metrics;
 use crate::registry::memory::Memory;
 use ::http::{HeaderMap, HeaderValue, Uri};
+use api_storage::FairSemaphore;
 use event::Event;
 pub use file::Limits;
 pub(crate) use log::Log;
@@ -42,6 +43,8 @@ pub struct Audit {
     budget: Arc<Budget>,
     /// Memory for copies of responses that are being sent. It is separate, because clients decide how long they occupy it.
     copies: Arc<Budget>,
+    /// Lets one long copy at a time be converted to JSON, and users take turns. `copies` limits the queue.
+    conversions: FairSemaphore,
 }
 
 /// A request as it arrived.
@@ -55,7 +58,14 @@ pub(crate) struct Arrival<'a> {
 
 impl Audit {
     pub(crate) fn new(policy: Arc<Policy>, log: Log) -> Self {
-        Self { policy, log, requests: Memory::default(), budget: Arc::default(), copies: Arc::default() }
+        Self {
+            policy,
+            log,
+            requests: Memory::default(),
+            budget: Arc::default(),
+            copies: Arc::default(),
+            conversions: FairSemaphore::new(1),
+        }
     }
 
     /// The record of a request, or `None` if the policy ignores it. `user` is `None` if the authentication failed.

@@ -217,6 +217,11 @@ impl Log {
         self.late.spawn_on(self.overflow.track_future(write), &self.runtime);
     }
 
+    /// Runs a task that finishes an event. [`Self::close`] waits for it.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.late.spawn_on(task, &self.runtime);
+    }
+
     /// Returns false if there is no capacity.
     fn try_write_later(&self, text: Vec<u8>) -> bool {
         let Err(text) = self.queue.try_send(text) else { return true };

@@ -1,6 +1,7 @@
 //! The objects in requests and responses, as JSON, within a budget of memory.
 
 use crate::handlers::negotiate::Encoding;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::HeaderMap;
 use ::http::header::CONTENT_TYPE;
 use api_machinery::codec::{self, Format};
@@ -95,6 +96,20 @@ impl Collected {
     pub(super) fn into_bytes(mut self) -> Bytes {
         std::mem::take(&mut self.content).into()
     }
+
+    /// True if [`to_json`] can take too long for a thread of the runtime.
+    pub(super) fn is_slow_to_convert(&self, headers: &HeaderMap) -> bool {
+        self.content.len() > BRIEF_OBJECT_BYTES_MAX && media_type(headers) != Some("application/json")
+    }
+
+    /// Counts further memory until the complete copy is dropped. Returns false if there is no capacity.
+    pub(super) fn reserve_extra(&mut self, bytes: usize) -> bool {
+        let fits = self.budget.reserve(bytes);
+        if fits {
+            self.reserved_bytes += bytes;
+        }
+        fits
+    }
 }
 
 impl Drop for Collected {
@@ -105,7 +120,7 @@ impl Drop for Collected {
 
 /// The body of a response as JSON. `None` if it is no object. In the response for a resource, other fields may precede the kind.
 pub(super) fn to_json(headers: &HeaderMap, body: &Bytes, is_resource: bool) -> Option<Bytes> {
-    let media_type = headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()?.trim();
+    let media_type = media_type(headers)?;
     match media_type {
         // Other documents, such as the version, are no objects.
         "application/json" => {
@@ -127,6 +142,10 @@ pub(super) fn status(headers: &HeaderMap, body: &Bytes) -> Option<Status> {
     let json = to_json(headers, body, false)?;
     serde_json::from_slice::<Value>(&json).ok().filter(|value| value["kind"] == "Status")?;
     serde_json::from_slice(&json).ok()
+}
+
+fn media_type(headers: &HeaderMap) -> Option<&str> {
+    Some(headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()?.trim())
 }
 
 fn head(body: &[u8]) -> &[u8] {

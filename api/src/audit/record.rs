@@ -128,6 +128,16 @@ impl Record {
         self.event.lock().response_object = held;
     }
 
+    /// Records a response that was collected while it was sent.
+    fn response_copy(&self, headers: &HeaderMap, content: Collected) {
+        let Some(json) = objects::to_json(headers, &content.into_bytes(), self.is_for_resource()) else { return };
+        // The copy is incomplete if the client has disconnected.
+        match serde_json::from_slice::<serde::de::IgnoredAny>(&json) {
+            Ok(_) => self.response_json(json),
+            Err(_) => self.annotate(TRUNCATED, "true"),
+        }
+    }
+
     fn is_for_resource(&self) -> bool {
         self.event.lock().has_target()
     }
@@ -266,14 +276,20 @@ impl Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        if let Some((headers, content)) = self.copy.take()
-            && let Some(json) = objects::to_json(&headers, &content.into_bytes(), self.record.is_for_resource())
-        {
-            // The copy is incomplete if the client has disconnected.
-            match serde_json::from_slice::<serde::de::IgnoredAny>(&json) {
-                Ok(_) => self.record.response_json(json),
-                Err(_) => self.record.annotate(TRUNCATED, "true"),
-            }
+        let Some((headers, mut content)) = self.copy.take() else { return };
+        if !content.is_slow_to_convert(&headers) {
+            return self.record.response_copy(&headers, content);
         }
+        // The event no longer counts as memory of its connection while it waits.
+        if !content.reserve_extra(self.memory_bytes()) {
+            return self.record.annotate(TRUNCATED, "true");
+        }
+        let (record, audit) = (Arc::clone(&self.record), Arc::clone(&self.record.audit));
+        let user = Arc::clone(&record.event.lock().user);
+        self.record.audit.log.spawn(async move {
+            let _turn = audit.conversions.acquire_for(user.owner()).await;
+            // Dropping the record writes the event, also after a panic.
+            let _ = tokio::task::spawn_blocking(move || record.response_copy(&headers, content)).await;
+        });
     }
 }

@@ -425,3 +425,18 @@ async fn a_burst_of_disconnects_does_not_keep_a_served_list_out_of_a_blocking_lo
         assert_eq!(stages, [json!("RequestReceived"), json!("ResponseComplete")], "{mode:?}");
     }
 }
+
+#[tokio::test]
+async fn a_long_list_is_not_converted_for_its_event_by_the_task_that_sent_it() {
+    let (fixture, text) = (Fixture::new(Mode::Blocking), "x".repeat(40_000));
+    let list = Bytes::from(format!("kind: ConfigMapList\ntext: {text}\n"));
+    let mut response = Response::new(Body::boxed(Full::new(list).map_err(|never| match never {})));
+    response.headers_mut().insert("content-type", HeaderValue::from_static("application/yaml"));
+    let record = fixture.record();
+    let pending = Arc::downgrade(&record);
+    let mut response = record.respond(false, response).await;
+    assert!(response.frame().await.is_some());
+    drop(response);
+    assert!(pending.upgrade().is_some(), "the event was finished when the body was dropped");
+    assert!(fixture.events().await[0]["responseObject"]["text"] == text);
+}
