@@ -32,6 +32,11 @@ pub use policy::Policy;
 pub(crate) use record::{Ending, Record};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Time in which waiting copies are still converted at shutdown. It must be well below the time that the server waits for the log.
+const CLOSING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The policy, and the log that the events go to.
 pub struct Audit {
@@ -45,6 +50,7 @@ pub struct Audit {
     copies: Arc<Budget>,
     /// Lets one long copy at a time be converted to JSON, and users take turns. `copies` limits the queue.
     conversions: FairSemaphore,
+    closing: CancellationToken,
 }
 
 /// A request as it arrived.
@@ -65,6 +71,7 @@ impl Audit {
             budget: Arc::default(),
             copies: Arc::default(),
             conversions: FairSemaphore::new(1),
+            closing: CancellationToken::new(),
         }
     }
 
@@ -83,7 +90,14 @@ impl Audit {
 
     /// Writes what is left and closes the log. Later events are lost.
     pub(crate) async fn close(&self) {
+        self.closing.cancel();
         self.log.close().await;
+    }
+
+    /// Waits until a shutdown leaves no time for further conversions.
+    async fn out_of_time(&self) {
+        self.closing.cancelled().await;
+        tokio::time::sleep(CLOSING_WAIT_MAX).await;
     }
 }
 

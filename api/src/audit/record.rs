@@ -287,7 +287,10 @@ impl Drop for Ending {
         let (record, audit) = (Arc::clone(&self.record), Arc::clone(&self.record.audit));
         let user = Arc::clone(&record.event.lock().user);
         self.record.audit.log.spawn(async move {
-            let _turn = audit.conversions.acquire_for(user.owner()).await;
+            let _turn = tokio::select! {
+                turn = audit.conversions.acquire_for(user.owner()) => turn,
+                () = audit.out_of_time() => return record.annotate(TRUNCATED, "true"),
+            };
             // Dropping the record writes the event, also after a panic.
             let _ = tokio::task::spawn_blocking(move || record.response_copy(&headers, content)).await;
         });
