@@ -15,8 +15,8 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 /// Annotation of events without an object that was too large.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
@@ -31,6 +31,8 @@ pub(crate) struct Record {
     memory: Mutex<Option<Reserved>>,
     /// The stage of the last event. `None` when that event is in the queue of the log.
     last: Mutex<Option<Stage>>,
+    /// The end of a copied response. Its event can be written much later.
+    ended: OnceLock<Timestamp>,
     /// True if the task of a write records the response.
     is_left_to_task: AtomicBool,
     /// True if the request has waited for the log and may run. From then on its last event must not be lost.
@@ -44,7 +46,7 @@ impl Record {
         let last = Mutex::new(Some(Stage::ResponseComplete));
         let (event, memory) = (Arc::new(Mutex::new(event)), Mutex::new(None));
         let (is_left_to_task, is_admitted) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { audit, settings, event, memory, last, is_left_to_task, is_admitted, is_renewal }
+        Self { audit, settings, event, memory, last, ended: OnceLock::new(), is_left_to_task, is_admitted, is_renewal }
     }
 
     /// Writes the event of the stage RequestReceived.
@@ -233,8 +235,8 @@ impl Drop for Record {
             status
         });
         let log = &self.audit.log;
-        let (event, format, now) = (Arc::clone(&self.event), log.format(), Timestamp::now());
-        let encode = move || line(&event.lock(), format, last, now);
+        let (event, format, ended) = (Arc::clone(&self.event), log.format(), *self.ended.get_or_init(Timestamp::now));
+        let encode = move || line(&event.lock(), format, last, ended);
         if self.is_admitted.load(Relaxed) { log.write_last(encode) } else { log.write_later(encode()) }
     }
 }
@@ -277,6 +279,7 @@ impl Ending {
 impl Drop for Ending {
     fn drop(&mut self) {
         let Some((headers, mut content)) = self.copy.take() else { return };
+        self.record.ended.get_or_init(Timestamp::now);
         if !content.is_slow_to_convert(&headers) {
             return self.record.response_copy(&headers, content);
         }

@@ -455,3 +455,13 @@ async fn a_backlog_of_conversions_loses_no_event_at_shutdown() {
     let events = tokio::time::timeout(Duration::from_secs(10), fixture.events()).await.expect("the log closes in time");
     assert_eq!(events[0]["annotations"]["audit.k8s.io/truncated"], "true");
 }
+
+#[tokio::test]
+async fn the_event_of_a_long_list_has_the_time_at_which_its_response_ended() {
+    let fixture = Fixture::new(Mode::Blocking);
+    send_long_list(fixture.record()).await;
+    let sent = jiff::Timestamp::now();
+    let events = fixture.events().await;
+    let logged: jiff::Timestamp = events[0]["stageTimestamp"].as_str().unwrap().parse().unwrap();
+    assert!(logged <= sent, "{logged} is after {sent}");
+}
