@@ -15,6 +15,8 @@ mod namespaces;
 mod policy;
 mod priority_classes;
 mod rbac;
+#[cfg(test)]
+mod restart_tests;
 mod service;
 mod service_cidr;
 mod token_tracking;

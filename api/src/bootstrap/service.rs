@@ -88,11 +88,8 @@ async fn set_address(bootstrap: &Bootstrap<'_>, address: SocketAddr, present: bo
         let mut addresses: Vec<Value> = value::items_at(current, &["subsets"])
             .iter()
             .flat_map(|subset| value::items_at(subset, &["addresses"]).to_vec())
-            .filter(|known| known["ip"] != ip)
             .collect();
-        if present {
-            addresses.push(json!({"ip": ip}));
-        }
+        replace_own(&mut addresses, |known| known["ip"] == ip, present.then(|| json!({"ip": ip})));
         let mut new = current.clone();
         let ports = json!([{"name": "https", "port": address.port(), "protocol": "TCP"}]);
         let subsets = if addresses.is_empty() { json!([]) } else { json!([{"addresses": addresses, "ports": ports}]) };
@@ -103,20 +100,24 @@ async fn set_address(bootstrap: &Bootstrap<'_>, address: SocketAddr, present: bo
 
     let slices = bootstrap.kind("discovery.k8s.io", "endpointslices")?;
     let change = |current: &Value| {
-        let mut addresses: Vec<Value> = value::items_at(current, &["endpoints"])
-            .iter()
-            .filter(|endpoint| endpoint["addresses"][0] != ip)
-            .cloned()
-            .collect();
-        if present {
-            addresses.push(json!({"addresses": [ip], "conditions": {"ready": true}}));
-        }
+        let mut addresses = value::items_at(current, &["endpoints"]).to_vec();
+        let own = present.then(|| json!({"addresses": [ip], "conditions": {"ready": true}}));
+        replace_own(&mut addresses, |endpoint| endpoint["addresses"][0] == ip, own);
         let mut new = current.clone();
         value::set(&mut new, &["endpoints"], addresses);
         value::set(&mut new, &["ports"], json!([{"name": "https", "port": address.port(), "protocol": "TCP"}]));
         Ok(new)
     };
     tolerate_absence(bootstrap.registry.update(slices, &cx, NAME, Part::Main, change).await.map(|_| ()))
+}
+
+/// Adds, replaces or removes the entry of a server. It keeps its position, or each sync of each server would change the list.
+fn replace_own(entries: &mut Vec<Value>, is_own: impl Fn(&Value) -> bool, own: Option<Value>) {
+    let position = entries.iter().position(&is_own).unwrap_or(entries.len());
+    entries.retain(|entry| !is_own(entry));
+    if let Some(own) = own {
+        entries.insert(position, own);
+    }
 }
 
 /// The objects can be deleted at any time; the next run creates them again.
