@@ -50,8 +50,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Waits without a time limit until the store responds. The servers of a cluster may start minutes apart, and a server that
 /// gave up would also stop its member of the store, which the others need.
 ///
+/// A rejected write is logged and left to the [`Keeper`]. A quota can be used up, an address allocated or the store full, and only
+/// a running server lets an administrator repair that.
+///
 /// # Errors
-/// The first write that failed. Objects that were already written remain, and another call continues from there.
+/// A default role, binding or priority class was rejected. The server can start, but must leave their hooks to the keeper, which
+/// otherwise does not write them.
 pub async fn run(registry: &Registry, advertise: Option<SocketAddr>) -> Result<(), Status> {
     until_store_responds(async || run_once(registry, advertise).await).await
 }
@@ -59,7 +63,7 @@ pub async fn run(registry: &Registry, advertise: Option<SocketAddr>) -> Result<(
 async fn until_store_responds(attempt: impl AsyncFn() -> Result<(), Status>) -> Result<(), Status> {
     loop {
         match attempt().await {
-            Err(status) if is_transient(&status) => {
+            Err(status) if is_unavailable(&status) => {
                 tracing::info!(reason = %status, "waiting for the store");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -81,20 +85,25 @@ fn is_unavailable(status: &Status) -> bool {
 
 async fn run_once(registry: &Registry, advertise: Option<SocketAddr>) -> Result<(), Status> {
     let bootstrap = Bootstrap { registry, user: server() };
-    namespaces::write(&bootstrap).await?;
-    rbac::write(&bootstrap).await?;
-    priority_classes::write(&bootstrap).await?;
-    flow_control::write(&bootstrap).await?;
-    token_tracking::write(&bootstrap).await?;
-    service_cidr::write(&bootstrap).await?;
-    match service::write(&bootstrap, advertise).await {
-        // The address can be allocated, a quota used up or the store full. Users can cause this, and only a running server lets
-        // an administrator repair it. The keeper retries the write.
-        Err(status) if !is_unavailable(&status) => {
-            tracing::warn!(error = %status, "failed to write the kubernetes service; retrying later");
-            Ok(())
+    tolerate_rejection(namespaces::write(&bootstrap).await)?;
+    let roles = tolerate_rejection(rbac::write(&bootstrap).await)?;
+    let classes = tolerate_rejection(priority_classes::write(&bootstrap).await)?;
+    tolerate_rejection(flow_control::write(&bootstrap).await)?;
+    tolerate_rejection(token_tracking::write(&bootstrap).await)?;
+    tolerate_rejection(service_cidr::write(&bootstrap).await)?;
+    tolerate_rejection(service::write(&bootstrap, advertise).await)?;
+    roles.or(classes).map_or(Ok(()), Err)
+}
+
+/// Logs and returns the rejection of a write. Fails only if the store is unavailable.
+fn tolerate_rejection(outcome: Result<(), Status>) -> Result<Option<Status>, Status> {
+    match outcome {
+        Ok(()) => Ok(None),
+        Err(status) if is_unavailable(&status) => Err(status),
+        Err(status) => {
+            tracing::warn!(error = %status, "failed to write system objects; retrying later");
+            Ok(Some(status))
         }
-        outcome => outcome,
     }
 }
 

@@ -76,9 +76,8 @@ pub enum StartError {
     Aggregation(Status),
     #[error("failed to read the RBAC policy: {0}")]
     Policy(#[from] feed::FeedError),
-    /// Namespaces, roles or other objects that every cluster has could not be written.
-    #[error("failed to write the system objects: {0}")]
-    Bootstrap(#[from] Status),
+    #[error("failed to find the kinds that tokens are bound to: {0}")]
+    Tokens(#[from] Status),
     #[error("failed to read priority levels, flow schemas or blocked requests: {0}")]
     FlowControl(Status),
     #[error("failed to read the CustomResourceDefinitions: {0}")]
@@ -173,10 +172,12 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let addresses: Arc<[SocketAddr]> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
 
     let advertise = config.advertise.or_else(|| addresses.iter().find(|address| is_reachable(address)).copied());
-    bootstrap::run(&registry, advertise).await?;
     let hooks = Hooks::default();
-    hooks.finish(Hook::Roles);
-    hooks.finish(Hook::PriorityClasses);
+    // After a rejection, the keeper takes over these tasks.
+    if bootstrap::run(&registry, advertise).await.is_ok() {
+        hooks.finish(Hook::Roles);
+        hooks.finish(Hook::PriorityClasses);
+    }
     let mut policy = feed::Feed::new(storage, Arc::clone(&authorizer));
     policy.load().await?;
     registry.load_definitions().await.map_err(StartError::Definitions)?;

@@ -4,7 +4,8 @@
 use super::hooks::{Hook, Hooks};
 use super::identity::{self, Identity};
 use super::{
-    Bootstrap, client_ca, flow_control, is_unavailable, namespaces, server, service, service_cidr, token_tracking,
+    Bootstrap, client_ca, flow_control, is_unavailable, namespaces, priority_classes, rbac, server, service,
+    service_cidr, token_tracking,
 };
 use crate::registry::Registry;
 use crate::registry::alloc::repair::Repair;
@@ -54,8 +55,12 @@ impl Keeper {
     pub async fn run(self, stop: CancellationToken) -> Result<(), std::convert::Infallible> {
         let bootstrap = Bootstrap { registry: &self.registry, user: server() };
         let mut repair = Repair::default();
+        let mut has_defaults = self.hooks.has_finished(Hook::Roles) && self.hooks.has_finished(Hook::PriorityClasses);
         'rounds: for round in 0u32.. {
             self.sync(&bootstrap, &mut repair, round).await;
+            if !has_defaults {
+                has_defaults = self.write_defaults(&bootstrap).await;
+            }
             let pause = if self.hooks.are_finished() { SYNC_INTERVAL } else { RETRY_INTERVAL };
             let next_round = tokio::time::sleep(pause);
             tokio::pin!(next_round);
@@ -105,6 +110,16 @@ impl Keeper {
             });
             self.record(Hook::ServiceRepair, repaired);
         }
+    }
+
+    /// Writes the default roles, bindings and priority classes that were rejected at the start. Returns true if all are written.
+    /// Later changes stay until the next start, as with kube-apiserver.
+    async fn write_defaults(&self, bootstrap: &Bootstrap<'_>) -> bool {
+        let (roles, classes) = (rbac::write(bootstrap).await, priority_classes::write(bootstrap).await);
+        let is_complete = roles.is_ok() && classes.is_ok();
+        self.record(Hook::Roles, roles);
+        self.record(Hook::PriorityClasses, classes);
+        is_complete
     }
 
     /// Records the outcome of a task. Only an unavailable store keeps the server from becoming ready. Other errors also

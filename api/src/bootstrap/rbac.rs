@@ -1,7 +1,7 @@
 //! Creates and updates default roles and bindings: adds missing rules, subjects and labels, and removes the rules and
 //! subjects of earlier versions that `policy.txt` withdraws. A binding that refers to another role is replaced.
 
-use super::{Bootstrap, policy};
+use super::{Bootstrap, is_unavailable, policy};
 use crate::registry::Part;
 use crate::registry::options::DeleteOptions;
 use api_machinery::meta;
@@ -18,6 +18,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 /// Maximum number of concurrent writes. Concurrent writes share the store's disk syncs, so a new cluster is ready sooner.
 const WRITES_MAX: usize = 32;
 
+/// Continues after a rejected object, so that the others still get and lose their rules. Returns the first rejection.
 pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
     let defaults = policy::defaults();
     let mut existing = HashMap::new();
@@ -26,15 +27,21 @@ pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
         let page = kind.store()?.list(ListOptions::default()).await.map_err(|error| kind.status(&error, ""))?;
         existing.extend(page.items.into_iter().map(|item| (key(resource, item.namespace(), item.name()), item)));
     }
+    let mut outcome = Ok(());
     for chunk in defaults.chunks(WRITES_MAX) {
         let writes = chunk.iter().map(|default| {
             let (namespace, name) = (meta::namespace(&default.object), meta::name(&default.object));
             let namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
             write_one(bootstrap, default, existing.get(&key(default.resource, namespace, name)))
         });
-        futures::future::try_join_all(writes).await?;
+        for written in futures::future::join_all(writes).await {
+            if written.as_ref().is_err_and(is_unavailable) {
+                return written;
+            }
+            outcome = outcome.and(written);
+        }
     }
-    Ok(())
+    outcome
 }
 
 fn key(resource: &'static str, namespace: Option<&str>, name: &str) -> (&'static str, String, String) {

@@ -2,9 +2,12 @@
 
 use super::*;
 use crate::registry::Settings;
+use crate::registry::options::DeleteOptions;
 use api_storage::{ContinueKey, Storage};
 use std::sync::Arc;
 use store_client::MemoryStore;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 async fn cluster() -> (Arc<MemoryStore>, Arc<Registry>) {
     let store = Arc::new(MemoryStore::new());
@@ -26,5 +29,41 @@ async fn servers_do_not_rewrite_endpoints_that_have_their_addresses() {
             service::write(&bootstrap, Some(address)).await.unwrap();
             assert_eq!(store.revision() > before, is_new, "{address}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_starts_with_a_full_store_and_writes_new_defaults_later() {
+    let (store, registry) = cluster().await;
+    let bootstrap = Bootstrap { registry: &registry, user: server() };
+    let missing = [
+        ("rbac.authorization.k8s.io", "clusterroles", "raftsman:kubelet-client"),
+        ("flowcontrol.apiserver.k8s.io", "flowschemas", "global-default"),
+    ]
+    .map(|(group, resource, name)| (bootstrap.kind(group, resource).unwrap(), name));
+    for (kind, name) in missing {
+        registry.delete(kind, &bootstrap.cx(""), name, &DeleteOptions::default()).await.unwrap();
+    }
+    store.set_full(true);
+    let started = timeout(Duration::from_secs(5), run(&registry, None)).await.expect("the start does not wait");
+    assert!(started.is_err(), "the roles are left to the keeper");
+
+    let hooks = hooks::Hooks::default();
+    let keeper = Keeper {
+        registry: Arc::clone(&registry),
+        advertise: None,
+        client_ca: Arc::default(),
+        front_proxy_ca: Arc::default(),
+        identity: identity::Identity::new("host", None),
+        hooks: hooks.clone(),
+        flow_control_changed: Arc::default(),
+    };
+    let mut running = Box::pin(keeper.run(CancellationToken::new()));
+    assert!(timeout(Duration::from_secs(15), &mut running).await.is_err());
+    assert!(hooks.are_finished());
+    store.set_full(false);
+    assert!(timeout(Duration::from_secs(90), &mut running).await.is_err());
+    for (kind, name) in missing {
+        assert!(bootstrap.find(kind, "", name).await.unwrap().is_some(), "{name}");
     }
 }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use store_mvcc::check;
 use store_types::command::{CommandResponse, Operation};
 use store_types::etcdserverpb as pb;
+use store_types::etcdserverpb::alarm_request::AlarmAction;
 use store_types::etcdserverpb::request_op::Request;
 use tokio::task::JoinSet;
 
@@ -69,6 +70,14 @@ impl MemoryStore {
         };
         let is_it = request.success.iter().any(writes);
         if is_it { lost.take().map(|lost| lost.is_applied) } else { None }
+    }
+
+    /// Raises or ends the NOSPACE alarm, with which writes that add data get [`Error::NO_SPACE`].
+    pub fn set_full(&self, is_full: bool) {
+        let action = if is_full { AlarmAction::Activate } else { AlarmAction::Deactivate };
+        let alarm = pb::AlarmType::Nospace as i32;
+        let request = pb::AlarmRequest { action: action as i32, member_id: state::MEMBER_ID, alarm };
+        self.shared.commit(Operation::Alarm(request)).expect("alarms are never rejected");
     }
 
     pub fn revision(&self) -> i64 {

@@ -142,3 +142,18 @@ async fn a_server_starts_although_a_quota_forbids_the_kubernetes_service() {
     let restarted = Server::on(store, |registry| registry).await;
     restarted.get(MAPS).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_server_starts_although_a_quota_forbids_its_config_map() {
+    let (server, system) = (Server::start().await, "/api/v1/namespaces/kube-system");
+    server
+        .delete(&format!("{system}/configmaps/kube-apiserver-legacy-service-account-token-tracking"))
+        .await
+        .expect(200);
+    let none = json!({"configmaps": "0"});
+    let quota = json!({"kind": "ResourceQuota", "apiVersion": "v1", "metadata": {"name": "q"}, "spec": {"hard": none}});
+    let mut quota = server.post(&format!("{system}/resourcequotas"), &quota).await.expect(201);
+    quota["status"] = json!({"hard": none, "used": none});
+    server.put(&format!("{system}/resourcequotas/q/status"), &quota).await.expect(200);
+    assert_eq!(crate::bootstrap::run(server.handlers.registry(), None).await, Ok(()));
+}
