@@ -68,7 +68,9 @@ async fn claim(store: &dyn Store, pki: &Pki) -> Result<bool> {
     let put = pb::PutRequest { key: CLUSTER_KEY.into(), value: own.clone().into(), ..Default::default() };
     let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }];
     let compare = vec![is_missing(CLUSTER_KEY), is_missing(NAMESPACE_KEY)];
-    let is_new = store.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
+    // A full etcd rejects a transaction with a put even if its comparisons fail.
+    let is_unmarked = store.range(cluster_key()).await?.kvs.is_empty();
+    let is_new = is_unmarked && store.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
     let stored = store.range(cluster_key()).await?.kvs.pop();
     let stored = stored.context("it has the objects of a kube-apiserver, which are stored in another format")?;
     ensure!(stored.value == own, "its servers have other keys: copy the folder pki from one of them");
@@ -91,5 +93,20 @@ async fn compact(store: &dyn Store) {
         {
             tracing::warn!(%error, "failed to compact etcd; retrying later");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn a_server_recognizes_its_etcd_cluster_when_that_is_full() {
+        let (folder, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        assert!(claim(&store, &pki).await.unwrap());
+        store.set_full(true);
+        assert!(!claim(&store, &pki).await.unwrap());
     }
 }
