@@ -147,10 +147,23 @@ impl Event {
         }
     }
 
-    /// Length of the URL, of the name that a field selector in it selects, and of the object in the request.
+    /// Memory of all that is copied from the request or can quote it. The authenticated user is left out, because the issuer of the
+    /// credentials decides its size.
     pub(super) fn request_bytes(&self) -> usize {
-        let name_bytes = self.target.as_ref().map_or(0, |target| target.name.len());
-        self.uri.len() + name_bytes + self.request_object.as_ref().map_or(0, Bytes::len)
+        let target = self.target.iter().flat_map(|target| {
+            let Target { resource, namespace, name, uid, api_group, api_version, resource_version, subresource } =
+                target;
+            [resource, namespace, name, uid, api_group, api_version, resource_version, subresource]
+        });
+        let impersonated = self.impersonated.iter().flat_map(|user| {
+            let extra = user.extra.keys().chain(user.extra.values().flatten());
+            [&user.name, &user.uid].into_iter().chain(&user.groups).chain(extra)
+        });
+        let texts = [&self.id, &self.uri, &self.user_agent].into_iter().chain(target).chain(impersonated);
+        let text_bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
+        let annotation_bytes: usize = self.annotations.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let object_bytes = self.request_object.as_ref().map_or(0, Bytes::len);
+        text_bytes + annotation_bytes + size_of_val(self.sources.as_slice()) + object_bytes
     }
 
     /// Completes the target with the metadata of the object in the request.

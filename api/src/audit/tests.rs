@@ -116,6 +116,19 @@ async fn the_url_in_the_event_of_a_watch_counts_as_memory_of_its_response() {
     assert!(response.body().occupied_bytes() >= uri.len());
 }
 
+#[tokio::test]
+async fn copies_of_the_path_and_of_headers_in_an_event_count_as_memory_of_its_response() {
+    let (fixture, long) = (Fixture::new(Mode::Batch), "x".repeat(4_000));
+    let record = fixture.record_of(&format!("/api/v1/namespaces/{long}/pods?watch=1"));
+    let mut user = UserInfo::new(long.clone(), [long.clone()]);
+    user.extra.insert(long.clone(), vec![long.clone()]);
+    record.impersonated(&Arc::new(user));
+    record.annotate("quoted", long.clone());
+    let body = Body::boxed(Full::new(Bytes::new()).map_err(|never| match never {}));
+    let response = record.respond(true, respond::with_body(StatusCode::OK, body)).await;
+    assert!(response.body().occupied_bytes() >= 7 * long.len());
+}
+
 /// A response that is produced while it is sent, after its first frame.
 async fn started(fixture: &Fixture) -> Response<Body> {
     let list = Bytes::from_static(br#"{"kind":"ConfigMapList"}"#);
