@@ -14,6 +14,8 @@ use tokio::time::Instant;
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// Longest delay after failures (client-go: 1000 s).
 const BACKOFF_MAX: Duration = Duration::from_secs(1000);
+/// A key with a longer delay is not added. Users choose some delays, and tokio panics on a deadline near the end of the clock.
+const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// A queue of keys. It is bounded by the number of distinct keys, which is that of the objects. Cheap to clone.
 #[derive(Debug)]
@@ -100,8 +102,10 @@ impl<T: Clone + Eq + Hash> Queue<T> {
         if delay.is_zero() {
             return self.add(item);
         }
-        // A time beyond the range of the clock never comes.
-        let Some(at) = Instant::now().checked_add(delay) else { return };
+        if delay > DELAY_MAX {
+            return;
+        }
+        let at = Instant::now() + delay;
         if self.shared.state.lock().delay(item, at) {
             self.shared.changed.notify_one();
         }
@@ -338,5 +342,19 @@ mod tests {
         }
         assert!(queue.is_empty());
         assert!(queue.shared.state.lock().parked.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_until_the_end_of_the_clock_does_not_panic() {
+        let (mut longest, mut step) = (Duration::ZERO, Duration::MAX);
+        while !step.is_zero() {
+            match (Instant::now() + longest).checked_add(step) {
+                Some(_) => longest += step,
+                None => step /= 2,
+            }
+        }
+        let queue = Queue::new("test");
+        queue.add_after("a", longest);
+        assert!(tokio::time::timeout(Duration::from_secs(1), queue.next()).await.is_err());
     }
 }
