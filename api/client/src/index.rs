@@ -77,6 +77,11 @@ impl<K> Default for Index<K> {
 }
 
 impl<K: Cached> Index<K> {
+    /// The key of an object, if it exists. For names from references, which users can fill with any text.
+    pub fn existing_key(&self, namespace: &str, name: &str) -> Option<Key> {
+        self.inner.read().slot(namespace, name).map(|_| Key::new(namespace, name))
+    }
+
     pub fn get(&self, key: &Key) -> Option<Arc<K>> {
         let inner = self.inner.read();
         inner.slot(&key.namespace, &key.name).map(|slot| Arc::clone(inner.object(slot)))

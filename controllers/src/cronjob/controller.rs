@@ -79,7 +79,11 @@ impl Controller {
             for job in old.into_iter().chain([delta.object()]) {
                 if let Some(owner) = controller_of(&job.metadata).filter(|owner| owner.kind == "CronJob") {
                     let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
-                    controller.queue.add(Key::new(namespace, owner.name.as_str()));
+                    if let Some(key) =
+                        controller.context.informers.cron_jobs.index().existing_key(namespace, &owner.name)
+                    {
+                        controller.queue.add(key);
+                    }
                 }
             }
         });

@@ -87,7 +87,11 @@ impl Controller {
     fn child_changed(&self, child: &ObjectMeta) {
         let namespace = child.namespace.as_deref().unwrap_or_default();
         match controller_of(child) {
-            Some(owner) if owner.kind == "DaemonSet" => self.queue.add(Key::new(namespace, owner.name.as_str())),
+            Some(owner) if owner.kind == "DaemonSet" => {
+                if let Some(key) = self.context.informers.daemon_sets.index().existing_key(namespace, &owner.name) {
+                    self.queue.add(key);
+                }
+            }
             Some(_) => {}
             None => {
                 for set in self.context.informers.daemon_sets.index().in_namespace(namespace) {

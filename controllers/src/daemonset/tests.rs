@@ -145,6 +145,8 @@ fn the_status_counts_nodes() {
 async fn a_set_is_reconciled_when_a_pod_loses_its_owner_and_its_labels_at_once() {
     let context = testing::context(&Server::default().client());
     let controller = Controller::new(&context);
+    context.informers.daemon_sets.apply(set(json!({})));
+    controller.queue.done(&controller.queue.next().await);
     let owner = json!({"kind": "DaemonSet", "name": "agent", "uid": "u", "controller": true});
     for (version, owners) in [("1", json!([owner])), ("2", json!([]))] {
         let metadata = json!({"name": "p", "namespace": "a", "resourceVersion": version, "ownerReferences": owners});

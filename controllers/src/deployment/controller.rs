@@ -65,7 +65,11 @@ impl Controller {
     fn set_changed(&self, set: &ReplicaSet) {
         let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
         match controller_of(&set.metadata) {
-            Some(owner) if owner.kind == "Deployment" => self.queue.add(Key::new(namespace, owner.name.as_str())),
+            Some(owner) if owner.kind == "Deployment" => {
+                if let Some(key) = self.context.informers.deployments.index().existing_key(namespace, &owner.name) {
+                    self.queue.add(key);
+                }
+            }
             Some(_) => {}
             None => {
                 for deployment in self.context.informers.deployments.index().in_namespace(namespace) {

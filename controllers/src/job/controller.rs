@@ -111,7 +111,11 @@ impl Controller {
         }
         let add = |meta: &Pod| {
             let owner = controller_of(&meta.metadata).filter(|owner| owner.kind == "Job");
-            owner.inspect(|owner| self.queue.add_after(Key::new(namespace, owner.name.as_str()), BATCH)).is_some()
+            let Some(owner) = owner else { return false };
+            if let Some(key) = self.context.informers.jobs.index().existing_key(namespace, &owner.name) {
+                self.queue.add_after(key, BATCH);
+            }
+            true
         };
         let had_owner = matches!(delta, Delta::Applied { old: Some(old), .. } if add(old));
         if add(pod) || controller_of(&pod.metadata).is_some() {

@@ -76,7 +76,7 @@ impl<K: Kind> Controller<K> {
     fn pod_changed(&self, delta: &Delta<Pod>) {
         let pod = delta.object();
         let key = |owner: &OwnerReference| {
-            Key::new(pod.metadata.namespace.as_deref().unwrap_or_default(), owner.name.as_str())
+            self.informer.index().existing_key(pod.metadata.namespace.as_deref().unwrap_or_default(), &owner.name)
         };
         let old = match delta {
             Delta::Applied { old, .. } => old.as_ref(),
@@ -85,8 +85,9 @@ impl<K: Kind> Controller<K> {
         let owner = owner_of::<K>(&pod.metadata);
         if let Some(lost) = old.and_then(|old| owner_of::<K>(&old.metadata))
             && owner.is_none_or(|owner| owner.uid != lost.uid)
+            && let Some(lost) = key(lost)
         {
-            self.queue.add(key(lost));
+            self.queue.add(lost);
         }
         let Some(owner) = owner else {
             let is_same = old.is_some_and(|old| {
@@ -97,7 +98,7 @@ impl<K: Kind> Controller<K> {
             }
             return;
         };
-        let key = key(owner);
+        let Some(key) = key(owner) else { return };
         let pods = self.informer.index().get(&key).map_or(0, |set| set.reported_pods());
         self.queue.add_after(key, plan::batch_delay(pods));
     }

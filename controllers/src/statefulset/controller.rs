@@ -105,7 +105,9 @@ impl Controller {
         };
         let owners = [Some(pod), old].into_iter().flatten().filter_map(|pod| controller_of(&pod.metadata));
         for owner in owners.filter(|owner| owner.kind == "StatefulSet") {
-            self.queue.add(Key::new(namespace, owner.name.as_str()));
+            if let Some(key) = self.context.informers.stateful_sets.index().existing_key(namespace, &owner.name) {
+                self.queue.add(key);
+            }
         }
         if controller_of(&pod.metadata).is_some() {
             return;

@@ -199,3 +199,14 @@ async fn other_tasks_run_while_a_selector_is_compared_with_many_pods() {
     counting.await.unwrap();
     assert!(polls > 20, "{polls}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_does_not_exist_is_not_queued() {
+    let context = testing::context(&Server::default().client());
+    let controller = Controller::<ReplicaSet>::new(&context);
+    show(&context.informers.pods, pod("p", Some("s"), 1));
+    show(&context.informers.pods, pod("p", None, 2));
+    assert!(controller.queue.is_empty());
+    context.informers.replica_sets.apply(testing::typed(set("s", 1)));
+    assert_eq!(controller.queue.len(), 1);
+}
