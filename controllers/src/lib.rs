@@ -46,7 +46,6 @@ pub mod volume_expansion;
 
 mod discover;
 mod history;
-mod lists;
 mod objects;
 mod ownership;
 mod pods;

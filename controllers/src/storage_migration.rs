@@ -9,7 +9,7 @@ use crate::discover;
 use crate::objects::{created, ignore_gone_or_changed, name};
 use api_client::key::escape;
 use api_client::worker::{self, Next};
-use api_client::{Key, Queue};
+use api_client::{Key, Queue, lists};
 use jiff::Timestamp;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -81,20 +81,18 @@ impl Migration {
         };
         let mut page = ListParams::default().limit(PAGE_OBJECTS);
         loop {
-            let list = self.api(kind, None).list_metadata(&page).await?;
+            let (objects, list) = lists::versions(&self.api(kind, None), &page).await?;
             let status = self.object.status.get_or_insert_default();
-            status.resource_version = status.resource_version.take().or(list.metadata.resource_version);
+            status.resource_version = status.resource_version.take().or(list.resource_version);
             // This fails if the migration was deleted, or has ended without the informer showing it yet.
             self.set_condition("Running", "StorageVersionMigrationInProgress", String::new()).await?;
-            for meta in list.items.into_iter().map(|object| object.metadata) {
+            for (key, version) in objects {
                 // An object that another client has written since the list is migrated already.
-                let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": meta.resource_version } }));
-                let api = self.api(kind, meta.namespace.as_deref());
-                ignore_gone_or_changed(
-                    api.patch_metadata(&escape(name(&meta)), &PatchParams::default(), &patch).await,
-                )?;
+                let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": version } }));
+                let api = self.api(kind, Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty()));
+                ignore_gone_or_changed(api.patch_metadata(&escape(&key.name), &PatchParams::default(), &patch).await)?;
             }
-            page.continue_token = list.metadata.continue_.filter(|token| !token.is_empty());
+            page.continue_token = list.continue_.filter(|token| !token.is_empty());
             if page.continue_token.is_none() {
                 break;
             }

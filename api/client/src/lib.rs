@@ -12,6 +12,7 @@ pub mod informer;
 pub mod isolation;
 pub mod key;
 pub mod leader;
+pub mod lists;
 pub mod metrics;
 pub mod post;
 pub mod queue;

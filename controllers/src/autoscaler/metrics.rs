@@ -2,9 +2,9 @@
 
 use super::replicas::{Proposal, Sample, Workload, millis};
 use crate::discover::{self, Kind};
-use crate::lists;
 use crate::objects::{error_message, selector_text};
 use api_client::key::escape;
+use api_client::lists;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{

@@ -2,9 +2,9 @@
 
 use super::plan::{self, Findings};
 use crate::discover::{self, Kind};
-use crate::lists;
 use crate::objects::{error_message, ignore_gone_or_changed, name};
 use api_client::key::escape;
+use api_client::lists;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
@@ -109,14 +109,14 @@ async fn empty_kind(client: &Client, namespace: &str, kind: &Kind, findings: &mu
 async fn delete_each(api: &Api<DynamicObject>) -> Result<bool, Error> {
     let mut params = ListParams::default().limit(LISTED_MAX);
     loop {
-        let page = api.list_metadata(&params).await?;
-        for object in &page.items {
-            match api.delete(&escape(name(&object.metadata)), &DeleteParams::background()).await {
+        let (objects, page) = lists::versions(api, &params).await?;
+        for (key, _) in objects {
+            match api.delete(&escape(&key.name), &DeleteParams::background()).await {
                 Err(Error::Api(status)) if status.code == 405 => return Ok(false),
                 outcome => ignore_gone_or_changed(outcome)?,
             }
         }
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+        match page.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),
             None => return Ok(true),
         }

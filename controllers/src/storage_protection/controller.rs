@@ -2,7 +2,8 @@
 
 use super::plan::{self, Step, class_of_volume, classes_of_claim};
 use crate::objects::{ignore_gone_or_changed, name};
-use crate::{Context, Informers, lists};
+use crate::{Context, Informers};
+use api_client::lists;
 use api_client::worker::{self, Next};
 use api_client::{Cached, Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};

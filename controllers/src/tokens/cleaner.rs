@@ -6,7 +6,7 @@ use super::unused::{self, INVALID_SINCE, Step};
 use crate::objects::{annotation, ignore_gone_or_changed, name};
 use crate::{Context, Informers};
 use api_client::worker::{self, Next};
-use api_client::{Key, Queue};
+use api_client::{Key, Queue, lists};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
@@ -65,13 +65,20 @@ async fn clean_up_secret(
     let namespace = secret.metadata.namespace.as_deref().unwrap_or_default();
     let account = annotation(&secret.metadata, ACCOUNT_NAME).unwrap_or_default();
     let account = informers.service_accounts.index().get(&Key::new(namespace, account));
-    if unused::step(secret, account.as_deref(), &[], now) == Step::Keep {
+    let mut step = unused::step(secret, account.as_deref(), &[], now);
+    if step == Step::Keep {
         return Ok(());
     }
     // Pods in the informer are trimmed and lack the names of the Secrets that they use.
     let pods: Api<Pod> = Api::namespaced(manager.clone(), namespace);
-    let pods = pods.list(&ListParams::default()).await?;
-    let step = unused::step(secret, account.as_deref(), &pods.items, now);
+    let request =
+        kube::core::Request::new(pods.resource_url()).list(&ListParams::default()).map_err(Error::BuildRequest)?;
+    let check = |pod: Pod| {
+        if step != Step::Keep {
+            step = unused::step(secret, account.as_deref(), &[pod], now);
+        }
+    };
+    lists::for_each(manager, request, check).await?;
     carry_out(&Api::namespaced(client.clone(), namespace), secret, step).await
 }
 

@@ -309,3 +309,21 @@ async fn no_key_in_an_object_has_a_meaning_for_the_decoder() {
     assert_eq!(informer.index().list().len(), 2);
     term.shut_down();
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_items_of_a_list_are_applied_before_the_end_of_their_page() {
+    let service = service_fn(|request: Request<Body>| {
+        let mut rejection = gone();
+        rejection["object"]["code"] = json!(422);
+        let text = match request.uri().query().unwrap_or_default().contains("watch=true") {
+            true => format!("{rejection}\n"),
+            false => format!("{{\"items\":[{},", event("", "x", "u", 1)["object"]),
+        };
+        async move { Ok::<_, Infallible>(Response::new(Body::from(text.into_bytes()))) }
+    });
+    let (term, api) = (Supervisor::new(), Api::<ConfigMap>::all(Client::new(service, "default")));
+    let informer = Informer::start(api, WatchParams::default(), &term);
+    assert!(tokio::time::timeout(Duration::from_secs(10), informer.synced()).await.is_err(), "the page is incomplete");
+    assert_eq!(informer.index().len(), 1);
+    term.shut_down();
+}

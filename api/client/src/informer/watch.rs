@@ -2,12 +2,12 @@
 
 use super::decode::{self, Decoded};
 use super::{Shared, version};
-use crate::{Cached, Key};
+use crate::{Cached, Key, lists};
 use futures::{AsyncBufReadExt, StreamExt, pin_mut};
 use http::HeaderValue;
 use http::header::ACCEPT_ENCODING;
 use kube::api::{ListParams, WatchEvent, WatchParams};
-use kube::core::{ObjectList, Request};
+use kube::core::Request;
 use kube::{Api, Client, Error};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -84,14 +84,17 @@ impl<K: Cached> Watch<K> {
         loop {
             let request =
                 if K::metadata_api() { self.request.list_metadata(&params) } else { self.request.list(&params) };
-            let page = self.client.request::<ObjectList<Value>>(request.map_err(Error::BuildRequest)?);
+            let mut outcome: Result<(), Error> = Ok(());
+            let apply = |item: Value| match decode::object(&item.to_string()) {
+                Ok(object) => self.apply_listed(object, &mut listed),
+                Err(error) => outcome = Err(error),
+            };
+            let page = lists::for_each(&self.client, request.map_err(Error::BuildRequest)?, apply);
             let page = timeout(IDLE_MAX, page).await.map_err(|error| Error::Service(error.into()))??;
-            for item in page.items {
-                self.apply_listed(decode::object(&item.to_string())?, &mut listed);
-            }
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            outcome?;
+            params.continue_token = page.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
-                let version = page.metadata.resource_version.and_then(|version| version.parse().ok());
+                let version = page.resource_version.and_then(|version| version.parse().ok());
                 self.shared.delete_missing(&listed);
                 self.shared.advance(Some(version.unwrap_or(0)));
                 return Ok(version);

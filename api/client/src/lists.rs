@@ -3,9 +3,12 @@
 //! kube decodes a whole response at once. A decoded object can occupy 30 MB, so one page could take gigabytes and block a thread
 //! for seconds.
 
+use crate::Key;
 use futures::AsyncReadExt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
-use kube::{Client, Error};
+use kube::api::{DynamicObject, ListParams};
+use kube::core::{PartialObjectMeta, Request};
+use kube::{Api, Client, Error};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -16,7 +19,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 ///
 /// # Errors
 /// The request failed, or its response is invalid or incomplete. Some items may have been visited.
-pub(crate) async fn for_each<T: DeserializeOwned>(
+pub async fn for_each<T: DeserializeOwned>(
     client: &Client,
     request: http::Request<Vec<u8>>,
     mut visit: impl FnMut(T),
@@ -40,6 +43,22 @@ pub(crate) async fn for_each<T: DeserializeOwned>(
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Reads one page of a list. Returns the key and resourceVersion of each object, and the metadata of the list.
+///
+/// # Errors
+/// As [`for_each`].
+pub async fn versions(
+    api: &Api<DynamicObject>,
+    params: &ListParams,
+) -> Result<(Vec<(Key, Option<String>)>, ListMeta), Error> {
+    let request = Request::new(api.resource_url()).list_metadata(params).map_err(Error::BuildRequest)?;
+    let (client, mut objects) = (Client::from(api.clone()), Vec::new());
+    let keep =
+        |object: PartialObjectMeta<DynamicObject>| objects.push((Key::of(&object), object.metadata.resource_version));
+    let list = for_each(&client, request, keep).await?;
+    Ok((objects, list))
 }
 
 /// Separates the items of a list in JSON from its other fields.
