@@ -2,6 +2,7 @@
 //! (kube-controller-manager: `ControllerRefManager`).
 
 use crate::objects::{controller_of, controller_reference, is_terminating, name, uid};
+use api_client::Cached;
 use api_client::selector::matches_labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::{Patch, PatchParams};
@@ -55,7 +56,7 @@ pub(crate) async fn claim_all<O, K>(
 ) -> Result<Vec<Arc<K>>, kube::Error>
 where
     O: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-    K: Resource + Clone + DeserializeOwned + Debug,
+    K: Cached,
 {
     claim_all_with_finalizer(owner, owners, selector, candidates, api, None).await
 }
@@ -74,7 +75,7 @@ pub(crate) async fn claim_all_with_finalizer<O, K>(
 ) -> Result<Vec<Arc<K>>, kube::Error>
 where
     O: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-    K: Resource + Clone + DeserializeOwned + Debug,
+    K: Cached,
 {
     let mut claimed = Vec::with_capacity(candidates.len());
     let mut may_adopt = false;
@@ -93,7 +94,8 @@ where
                 if let Some(finalizer) = finalizer {
                     changes["finalizers"] = json!([finalizer]);
                 }
-                if let Some(adopted) = patch_metadata(api, candidate.as_ref(), changes).await? {
+                if let Some(mut adopted) = patch_metadata(api, candidate.as_ref(), changes).await? {
+                    adopted.trim();
                     claimed.push(Arc::new(adopted));
                 }
             }
@@ -169,5 +171,20 @@ mod tests {
         ] {
             assert_eq!(claim(&owner, Some(&selector), &pod(app, reference)), expected, "{app} {reference:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn adopted_objects_are_trimmed_like_those_of_informers() {
+        let owner = json!({"metadata": {"name": "o", "uid": "me"}});
+        let pod = json!({"metadata": {"name": "p", "uid": "p", "managedFields": [{"manager": "m"}]}});
+        let server = api_client::testing::Server::with([
+            ("/apis/apps/v1/namespaces/a/replicasets/o", owner.clone()),
+            ("/api/v1/namespaces/a/pods/p", pod.clone()),
+        ]);
+        let (owner, pod): (ReplicaSet, Pod) = (crate::testing::typed(owner), crate::testing::typed(pod));
+        let (owners, pods) = (Api::namespaced(server.client(), "a"), Api::namespaced(server.client(), "a"));
+        let all = LabelSelector::default();
+        let claimed = claim_all(&owner, &owners, Some(&all), vec![Arc::new(pod)], &pods).await.unwrap();
+        assert_eq!(claimed[0].metadata.managed_fields, None);
     }
 }
