@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Resource};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -65,11 +66,11 @@ where
     let mut candidates = index.owned_by(namespace, uid(owner.meta()));
     candidates.extend(index.orphans_in(namespace));
     let revisions = ownership::claim_all(owner, owners, Some(source.selector), candidates, api).await?;
-    write_current(owner, find(owner, source, revisions), api).await
+    write_current(owner, find(owner, source, revisions).await, api).await
 }
 
 /// Finds the revision with the workload's template.
-fn find<O: Resource<DynamicType = ()>>(
+async fn find<O: Resource<DynamicType = ()>>(
     owner: &O,
     source: &Source<'_>,
     mut revisions: Vec<Arc<ControllerRevision>>,
@@ -80,9 +81,7 @@ fn find<O: Resource<DynamicType = ()>>(
     });
     let data = data(template);
     let last = revisions.last().map_or(0, |revision| number(revision));
-    // Other controllers encode the same template differently: before 1.34, kube-controller-manager wrote `creationTimestamp: null`.
-    let equivalent = || revisions.iter().rposition(|revision| template_of(revision).as_ref() == Some(template));
-    let Some(at) = revisions.iter().rposition(|revision| revision.data.0 == data).or_else(equivalent) else {
+    let Some(at) = position_of(template, &data, &revisions).await else {
         let hash = template::hash(template, source.collisions);
         let mut labels: Labels =
             template.metadata.as_ref().and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
@@ -104,6 +103,24 @@ fn find<O: Resource<DynamicType = ()>>(
     let current = revisions.remove(at);
     let renumbered = (number(&current) < last).then(|| last.saturating_add(1));
     Found::Current(History { current, old: revisions }, renumbered)
+}
+
+/// Position of the last revision with the template, whose encoding is `data`. Yields after each revision, which can have 30 MB.
+async fn position_of(template: &PodTemplateSpec, data: &Value, revisions: &[Arc<ControllerRevision>]) -> Option<usize> {
+    for (at, revision) in revisions.iter().enumerate().rev() {
+        if revision.data.0 == *data {
+            return Some(at);
+        }
+        tokio::task::yield_now().await;
+    }
+    // Other controllers encode the same template differently: before 1.34, kube-controller-manager wrote `creationTimestamp: null`.
+    for (at, revision) in revisions.iter().enumerate().rev() {
+        if template_of(revision).as_ref() == Some(template) {
+            return Some(at);
+        }
+        tokio::task::yield_now().await;
+    }
+    None
 }
 
 /// Creates or renumbers the current revision.
@@ -174,7 +191,7 @@ fn number(revision: &ControllerRevision) -> i64 {
 /// The pod template that a revision restores.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     // Unknown fields such as `$patch` are ignored.
-    serde_json::from_value(revision.data.0.pointer("/spec/template")?.clone()).ok()
+    PodTemplateSpec::deserialize(revision.data.0.pointer("/spec/template")?).ok()
 }
 
 /// A strategic merge patch that restores the template.
@@ -204,32 +221,32 @@ mod tests {
         })
     }
 
-    fn search(image: &str, revisions: &[Arc<ControllerRevision>]) -> Found {
+    async fn search(image: &str, revisions: &[Arc<ControllerRevision>]) -> Found {
         let owner: DaemonSet = serde_json::from_value(json!({"metadata": {"name": "d", "uid": "u"}})).unwrap();
         let (selector, template) = (LabelSelector::default(), template(image));
         let source = Source { selector: &selector, template: &template, collisions: 0, hash_label: "hash" };
-        find(&owner, &source, revisions.to_vec())
+        find(&owner, &source, revisions.to_vec()).await
     }
 
     // proves: CT-05
-    #[test]
-    fn a_template_has_one_revision_whose_number_grows_with_each_return() {
+    #[tokio::test]
+    async fn a_template_has_one_revision_whose_number_grows_with_each_return() {
         let revisions = [revision("a", 1), revision("b", 2)];
-        let Found::Missing(new, _) = search("c", &revisions) else { panic!("there is none yet") };
+        let Found::Missing(new, _) = search("c", &revisions).await else { panic!("there is none yet") };
         assert_eq!(
             (new.revision, new.metadata.name.as_ref()),
             (Some(3), Some(&format!("d-{}", new.metadata.labels.as_ref().unwrap()["hash"])))
         );
-        let Found::Current(history, None) = search("b", &revisions) else { panic!("it is the newest one") };
+        let Found::Current(history, None) = search("b", &revisions).await else { panic!("it is the newest one") };
         assert_eq!((number(&history.current), history.old.len()), (2, 1));
-        assert!(matches!(search("a", &revisions), Found::Current(_, Some(3))));
+        assert!(matches!(search("a", &revisions).await, Found::Current(_, Some(3))));
     }
 
-    #[test]
-    fn a_revision_of_an_older_kube_controller_manager_is_recognized() {
+    #[tokio::test]
+    async fn a_revision_of_an_older_kube_controller_manager_is_recognized() {
         let mut old = ControllerRevision::clone(&revision("a", 1));
         old.data.0["spec"]["template"]["metadata"]["creationTimestamp"] = Value::Null;
-        assert!(matches!(search("a", &[Arc::new(old)]), Found::Current(_, None)));
+        assert!(matches!(search("a", &[Arc::new(old)]).await, Found::Current(_, None)));
     }
 
     #[tokio::test]
@@ -248,9 +265,9 @@ mod tests {
         assert_eq!(server.objects().len(), 1);
     }
 
-    #[test]
-    fn the_old_revisions_of_a_new_template_are_in_order() {
-        let Found::Missing(_, old) = search("d", &[revision("b", 2), revision("c", 3), revision("a", 1)]) else {
+    #[tokio::test]
+    async fn the_old_revisions_of_a_new_template_are_in_order() {
+        let Found::Missing(_, old) = search("d", &[revision("b", 2), revision("c", 3), revision("a", 1)]).await else {
             panic!("there is none yet")
         };
         assert_eq!(old.iter().map(|one| number(one)).collect::<Vec<_>>(), [1, 2, 3]);
@@ -263,5 +280,29 @@ mod tests {
         let in_use = HashSet::from(["r1"]);
         let names = |limit| surplus(&history, Some(limit), &in_use).map(|one| number(one)).collect::<Vec<_>>();
         assert_eq!((names(2), names(4), names(-1), names(0)), (vec![2, 3], vec![], vec![], vec![2, 3, 4]));
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_revisions_of_a_search() {
+        let server = Server::default();
+        let (owners, api) = (Api::namespaced(server.client(), "a"), Api::namespaced(server.client(), "a"));
+        let informers = crate::Informers::detached();
+        let owner: DaemonSet = typed(json!({"metadata": {"name": "d", "namespace": "a", "uid": "u"}}));
+        for number in 0..50 {
+            let mut old = ControllerRevision::clone(&revision("old", number));
+            old.metadata.namespace = Some("a".to_owned());
+            old.metadata.owner_references = Some(vec![controller_reference(&owner)]);
+            informers.revisions.apply(old);
+        }
+        let (selector, template) = (LabelSelector::default(), template("new"));
+        let source = Source { selector: &selector, template: &template, collisions: 0, hash_label: "hash" };
+        let mut work = Box::pin(current(&owner, &owners, &source, informers.revisions.index(), &api));
+        let mut polls = 0;
+        let counting = std::future::poll_fn(|task| {
+            polls += 1;
+            work.as_mut().poll(task)
+        });
+        assert_eq!(counting.await.unwrap().unwrap().old.len(), 50);
+        assert!(polls > 50, "{polls}");
     }
 }
