@@ -51,6 +51,12 @@ impl Members {
         self.replica.members().into_iter().map(|(_, node, _)| (node.name, node.peer_urls)).collect()
     }
 
+    /// The id of the member with this name and only this peer URL, as far as this one knows.
+    pub fn id_of(&self, name: &str, peer_url: &str) -> Option<u64> {
+        let mut members = self.replica.members().into_iter();
+        members.find(|(_, node, _)| node.name == name && node.peer_urls == [peer_url]).map(|(id, _, _)| id)
+    }
+
     /// True if a member of this name has started, as far as this one knows. Only then does it hold a part of the data.
     pub fn has_started(&self, name: &str) -> bool {
         let started = |node: &Node| node.joined.is_none_or(|joined| joined.log_id != 0);

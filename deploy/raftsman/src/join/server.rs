@@ -78,8 +78,8 @@ struct Invitation {
     expires: Instant,
     /// Name and peer URL of the server that uses it. Only this one may use it again, if it did not get the response.
     used_by: Option<(String, String)>,
-    /// True if that server has become a member. If it is removed later, the token does not admit it again.
-    has_admitted: bool,
+    /// Set when that server has become a member. Its removal ends the token, also if a new member gets its name and URL.
+    member_id: Option<u64>,
 }
 
 /// A request that is not granted.
@@ -134,7 +134,7 @@ impl Admission {
             secret_hash: hash(&token.secret),
             expires,
             used_by: None,
-            has_admitted: false,
+            member_id: None,
         });
         Ok((format!("https://{}", self.settings.join_address), token))
     }
@@ -242,39 +242,40 @@ impl Admission {
         if invitation.used_by.as_ref().is_some_and(|used_by| *used_by != server) {
             return Err(Rejection(StatusCode::FORBIDDEN, "another server has used this token".to_owned()));
         }
-        if invitation.has_admitted && !self.members.peer_urls().iter().any(|(name, _)| *name == request.name) {
+        let existing = self.members.id_of(&request.name, &request.peer_url);
+        if invitation.member_id.is_some() && invitation.member_id != existing {
             return Err(Rejection(StatusCode::FORBIDDEN, "the server that used this token was removed".to_owned()));
         }
         let rejected = |error: anyhow::Error| Rejection(StatusCode::CONFLICT, format!("{error:#}"));
         // Before the member is added: this request ends if the client disconnects, and the store may add the member all the same.
         let unused = invitation.used_by.replace(server.clone()).is_none();
-        if let Err(error) = self.add(&server).await {
-            let may_be_added = error.downcast_ref().is_some_and(store_client::Error::outcome_unknown);
-            if unused && !may_be_added {
-                invitation.used_by = None;
+        match self.add(&server, existing).await {
+            Ok(id) => invitation.member_id = Some(id),
+            Err(error) => {
+                let may_be_added = error.downcast_ref().is_some_and(store_client::Error::outcome_unknown);
+                if unused && !may_be_added {
+                    invitation.used_by = None;
+                }
+                return Err(rejected(error));
             }
-            return Err(rejected(error));
         }
-        invitation.has_admitted = true;
         tracing::info!(server = request.name, url = request.peer_url, "a new server joins");
         self.response().map_err(rejected)
     }
 
-    /// Adds a member to the store, unless an earlier request of the same server has done so. A server that has started has all
-    /// keys already: a client that sends its name and URL must not get them.
-    async fn add(&self, (name, peer_url): &(String, String)) -> Result<()> {
+    /// Adds a member to the store and returns its id, unless an earlier request has added it as `existing`. A server that has started
+    /// has all keys already: a client that sends its name and URL must not get them.
+    async fn add(&self, (name, peer_url): &(String, String), existing: Option<u64>) -> Result<u64> {
         Pki::check_name(name)?;
-        let known = self.members.peer_urls();
-        if known.iter().any(|(member, urls)| member == name && *urls == [peer_url.clone()]) {
+        if let Some(id) = existing {
             ensure!(!self.members.has_started(name), "the server {name:?} has joined already");
-            return Ok(());
+            return Ok(id);
         }
-        if known.iter().any(|(member, _)| member == name) {
+        if self.members.peer_urls().iter().any(|(member, _)| member == name) {
             bail!("the cluster has a server named {name:?} already: choose another --name, or replace that server");
         }
         self.members.serve_others(&self.settings.peer_urls).await?;
-        self.members.add(name, vec![peer_url.clone()], true).await?;
-        Ok(())
+        Ok(self.members.add(name, vec![peer_url.clone()], true).await?)
     }
 
     fn response(&self) -> Result<Response> {

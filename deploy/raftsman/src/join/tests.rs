@@ -137,3 +137,21 @@ async fn a_removed_server_cannot_use_its_token_again() {
     assert!(format!("{error:#}").contains("was removed"), "{error:#}");
     member.shut_down().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_server_gets_no_keys_in_the_name_of_its_replacement() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let (admission, member, _supervisor) = admission(&path("a")).await;
+    let (url, old) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    join(&path("b"), &url, &old.to_string(), "b").await.unwrap();
+    let id = member.overview().members().await.iter().find(|member| member.name == "b").unwrap().id;
+    member.members().remove(id).await.unwrap();
+    let (_, new) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    join(&path("replacement"), &url, &new.to_string(), "b").await.unwrap();
+
+    let error = join(&path("again"), &url, &old.to_string(), "b").await.unwrap_err();
+    assert!(format!("{error:#}").contains("was removed"), "{error:#}");
+    join(&path("retry"), &url, &new.to_string(), "b").await.unwrap();
+    member.shut_down().await;
+}
