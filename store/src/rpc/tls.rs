@@ -1,7 +1,7 @@
 //! Mutual TLS from PEM files. Each side needs a certificate of an authority that the other trusts.
 //!
-//! The files are read again for every connection, so that certificates can be replaced while the member runs. If the new files
-//! are invalid, listeners keep using the old content.
+//! The files are read again for every connection, so that certificates can be replaced while the member runs. If a new file
+//! is invalid, listeners keep using its old content.
 
 mod restrictions;
 
@@ -33,6 +33,11 @@ use crate::error::StartError;
 /// Key files must keep these bits clear: others must not read the key.
 const FORBIDDEN_KEY_MODE: u32 = 0o077;
 
+/// Each part is reloaded separately, so that an invalid file cannot keep a revoked client or a removed authority trusted.
+const PARTS: [ReadPart; 3] = [Material::read_identity, Material::read_authority, Material::read_revocations];
+
+type ReadPart = fn(&mut Material, &Tls) -> Result<(), StartError>;
+
 /// TLS of the listeners of one kind.
 pub(crate) struct ServerTls {
     files: Tls,
@@ -47,7 +52,7 @@ struct Loaded {
 }
 
 /// Content of the files.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 struct Material {
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -90,20 +95,23 @@ impl ServerTls {
     fn current(&self) -> Arc<ServerConfig> {
         // Locked before the files are read, so that an earlier content cannot replace a later one.
         let mut loaded = self.loaded.lock();
-        if let Err(error) = self.renew(&mut loaded) {
-            // Perhaps only one of the files has been written yet.
-            tracing::warn!(%error, "failed to load the replaced certificate; using the old one");
+        for read_part in PARTS {
+            if let Err(error) = self.renew(&mut loaded, read_part) {
+                // Perhaps only one of the files has been written yet.
+                tracing::warn!(%error, "failed to load a replaced TLS file; using its old content");
+            }
         }
         Arc::clone(&loaded.config)
     }
 
-    fn renew(&self, loaded: &mut Loaded) -> Result<(), StartError> {
-        let material = Material::read(&self.files)?;
+    fn renew(&self, loaded: &mut Loaded, read_part: ReadPart) -> Result<(), StartError> {
+        let mut material = loaded.material.clone();
+        read_part(&mut material, &self.files)?;
         if material != loaded.material {
             let config = material.server_config(&self.files)?;
             self.verifier.send_replace(material.verifier(&self.files)?);
             *loaded = Loaded { material, config };
-            tracing::info!(path = %self.files.cert_file.display(), "using the replaced certificate");
+            tracing::info!(certificate = %self.files.cert_file.display(), "using a replaced TLS file");
         }
         Ok(())
     }
@@ -135,18 +143,33 @@ fn provider() -> Arc<CryptoProvider> {
 
 impl Material {
     fn read(files: &Tls) -> Result<Self, StartError> {
+        let mut material = Self::default();
+        for read_part in PARTS {
+            read_part(&mut material, files)?;
+        }
+        Ok(material)
+    }
+
+    fn read_identity(&mut self, files: &Tls) -> Result<(), StartError> {
         let metadata = fs::metadata(&files.key_file).map_err(|error| unusable(&files.key_file, &error.to_string()))?;
         let mode = metadata.permissions().mode() & 0o777;
         if mode & FORBIDDEN_KEY_MODE != 0 {
             let reason = format!("mode {mode:04o} lets others read the key; use chmod 600");
             return Err(unusable(&files.key_file, &reason));
         }
-        Ok(Self {
-            certificate: pem(&files.cert_file, "CERTIFICATE")?,
-            key: pem(&files.key_file, "PRIVATE KEY")?,
-            authority: pem(&files.trusted_ca_file, "CERTIFICATE")?,
-            revocations: files.crl_file.as_deref().map(read).transpose()?,
-        })
+        self.certificate = pem(&files.cert_file, "CERTIFICATE")?;
+        self.key = pem(&files.key_file, "PRIVATE KEY")?;
+        Ok(())
+    }
+
+    fn read_authority(&mut self, files: &Tls) -> Result<(), StartError> {
+        self.authority = pem(&files.trusted_ca_file, "CERTIFICATE")?;
+        Ok(())
+    }
+
+    fn read_revocations(&mut self, files: &Tls) -> Result<(), StartError> {
+        self.revocations = files.crl_file.as_deref().map(read).transpose()?;
+        Ok(())
     }
 
     fn verifier(&self, files: &Tls) -> Result<Arc<dyn ClientCertVerifier>, StartError> {
@@ -364,32 +387,71 @@ mod tests {
         }
     }
 
+    fn revocation_list(serial: u64) -> rcgen::CertificateRevocationList {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let [this_update, next_update] = [2020, 2021].map(|year| rcgen::date_time_ymd(year, 1, 1));
+        let revoked = rcgen::RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: this_update,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = rcgen::CertificateRevocationListParams {
+            this_update,
+            next_update,
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        params.signed_by(&issuer).unwrap()
+    }
+
     #[test]
     fn a_client_with_a_revoked_certificate_or_issuer_is_rejected() {
         let files = Tls { crl_file: Some("crl".into()), ..Tls::default() };
-        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
-        let [this_update, next_update] = [2020, 2021].map(|year| rcgen::date_time_ymd(year, 1, 1));
         for (serial, want) in [(2_u64, false), (3, false), (4, true)] {
-            let revoked = rcgen::RevokedCertParams {
-                serial_number: serial.into(),
-                revocation_time: this_update,
-                reason_code: None,
-                invalidity_date: None,
-            };
-            let params = rcgen::CertificateRevocationListParams {
-                this_update,
-                next_update,
-                crl_number: 1_u64.into(),
-                issuing_distribution_point: None,
-                revoked_certs: vec![revoked],
-                key_identifier_method: rcgen::KeyIdMethod::Sha256,
-            };
-            let list = params.signed_by(&issuer).unwrap();
+            let list = revocation_list(serial);
             for content in [list.der().to_vec(), list.pem().unwrap().into_bytes()] {
                 assert_eq!(accepts(&files, Some(content)).unwrap(), want, "{serial}");
             }
         }
         assert!(accepts(&files, Some(Vec::new())).is_err());
+    }
+
+    #[test]
+    fn an_invalid_file_does_not_delay_a_revocation_or_the_removal_of_an_authority() {
+        let ([root, issuer, leaf], key) = chain();
+        let ([other_root, _, _], _) = chain();
+        let [harmless, revoking] = [4, 3].map(|serial| revocation_list(serial).pem().unwrap());
+        let valid = [("cert", leaf.pem()), ("key", key.serialize_pem()), ("ca", root.pem()), ("crl", harmless)];
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let files = Tls {
+            cert_file: path("cert"),
+            key_file: path("key"),
+            trusted_ca_file: path("ca"),
+            crl_file: Some(path("crl")),
+            ..Tls::default()
+        };
+        let is_trusted = |tls: &ServerTls| {
+            tls.reload();
+            let verifier = tls.verifier.borrow();
+            verifier.verify_client_cert(leaf.der(), std::slice::from_ref(issuer.der()), UnixTime::now()).is_ok()
+        };
+        for (changed, new_content) in [("crl", revoking), ("ca", other_root.pem())] {
+            for invalid in ["cert", "key", "ca", "crl"].into_iter().filter(|name| *name != changed) {
+                for (name, content) in valid.clone() {
+                    fs::write(path(name), content).unwrap();
+                }
+                fs::set_permissions(path("key"), fs::Permissions::from_mode(0o600)).unwrap();
+                let tls = ServerTls::new(&files).unwrap();
+                fs::write(path(invalid), "nonsense").unwrap();
+                assert!(is_trusted(&tls), "the last valid {invalid} applies");
+                fs::write(path(changed), &new_content).unwrap();
+                assert!(!is_trusted(&tls), "an invalid {invalid} blocks the new {changed}");
+            }
+        }
     }
 
     #[test]
