@@ -192,6 +192,36 @@ fn the_network_is_removed_if_containerd_cannot_start() -> Result<()> {
     Ok(())
 }
 
+/// Runs `down` with the program `$2`, first while another node has the lock of the network. The script needs separate mount and
+/// network namespaces.
+const DOWN_BESIDE_ANOTHER_NODE: &str = r#"mount -t tmpfs none /run
+mkdir -p /run/raftsman data/store data/node/containerd/config.toml
+touch data/store/lock
+ln -s "$2" data/up.binary
+nft add table inet raftsman-pods
+ip link add raftsman0 type bridge
+flock --close "/run/raftsman/network-$(stat -Lc %i /proc/self/ns/net).lock" "$1/../down" --data-dir data
+nft list table inet raftsman-pods
+ip link show raftsman0
+"$1/../down" --data-dir data
+if (nft list tables; ip link) | grep raftsman; then exit 1; fi
+"#;
+
+#[test]
+fn down_keeps_the_network_of_another_running_node() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let folder = tempfile::tempdir()?;
+    let output = Command::new("unshare")
+        .args(["--mount", "--net", "bash", "-ec", DOWN_BESIDE_ANOTHER_NODE, "bash", env!("CARGO_MANIFEST_DIR")])
+        .arg(e2e::binary::raftsman()?)
+        .current_dir(folder.path())
+        .output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
 #[test]
 fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Result<()> {
     if containers_are_skipped() {

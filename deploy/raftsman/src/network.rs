@@ -101,11 +101,15 @@ pub(crate) async fn add_second_family(config: &mut Config) -> Result<()> {
 }
 
 /// Removes the rules, addresses and routes of a stopped node, unless another node of this machine uses them.
-pub(crate) async fn remove() -> Result<()> {
+/// Only a node with its own containerd can have the built-in pod network.
+pub(crate) async fn remove(has_own_containerd: bool) -> Result<()> {
     // Other errors, such as a read-only `/run`, do not mean that another node runs.
     let lock = host::lock();
     if lock.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
         return Ok(());
+    }
+    if has_own_containerd {
+        node::pod_network::remove().await;
     }
     node_proxy::remove_rules().await;
     firewall::remove().await;

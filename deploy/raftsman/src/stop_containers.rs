@@ -30,10 +30,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         if of_agent.join("node").is_dir() { of_agent } else { data_dir::of_service() }
     });
     let directory = data_dir.join("node/containerd");
-    if !directory.is_dir() {
+    let has_own_containerd = directory.is_dir();
+    if !has_own_containerd {
         println!("no containers to stop: {} has never run any", data_dir.display());
         // A node with another container runtime has network services, too.
-        return if data_dir.join("node").is_dir() { remove_network() } else { Ok(()) };
+        return if data_dir.join("node").is_dir() { remove_network(has_own_containerd) } else { Ok(()) };
     }
     let _lock = wait_for_lock(&data_dir, || std::thread::sleep(LOCK_PERIOD))?;
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
@@ -44,8 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         let stopped = runtime.block_on(node::stop_containers(&directory, tools, has_installed_cni));
         stopped.context("not all containers could be stopped")
     });
-    runtime.block_on(node::pod_network::remove());
-    let removed = remove_network();
+    let removed = remove_network(has_own_containerd);
     println!("stopped {} pods", stopped?);
     unmount_volumes(&data_dir.join("node")).and(removed)
 }
@@ -60,8 +60,10 @@ fn unmount_volumes(node: &Path) -> Result<()> {
     all.with_context(|| format!("failed to unmount the volumes in {}", node.display()))
 }
 
-fn remove_network() -> Result<()> {
-    runtimes::one()?.block_on(crate::network::remove()).context("failed to remove the network of the node")
+fn remove_network(has_own_containerd: bool) -> Result<()> {
+    runtimes::one()?
+        .block_on(crate::network::remove(has_own_containerd))
+        .context("failed to remove the network of the node")
 }
 
 /// Retries [`lock`]. A killed server keeps it until its memory is freed, and a new child process until it executes its program.
