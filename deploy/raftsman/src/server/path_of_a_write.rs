@@ -96,7 +96,7 @@ async fn a_create_enters_the_spans_in_the_order_of_the_readme() {
             }
         }
         seen = entered.take();
-        if seen.iter().filter(|step| **step == "apply").count() == 1 {
+        if first_entries(&seen) == STEPS {
             break;
         }
     }
