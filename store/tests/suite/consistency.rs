@@ -77,12 +77,14 @@ async fn a_leader_with_a_damaged_database_hands_over_and_is_repaired() {
     cluster.stop_member(0).await;
     damage(cluster.directory(0));
     cluster.start_member(0).await;
-    cluster.leader().await;
-    cluster.stop_member(2).await;
-    let leads = || async { cluster.member(0).status().is_leader.then_some(()) };
+    let leads = || async {
+        if cluster.leader().await == 0 {
+            return Some(());
+        }
+        cluster.member(2).members().lead(cluster.id(0)).await.ok()
+    };
     eventually("the damaged member leads", leads).await;
     assert_eq!(value(&cluster, 0).await.as_deref(), Some(WRONG));
     cluster.start_member(1).await;
-    cluster.start_member(2).await;
     check_repaired(&cluster, 0).await;
 }
