@@ -96,7 +96,8 @@ async fn a_create_enters_the_spans_in_the_order_of_the_readme() {
             }
         }
         seen = entered.take();
-        if first_entries(&seen) == STEPS {
+        // A write that began earlier enters a span of the store first.
+        if seen.first() == Some(&"http") && seen.iter().filter(|step| **step == "apply").count() == 1 {
             break;
         }
     }
