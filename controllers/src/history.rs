@@ -4,6 +4,7 @@ use crate::deployment::template;
 use crate::objects::{Labels, controller_of, controller_reference, ignore_gone_or_changed, name, uid};
 use crate::ownership;
 use api_client::Index;
+use api_client::cached::{pack, unpack};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
@@ -105,10 +106,12 @@ async fn find<O: Resource<DynamicType = ()>>(
     Found::Current(History { current, old: revisions }, renumbered)
 }
 
-/// Position of the last revision with the template, whose encoding is `data`. Yields after each revision, which can have 30 MB.
+/// Position of the last revision with the template, whose encoding is `data`. Yields after each revision, which can decode to 30 MB.
 async fn position_of(template: &PodTemplateSpec, data: &Value, revisions: &[Arc<ControllerRevision>]) -> Option<usize> {
+    let mut packed = data.clone();
+    pack(&mut packed);
     for (at, revision) in revisions.iter().enumerate().rev() {
-        if revision.data.0 == *data {
+        if revision.data.0 == packed {
             return Some(at);
         }
         tokio::task::yield_now().await;
@@ -190,8 +193,10 @@ fn number(revision: &ControllerRevision) -> i64 {
 
 /// The pod template that a revision restores.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    let mut data = revision.data.0.clone();
+    unpack(&mut data);
     // Unknown fields such as `$patch` are ignored.
-    PodTemplateSpec::deserialize(revision.data.0.pointer("/spec/template")?).ok()
+    PodTemplateSpec::deserialize(data.pointer("/spec/template")?).ok()
 }
 
 /// A strategic merge patch that restores the template.
@@ -304,5 +309,13 @@ mod tests {
         });
         assert_eq!(counting.await.unwrap().unwrap().old.len(), 50);
         assert!(polls > 50, "{polls}");
+    }
+
+    #[tokio::test]
+    async fn a_packed_revision_is_found_and_restores_its_template() {
+        let mut packed = ControllerRevision::clone(&revision("a", 1));
+        api_client::Cached::trim(&mut packed);
+        assert_eq!(template_of(&packed), Some(template("a")));
+        assert!(matches!(search("a", &[Arc::new(packed)]).await, Found::Current(_, None)));
     }
 }

@@ -66,3 +66,43 @@ pub fn start(context: &Context) {
 fn is_done(pod: &Pod) -> bool {
     is_finished(pod) || is_terminating(&pod.metadata) && node_name(pod).is_empty()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{recorder, typed};
+    use api_client::Cached;
+    use api_client::testing::Server;
+    use serde_json::{Value, json};
+
+    fn trimmed<K: Cached>(object: Value) -> K {
+        let mut object: K = typed(object);
+        object.trim();
+        object
+    }
+
+    #[tokio::test]
+    async fn claims_are_created_reserved_and_released_with_unpacked_parameters() {
+        let (server, informers) = (Server::default(), Arc::new(Informers::detached()));
+        let meta = |name: &str| json!({"name": name, "namespace": "a", "uid": name});
+        let spec = json!({"devices": {"config": [{"opaque": {"driver": "d", "parameters": {"a": 0}}}]}});
+        let status = json!({"allocation": {}, "reservedFor": [{"resource": "pods", "name": "gone", "uid": "gone"}]});
+        for name in ["reserved", "released"] {
+            let claim = json!({"metadata": meta(name), "spec": spec, "status": status});
+            server.put(&format!("/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/{name}"), claim.clone());
+            informers.resource_claims.apply(trimmed(claim));
+        }
+        informers.claim_templates.apply(trimmed(json!({"metadata": meta("t"), "spec": {"spec": spec}})));
+        let entries =
+            json!([{"name": "x", "resourceClaimName": "reserved"}, {"name": "y", "resourceClaimTemplateName": "t"}]);
+        let pod = json!({"metadata": meta("p"), "spec": {"nodeName": "n", "resourceClaims": entries}});
+        server.put("/api/v1/namespaces/a/pods/p", pod.clone());
+        informers.pods.apply(typed(pod));
+        let writes = Writes::new(&informers.resource_claims);
+        let controller = Arc::new(Controller { client: server.client(), recorder: recorder(), informers, writes });
+        Arc::clone(&controller).sync_pod(Key::new("a", "p")).await.unwrap();
+        controller.sync_claim(Key::new("a", "released")).await.unwrap();
+        assert_eq!(server.writes().iter().filter(|write| write.contains("/resourceclaims")).count(), 3);
+        assert_eq!(server.objects().iter().filter(|(_, object)| object["spec"] == spec).count(), 3);
+    }
+}

@@ -1,13 +1,17 @@
 //! Rules for the kinds that informers keep in memory: the fields they keep, and the properties by which an object is found.
 //!
 //! An object that was trimmed must never be written back as a whole: patch it.
+//! The exception is a ResourceClaim that [`unpack_claim`] has restored.
 
 mod in_place;
+mod packed;
 mod pod_fields;
+
+pub use packed::{pack, unpack, unpack_claim};
 
 use crate::informer::map_event;
 use crate::volumes::inline_disk;
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, ClusterTrustBundle, PodCertificateRequest};
@@ -21,9 +25,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::resource::v1::{
-    DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
-};
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceSlice};
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
@@ -68,7 +70,6 @@ pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 's
 impl Cached for CertificateSigningRequest {}
 impl Cached for ClusterRole {}
 impl Cached for ConfigMap {}
-impl Cached for ControllerRevision {}
 impl Cached for CronJob {}
 impl Cached for DaemonSet {}
 impl Cached for Deployment {}
@@ -103,8 +104,6 @@ impl Cached for ClusterTrustBundle {}
 impl Cached for DeviceClass {}
 impl Cached for DeviceTaintRule {}
 impl Cached for HorizontalPodAutoscaler {}
-impl Cached for ResourceClaim {}
-impl Cached for ResourceClaimTemplate {}
 impl Cached for StorageVersionMigration {}
 
 impl Cached for VolumeAttachment {
@@ -265,6 +264,8 @@ impl Cached for PartialObjectMeta<DynamicObject> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use k8s_openapi::api::apps::v1::ControllerRevision;
+    use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
     use serde_json::{Value, json};
 
     #[test]
@@ -366,5 +367,20 @@ mod tests {
         let ended = c.state.as_ref().unwrap().terminated.as_ref().unwrap();
         assert_eq!((ended.exit_code, ended.finished_at.is_some(), &ended.message), (3, true, &None));
         assert_eq!((&d.state, status.init_container_statuses.unwrap().len()), (&None, 1));
+    }
+
+    #[test]
+    fn json_without_a_schema_is_kept_as_text() {
+        fn texts<K: Cached + serde::Serialize>(object: Value) -> usize {
+            let mut object: K = serde_json::from_value(object).unwrap();
+            object.trim();
+            serde_json::to_string(&object).unwrap().matches(r#""{\"a\":0}""#).count()
+        }
+        let data = json!({"a": 0});
+        let spec = json!({"devices": {"config": [{"opaque": {"driver": "d", "parameters": data}}]}});
+        let status = json!({"allocation": spec, "devices": [{"data": data}]});
+        assert_eq!(texts::<ControllerRevision>(json!({"data": data})), 1);
+        assert_eq!(texts::<ResourceClaimTemplate>(json!({"spec": {"spec": spec}})), 1);
+        assert_eq!(texts::<ResourceClaim>(json!({"spec": spec, "status": status})), 3);
     }
 }

@@ -3,6 +3,7 @@
 use super::{Controller, POD_CLAIM_NAME, is_done};
 use crate::objects::{annotation, controller_reference, error_message, is_terminating, name, node_name, uid};
 use api_client::Key;
+use api_client::cached::unpack_claim;
 use api_client::devices::{ClaimName, allocation, claims_of_pod, consumer, is_reserved_for};
 use api_client::events::Level;
 use api_client::worker::Next;
@@ -48,6 +49,7 @@ impl Controller {
                 (Some(claim), _) if is_reserved_for(&claim, &pod) => {}
                 (Some(claim), _) if allocation(&claim).is_some() => {
                     let mut claim = claim.as_ref().clone();
+                    unpack_claim(&mut claim);
                     claim.status.get_or_insert_default().reserved_for.get_or_insert_default().push(consumer(&pod));
                     self.claims(&key).replace_status(name(&claim.metadata), &PostParams::default(), &claim).await?;
                 }
@@ -99,7 +101,8 @@ impl Controller {
             annotations,
             ..ObjectMeta::default()
         };
-        let claim = ResourceClaim { metadata, spec: template.spec, status: None };
+        let mut claim = ResourceClaim { metadata, spec: template.spec, status: None };
+        unpack_claim(&mut claim);
         let created = self.claims(key).create(&PostParams::default(), &claim).await;
         let created = created.map_err(|error| format!("create ResourceClaim: {}", error_message(&error)))?;
         self.writes.record(key, &created);

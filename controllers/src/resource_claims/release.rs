@@ -3,6 +3,7 @@
 use super::{Controller, POD_CLAIM_NAME, is_done};
 use crate::objects::{annotation, controller_of, delete_exactly, is_terminating, uid};
 use api_client::Key;
+use api_client::cached::unpack_claim;
 use api_client::devices::{FINALIZER, allocation, consumers};
 use api_client::key::escape;
 use api_client::worker::Next;
@@ -27,6 +28,9 @@ impl Controller {
             && (has_lost_users || is_terminating(&known.metadata))
             && known.finalizers().iter().any(|one| one == FINALIZER);
         let (api, mut claim) = (self.claims(&key), known.as_ref().clone());
+        if has_lost_users || releases {
+            unpack_claim(&mut claim);
+        }
         if has_lost_users || releases && allocation(&claim).is_some() {
             let status = claim.status.get_or_insert_default();
             status.reserved_for = Some(users);

@@ -4,6 +4,7 @@ use crate::framework::{Failure, Step};
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
 use api_client::Key;
+use api_client::cached::unpack_claim;
 use api_client::devices::{FINALIZER, allocation, consumer, is_reserved_for};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
@@ -86,8 +87,9 @@ impl Reservations {
     }
 
     pub(super) fn deallocate(&self, claim: &ResourceClaim) -> Step<'static> {
-        let (api, claim) = (self.api(claim), ResourceClaim { status: Some(Default::default()), ..claim.clone() });
+        let (api, mut claim) = (self.api(claim), ResourceClaim { status: Some(Default::default()), ..claim.clone() });
         Box::pin(async move {
+            unpack_claim(&mut claim);
             let written = api.replace_status(&claim.name_any(), &PostParams::default(), &claim).await;
             written.map(drop).map_err(|error| Failure::new(format!("failed to deallocate a resourceclaim: {error}")))
         })
@@ -124,6 +126,8 @@ impl Reservations {
                 ..wanted.clone()
             });
             status.reserved_for.get_or_insert_default().push(consumer(&pod.pod));
+            // The wanted allocation has parameters from the informer.
+            unpack_claim(&mut claim);
             match api.replace_status(&name, &parameters, &claim).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 outcome => return Ok(outcome?),
@@ -143,7 +147,7 @@ fn version(claim: &ResourceClaim) -> Option<u64> {
 
 /// True if a claim has the allocation that the decision saw, or the wanted one, which another member of a gang has written.
 fn is_expected(stored: Option<&AllocationResult>, seen: Option<&AllocationResult>, wanted: &AllocationResult) -> bool {
-    // The API server can add or drop other fields.
+    // The API server can add or drop other fields, and informers pack the parameters.
     let [own, wanted] = [stored, Some(wanted)]
         .map(|one| one.map(|one| (one.devices.as_ref().map(|devices| &devices.results), &one.node_selector)));
     stored == seen || own == wanted
@@ -180,5 +184,27 @@ mod tests {
         assert!(is_expected(Some(&wanted), None, &wanted));
         assert!(!is_expected(Some(&other), None, &wanted));
         assert!(!is_expected(None, Some(&wanted), &wanted));
+    }
+
+    #[tokio::test]
+    async fn claims_are_allocated_and_deallocated_with_unpacked_parameters() {
+        let path = "/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/c";
+        let opaque = json!({"driver": "d", "parameters": {"a": 0}});
+        let spec = json!({"devices": {"config": [{"opaque": opaque}]}});
+        let claim = json!({"metadata": {"namespace": "a", "name": "c"}, "spec": spec});
+        let server = api_client::testing::Server::with([(path, claim)]);
+        let cached = || {
+            let mut claim: ResourceClaim = object(server.get(path).unwrap());
+            api_client::Cached::trim(&mut claim);
+            claim
+        };
+        let reservations = Reservations::new(server.client(), Arc::new(Listers::detached()));
+        let wanted: AllocationResult = object(json!(cached().spec));
+        for name in ["first", "second"] {
+            reservations.write_claim(&pod(name), &cached(), &wanted).await.unwrap();
+            assert_eq!(server.get(path).unwrap()["status"]["allocation"]["devices"]["config"][0]["opaque"], opaque);
+        }
+        assert!(reservations.deallocate(&cached()).await.is_ok());
+        assert_eq!(server.get(path).unwrap()["spec"], spec);
     }
 }
