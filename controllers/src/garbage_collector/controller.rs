@@ -37,6 +37,8 @@ const RETRY_PERIOD: Duration = Duration::from_secs(1);
 const FIRST_LIST_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Missing owners that are remembered. When there are more, all are forgotten (kube-controller-manager: 500).
 const ABSENT_MAX: usize = 500;
+/// Longest identity of a missing owner that is remembered. Others are read again for each dependent.
+const ABSENT_IDENTITY_BYTES_MAX: usize = 1024;
 /// Deleted owners that are remembered, in case their kind is deleted next. When there are more, all are forgotten.
 const DELETED_MAX: usize = 20_000;
 /// Time before the finalizer of an orphaning owner is removed. After it, dependents are searched for again: one that was
@@ -336,7 +338,7 @@ impl Collector {
             found => found?,
         };
         Ok(match found {
-            Owner::Absent => {
+            Owner::Absent if identity.text_bytes() <= ABSENT_IDENTITY_BYTES_MAX => {
                 let mut absent = self.absent.lock();
                 if absent.len() >= ABSENT_MAX {
                     absent.clear();

@@ -24,6 +24,12 @@ pub struct Identity {
     pub uid: String,
 }
 
+impl Identity {
+    pub fn text_bytes(&self) -> usize {
+        self.api_version.len() + self.kind.len() + self.namespace.len() + self.name.len() + self.uid.len()
+    }
+}
+
 /// An object of the graph. Cheap to clone, however many owners it has.
 #[derive(Clone, Debug)]
 pub struct Node {

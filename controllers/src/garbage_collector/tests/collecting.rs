@@ -255,3 +255,14 @@ async fn references_with_the_same_name_share_one_request() {
     assert_eq!(cluster.server.requests().iter().filter(|request| request.ends_with("/large")).count(), 1);
     assert_eq!(cluster.server.get(&map("child")).unwrap()["metadata"]["ownerReferences"], json!([owners[1]]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_owner_is_remembered_unless_its_reference_is_very_long() {
+    for (uid_bytes, reads) in [(36, 1), (2000, 2)] {
+        let owners = [json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "u".repeat(uid_bytes)})];
+        let mut cluster = Cluster::new([object("a", &owners, &[]), object("b", &owners, &[])]);
+        cluster.run_until_idle().await;
+        assert_eq!(cluster.remaining(), [""; 0]);
+        assert_eq!(cluster.server.requests().iter().filter(|request| request.ends_with("/gone")).count(), reads);
+    }
+}
