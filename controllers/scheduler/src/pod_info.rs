@@ -229,6 +229,11 @@ impl PodInfo {
     }
 }
 
+/// Length of an object as JSON, for the limits of caches. The decoded object is several times larger.
+pub(crate) fn json_bytes(object: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(object).map_or(0, |json| json.len())
+}
+
 pub(crate) fn nominated_node(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
 }

@@ -30,6 +30,8 @@ const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Events kept for the pods in flight. A pod that missed more is retried as if one of them could help it.
 const MISSED_EVENTS_MAX: usize = 10_000;
+/// Total length as JSON of the pods and nodes in these events. More has the same effect as too many events.
+const MISSED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Time between two attempts that end a backoff early, so that a stream of events cannot keep the scheduler busy with pods that
 /// never fit (kube-scheduler: `SchedulerPopFromBackoffQ`, whose client sends 50 requests per second).
@@ -106,8 +108,9 @@ pub struct SchedulingQueue {
     /// The pods in flight for which events are kept: all whose binding has not started.
     in_flight: HashMap<String, InFlight>,
     arrivals: u64,
-    /// Numbered events since the oldest pod in flight was returned by [`Self::pop`].
-    missed: VecDeque<(u64, ClusterEvent)>,
+    /// Numbered events since the oldest pod in flight was returned by [`Self::pop`], each with its [`ClusterEvent::object_bytes`].
+    missed: VecDeque<(u64, ClusterEvent, usize)>,
+    missed_bytes: usize,
     /// Number of the last event.
     events: u64,
     /// Number of the last event that was dropped because `missed` was full.
@@ -141,6 +144,7 @@ impl SchedulingQueue {
             in_flight: HashMap::new(),
             arrivals: 0,
             missed: VecDeque::new(),
+            missed_bytes: 0,
             events: 0,
             dropped: 0,
         }
@@ -256,10 +260,10 @@ impl SchedulingQueue {
         let queued = Queued { rejected_by, since: now, arrival: self.arrivals, ..queued };
         let deadline = self.hint_budget.deadline(now);
         let missed_help = in_flight.is_some_and(|InFlight { since, is_updated }| {
-            let mut missed = self.missed.iter().filter(|(number, _)| *number > since);
+            let mut missed = self.missed.iter().filter(|(number, ..)| *number > since);
             since < self.dropped
                 || is_updated && self.helps(&queued, &ClusterEvent::Updated)
-                || missed.any(|(_, event)| self.may_help(&queued, event, deadline))
+                || missed.any(|(_, event, _)| self.may_help(&queued, event, deadline))
         });
         self.hint_budget.charge(now);
         if queued.rejected_by.is_empty() || missed_help {
@@ -274,9 +278,11 @@ impl SchedulingQueue {
     pub fn handle_event(&mut self, event: &ClusterEvent, now: Instant) {
         if !self.in_flight.is_empty() {
             self.events += 1;
-            self.missed.push_back((self.events, event.clone()));
-            if self.missed.len() > MISSED_EVENTS_MAX {
-                self.dropped = self.missed.pop_front().map_or(0, |(number, _)| number);
+            let bytes = event.object_bytes();
+            self.missed.push_back((self.events, event.clone(), bytes));
+            self.missed_bytes += bytes;
+            while self.missed.len() > MISSED_EVENTS_MAX || self.missed_bytes > MISSED_BYTES_MAX {
+                self.dropped = self.drop_first_event().unwrap_or(0);
             }
         }
         let waiting =
@@ -440,9 +446,16 @@ impl SchedulingQueue {
             return;
         }
         let oldest = self.in_flight.values().map(|in_flight| in_flight.since).min().unwrap_or(self.events);
-        while self.missed.front().is_some_and(|(number, _)| *number <= oldest) {
-            self.missed.pop_front();
+        while self.missed.front().is_some_and(|(number, ..)| *number <= oldest) {
+            self.drop_first_event();
         }
+    }
+
+    /// Drops the oldest event and returns its number.
+    fn drop_first_event(&mut self) -> Option<u64> {
+        let (number, _, bytes) = self.missed.pop_front()?;
+        self.missed_bytes -= bytes;
+        Some(number)
     }
 }
 
@@ -496,5 +509,20 @@ mod tests {
         assert_eq!(queue.missed.len(), MISSED_EVENTS_MAX);
         queue.reject("p", ["NodeResourcesFit"].into(), now);
         assert_eq!((queue.lengths(), queue.missed.len()), ((0, 1, 0, 0), 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_events_with_large_pods_are_kept() {
+        let (mut queue, now) = (queue(), Instant::now());
+        let large = ClusterEvent::PodAdded(pod(&format!("large image={}", "i".repeat(800_000))));
+        // The second pod has the whole capacity again, and waits because none of its events helps.
+        for (name, events, lengths) in [("p", 3, (0, 1, 0, 0)), ("q", 2, (0, 1, 1, 0))] {
+            queue.put(pod(name), now);
+            queue.pop(now).unwrap();
+            (0..events).for_each(|_| queue.handle_event(&large, now));
+            assert_eq!(queue.missed.len(), 2);
+            queue.reject(name, ["NodeResourcesFit"].into(), now);
+            assert_eq!(queue.lengths(), lengths);
+        }
     }
 }

@@ -4,12 +4,14 @@
 //! these plugins run on one node for the next pod of its class.
 
 use crate::framework::{Cycle, ExtensionPoint, PluginRejection};
-use crate::pod_info::PodInfo;
+use crate::pod_info::{PodInfo, json_bytes};
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 /// Classes whose results are kept; the least recently used one is dropped. Each takes about 100 bytes per node.
 const CLASSES_MAX: usize = 32;
+/// Total length as JSON of the classes' example pods, which stay in memory after their deletion. The most recent class is always kept.
+const EXAMPLES_BYTES_MAX: usize = 512 * 1024;
 /// Different rejections that a class remembers for sharing. When there are more, all are forgotten.
 const DISTINCT_REJECTIONS_MAX: usize = 256;
 
@@ -24,6 +26,7 @@ pub(super) struct Classes {
 pub(super) struct Class {
     profile: &'static str,
     example: Arc<PodInfo>,
+    example_bytes: usize,
     pub(super) rejections: PerNode<Option<Arc<PluginRejection>>>,
     pub(super) distinct_rejections: DistinctRejections,
     /// Scores before normalization, in the order of the profile's plugins.
@@ -75,11 +78,18 @@ impl Classes {
         self.classes.push_front(known.unwrap_or_else(|| Class {
             profile: cycle.profile.name,
             example: Arc::clone(cycle.pod),
+            example_bytes: json_bytes(&*cycle.pod.pod),
             rejections: PerNode::default(),
             distinct_rejections: DistinctRejections::default(),
             scores: vec![PerNode::default(); cycle.profile.weighted(ExtensionPoint::Score).len()],
         }));
-        self.classes.truncate(CLASSES_MAX);
+        let mut bytes = 0;
+        let fitting = self.classes.iter().take_while(|class| {
+            bytes += class.example_bytes;
+            bytes <= EXAMPLES_BYTES_MAX
+        });
+        let kept = fitting.count().clamp(1, CLASSES_MAX);
+        self.classes.truncate(kept);
         &mut self.classes[0]
     }
 }
@@ -109,5 +119,14 @@ mod tests {
         let copies: std::collections::HashSet<_> =
             cached.map(|(_, one)| std::ptr::from_ref(one.as_deref().unwrap())).collect();
         assert_eq!(copies.len(), 2);
+    }
+
+    #[test]
+    fn few_classes_of_large_pods_are_kept() {
+        let mut bench = Bench::new(&["a"], &[]);
+        for (image_bytes, classes) in [(1, 1), (300_000, 2), (2, 3), (300_001, 2), (600_000, 1), (3, 1)] {
+            assert_eq!(bench.feasible(&format!("p image={}", "i".repeat(image_bytes))), "a");
+            assert_eq!(bench.algorithm.classes.classes.len(), classes, "{image_bytes}");
+        }
     }
 }

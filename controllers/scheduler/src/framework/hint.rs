@@ -1,6 +1,6 @@
 //! Events that may make a rejected pod schedulable (kube-scheduler: QueueingHints).
 
-use crate::pod_info::PodInfo;
+use crate::pod_info::{PodInfo, json_bytes};
 use api_client::Key;
 use api_client::volumes::claims_of_pod;
 use k8s_openapi::api::core::v1::Node;
@@ -43,6 +43,15 @@ impl ClusterEvent {
             pod.namespace() == claim.namespace && claims_of_pod(&pod.pod).any(|own| own.claim == claim.name)
         };
         matches!(self, Self::Storage(claim) if claim.as_ref().is_none_or(is_own))
+    }
+
+    /// Length as JSON of the pod or the nodes that the event keeps in memory.
+    pub(crate) fn object_bytes(&self) -> usize {
+        match self {
+            Self::Node { old, new } => json_bytes(&old.as_deref()) + json_bytes(&**new),
+            Self::PodAdded(info) | Self::PodGone(info) => json_bytes(&*info.pod),
+            Self::NodeGone | Self::Storage(_) | Self::Devices | Self::PodGroup(_) | Self::Updated => 0,
+        }
     }
 
     /// Name of the event in kube-scheduler, for metrics.
