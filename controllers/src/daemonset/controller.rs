@@ -1,6 +1,6 @@
 //! Watches DaemonSets, their pods and the nodes, and carries out the plan.
 
-use super::fit::{HASH, template_for};
+use super::fit::{HASH, fit, template_for};
 use super::plan::{self, Observed, Plan};
 use crate::history::{self, History, Source};
 use crate::objects::{controller_of, is_terminating, name, uid};
@@ -135,7 +135,12 @@ impl Controller {
         candidates.extend(index.orphans_in(&key.namespace));
         let api = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = ownership::claim_all(set.as_ref(), &sets, Some(&spec.selector), candidates, &api).await?;
-        let nodes = self.context.informers.nodes.index().list();
+        let mut nodes = Vec::new();
+        for node in self.context.informers.nodes.index().list() {
+            // Lets other tasks run: a template can have tens of thousands of tolerations and affinity terms.
+            tokio::task::coop::consume_budget().await;
+            nodes.push((fit(&set, &node), node));
+        }
         let hash = history.current.metadata.labels.as_ref().and_then(|labels| labels.get(HASH)).cloned();
         let hash = hash.unwrap_or_default();
         let observed = Observed { set: &set, nodes: &nodes, pods: &pods, hash: &hash, now: Timestamp::now() };

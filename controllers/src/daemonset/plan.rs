@@ -1,6 +1,6 @@
 //! Decides which pods of a DaemonSet to create and delete, and computes its status. Pure.
 
-use super::fit::{Fit, fit, is_updated, target};
+use super::fit::{Fit, is_updated, target};
 use crate::objects::{
     created, is_available, is_finished, is_terminating, name, node_name, phase, ready_condition, share_of,
 };
@@ -16,7 +16,8 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(super) struct Observed<'a> {
     pub set: &'a DaemonSet,
-    pub nodes: &'a [Arc<Node>],
+    /// All nodes, each with the result of its check against the template.
+    pub nodes: &'a [(Fit, Arc<Node>)],
     /// The pods that belong to the set.
     pub pods: &'a [Arc<Pod>],
     /// Hash of the current template.
@@ -48,7 +49,7 @@ impl Observed<'_> {
         let mut places: Places<'_> = self
             .nodes
             .iter()
-            .map(|node| (name(&node.metadata), Place { fit: fit(self.set, node), pods: Vec::new() }))
+            .map(|(fit, node)| (name(&node.metadata), Place { fit: *fit, pods: Vec::new() }))
             .collect();
         for pod in self.pods {
             // A pod that has ended and is being deleted needs nothing from this controller.

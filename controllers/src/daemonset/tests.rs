@@ -49,9 +49,10 @@ fn pod(text: &str) -> Arc<Pod> {
 }
 
 fn check(strategy: Value, nodes: &[&str], pods: &[&str], expected: &str) {
-    let nodes: Vec<_> = nodes.iter().map(|text| node(&text[..2], text[2..].trim_start())).collect();
+    let nodes = nodes.iter().map(|text| node(&text[..2], text[2..].trim_start()));
     let all: Vec<_> = pods.iter().map(|text| pod(text)).collect();
     let (set, now) = (set(strategy), NOW.parse::<Timestamp>().unwrap());
+    let nodes: Vec<_> = nodes.map(|node| (fit(&set, &node), node)).collect();
     let plan = plan::plan(&Observed { set: &set, nodes: &nodes, pods: &all, hash: "h2", now });
     let names =
         |pods: &[Arc<Pod>]| pods.iter().map(|pod| pod.metadata.name.clone().unwrap()).collect::<Vec<_>>().join(" ");
@@ -130,7 +131,7 @@ fn daemons_tolerate_nodes_with_problems_and_are_created_for_one_node() {
 #[test]
 fn the_status_counts_nodes() {
     let (set, now) = (set(json!({})), NOW.parse::<Timestamp>().unwrap());
-    let nodes = [node("n1", ""), node("n2", ""), node("n3", "a:NoExecute")];
+    let nodes = [node("n1", ""), node("n2", ""), node("n3", "a:NoExecute")].map(|node| (fit(&set, &node), node));
     let pods = [pod("p1 n1 new ready"), pod("p3 n3")];
     let status = plan::status(&Observed { set: &set, nodes: &nodes, pods: &pods, hash: "h2", now }, true);
     assert_eq!(
@@ -177,4 +178,21 @@ async fn a_generation_is_observed_also_if_its_pods_are_rejected() {
     context.informers.nodes.apply(Node::clone(&node("n1", "")));
     assert!(Controller::new(&context).reconcile(api_client::Key::new("a", "agent")).await.is_err());
     assert_eq!(server.get(path).unwrap()["status"]["observedGeneration"], 2);
+}
+
+#[tokio::test]
+async fn other_tasks_run_while_many_nodes_are_checked() {
+    let context = testing::context(&Server::default().client());
+    context.informers.daemon_sets.apply(set(json!({})));
+    for number in 0..3000 {
+        context.informers.nodes.apply(testing::typed(json!({"metadata": {"name": format!("n{number}")}})));
+    }
+    let controller = Controller::new(&context);
+    let (mut work, mut polls) = (Box::pin(controller.reconcile(api_client::Key::new("a", "agent"))), 0);
+    let counting = std::future::poll_fn(|task| {
+        polls += 1;
+        work.as_mut().poll(task)
+    });
+    counting.await.unwrap();
+    assert!(polls > 20, "{polls}");
 }
