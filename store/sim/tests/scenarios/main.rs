@@ -493,3 +493,27 @@ async fn small_writes_are_purged_long_before_their_payload_is_as_long_as_the_lim
     let bytes = cluster.disk(0).allocated();
     assert!(bytes < LOG_BYTES_MAX, "the log has {bytes} bytes");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_leader_does_not_choose_a_dead_successor() {
+    // In simulated time. No election timeout ends this soon.
+    const THREE_HEARTBEATS: Duration = Duration::from_millis(300);
+    let cluster = new_cluster(5, 7);
+    for member in 0..5 {
+        cluster.start(member).await.unwrap();
+    }
+    leader(&cluster).await;
+    wait_for_version(&cluster, version::NEWEST).await;
+    tokio::time::sleep(THREE_HEARTBEATS).await;
+    let old = leader(&cluster).await;
+    // All logs are equal, and the highest id wins a tie.
+    cluster.crash((0..5).filter(|member| *member != old).max_by_key(|member| id(&cluster, *member)).unwrap());
+    tokio::time::sleep(THREE_HEARTBEATS).await;
+    let check = async {
+        tokio::time::sleep(THREE_HEARTBEATS).await;
+        cluster.all_running().iter().any(|(member, running)| *member != old && running.member.status().is_leader)
+    };
+    let (stopped, has_successor) = tokio::join!(cluster.stop(old), check);
+    stopped.unwrap();
+    assert!(has_successor);
+}

@@ -1,5 +1,6 @@
 //! Stops a member: transfers the leadership, stops consensus, flushes the state and closes the log.
 
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::Replica;
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replica {
-    /// Transfers the leadership to the most up-to-date follower, to save an election timeout.
+    /// Transfers the leadership to the most up-to-date follower that responds, to save an election timeout.
     pub(crate) async fn transfer_leadership(&self) {
         let own = self.identity.member_id;
         let successor = {
@@ -19,7 +20,13 @@ impl Replica {
             let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
             let followers = metrics.replication.iter().flatten();
             let candidates = followers.filter(|(id, matched)| **id != own && matched.is_some() && voters.contains(id));
-            candidates.max_by_key(|(_, matched)| **matched).map(|(id, _)| *id)
+            let best = candidates.max_by_key(|&(id, matched)| {
+                let heard = metrics.heartbeat.as_ref().and_then(|heard| *heard.get(id)?);
+                let responds = heard.is_some_and(|at| at.elapsed() < self.retention.silence_max);
+                // Without writes all logs are equal. The follower that responded last then wins.
+                (responds, *matched, heard.map(|at| *at))
+            });
+            best.map(|(id, _)| *id)
         };
         let Some(successor) = successor else { return };
         if self.raft.trigger().transfer_leader(successor).await.is_err() {
