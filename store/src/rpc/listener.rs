@@ -1,5 +1,6 @@
 //! Listening sockets: bound before anything else starts, served until the shutdown.
 
+use daemon::addresses::expendable;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -7,7 +8,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::ready;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +34,10 @@ use crate::peer::{MESSAGE_BYTES_MAX, PeerService, SharedHandler};
 
 /// A TLS handshake that takes longer ends the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent TLS handshakes on one listener. Above this the oldest one is ended, not the new one: anyone can connect and
+/// Concurrent TLS handshakes on one listener. Above this an old one is ended, not the new one: anyone can connect and
 /// stall, and the other members must still get through.
 const HANDSHAKES_MAX: usize = 1_024;
-/// Connections to one port for metrics without TLS. Above this the oldest one is closed, so that stalled ones cannot keep out probes
+/// Connections to one port for metrics without TLS. Above this an old one is closed, so that stalled ones cannot keep out probes
 /// and need no timeout. Each can buffer about 450 KB of headers.
 const PLAIN_CONNECTIONS_MAX: usize = 128;
 /// Threads of a [`HandshakeThread`] that read the certificate files. Further handshakes wait for them.
@@ -191,20 +192,20 @@ impl Listener {
         let mut handshakes = Slots::new(HANDSHAKES_MAX);
         let mut plain_connections = Slots::new(PLAIN_CONNECTIONS_MAX);
         loop {
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
+            let (stream, client) = match self.listener.accept().await {
+                Ok((stream, address)) => (stream, address.ip()),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection; retrying");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            let tls = self.tls.clone().map(|tls| (tls, handshakes.take()));
+            let tls = self.tls.clone().map(|tls| (tls, handshakes.take(client)));
             let (protocols, limits) = (self.protocols, self.limits);
             let (service, stop) = (service.clone(), owner.token().clone());
             let served = begin(stream, tls, destination.clone(), protocols, limits, service, stop);
             if protocols == Protocols::Http1 {
-                spawn_connection(owner, serve_in_slot(plain_connections.take(), served));
+                spawn_connection(owner, serve_in_slot(plain_connections.take(client), served));
             } else {
                 spawn_connection(owner, served);
             }
@@ -225,7 +226,7 @@ fn spawn_connection(owner: &Supervisor, served: impl Future<Output = Result<(), 
 async fn serve_in_slot(slot: Slot, served: impl Future<Output = Result<(), BoxError>>) -> Result<(), BoxError> {
     tokio::select! {
         biased;
-        _ = slot => Err("closed the oldest connection because there are too many".into()),
+        _ = slot => Err("closed the connection because there are too many".into()),
         outcome = served => outcome,
     }
 }
@@ -247,7 +248,7 @@ async fn begin(
     let mut stream = tokio::select! {
         biased;
         () = stop.cancelled() => return Ok(()),
-        _ = &mut handshake => return Err("ended the oldest handshake because there are too many".into()),
+        _ = &mut handshake => return Err("ended the handshake because there are too many".into()),
         shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, Arc::clone(&tls).accept(stream)) => shaken??,
     };
     drop(handshake);
@@ -302,7 +303,7 @@ impl Drop for HandshakeThread {
 struct Slots {
     max: usize,
     /// The oldest first.
-    taken: VecDeque<oneshot::Sender<Infallible>>,
+    taken: VecDeque<(IpAddr, oneshot::Sender<Infallible>)>,
 }
 
 /// A slot, until it is dropped. Resolves if its handshake or connection has to end.
@@ -313,16 +314,17 @@ impl Slots {
         Self { max, taken: VecDeque::new() }
     }
 
-    /// Takes a free slot, or else the oldest one.
-    fn take(&mut self) -> Slot {
+    /// Takes a free slot, or else the oldest one of the address with the most.
+    fn take(&mut self, client: IpAddr) -> Slot {
         if self.taken.len() >= self.max {
-            self.taken.retain(|slot| !slot.is_closed());
+            self.taken.retain(|(_, slot)| !slot.is_closed());
         }
         if self.taken.len() >= self.max {
-            self.taken.pop_front();
+            let position = expendable(self.taken.iter().map(|(address, _)| *address));
+            self.taken.remove(position);
         }
         let (taken, slot) = oneshot::channel();
-        self.taken.push_back(taken);
+        self.taken.push_back((client, taken));
         slot
     }
 }
@@ -334,13 +336,14 @@ mod tests {
 
     #[test]
     fn stalled_handshakes_do_not_keep_out_new_ones() {
+        let client = IpAddr::from([192, 0, 2, 1]);
         let mut handshakes = Slots::new(3);
-        let mut stalled: Vec<Slot> = (0..2).map(|_| handshakes.take()).collect();
-        drop(handshakes.take());
-        stalled.push(handshakes.take());
+        let mut stalled: Vec<Slot> = (0..2).map(|_| handshakes.take(client)).collect();
+        drop(handshakes.take(client));
+        stalled.push(handshakes.take(client));
         let has_ended = |handshake: &mut Slot| handshake.now_or_never().is_some();
         assert_eq!(stalled.iter_mut().map(has_ended).collect::<Vec<_>>(), [false; 3]);
-        let mut new = handshakes.take();
+        let mut new = handshakes.take(client);
         assert_eq!(stalled.iter_mut().map(has_ended).collect::<Vec<_>>(), [true, false, false]);
         assert!(!has_ended(&mut new));
     }

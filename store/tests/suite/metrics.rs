@@ -5,7 +5,7 @@ use crate::support::*;
 use store::{Config, Member, start};
 use store_types::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 async fn serve(data_dir: &std::path::Path) -> Member {
     let urls = vec!["http://127.0.0.1:0".to_owned()];
@@ -176,6 +176,27 @@ async fn the_open_port_for_metrics_does_not_serve_http2() {
     connection.write_all(daemon::frames::PREFACE).await.unwrap();
     let first = tokio::time::timeout(LIMIT, connection.read_u8()).await.expect("no response in time");
     assert_ne!(first.ok(), Some(0), "the member has sent the beginning of a frame");
+    member.shut_down().await;
+}
+
+/// The limit of TLS handshakes uses the same code, but needs more sockets than a test may open.
+#[tokio::test]
+async fn a_flood_from_one_address_does_not_close_the_connection_of_another() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = serve(directory.path()).await;
+    let address = member.metrics_addresses()[0];
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+    let mut honest = socket.connect(address).await.unwrap();
+    let mut stalled = Vec::new();
+    for _ in 0..128 {
+        stalled.push(TcpStream::connect(address).await.unwrap());
+    }
+    assert_eq!(request(address, "GET", "/livez").await.0, "HTTP/1.1 200 OK");
+    honest.write_all(b"GET /livez HTTP/1.1\r\nHost: store\r\n\r\n").await.unwrap();
+    let first = tokio::time::timeout(LIMIT, honest.read_u8()).await.expect("no response in time");
+    assert_eq!(first.ok(), Some(b'H'));
+    drop((honest, stalled));
     member.shut_down().await;
 }
 

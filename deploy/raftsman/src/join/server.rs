@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::files;
 use crate::pki::{ENCRYPTION_FILE, Pki};
 use anyhow::{Context, Result, bail, ensure};
+use daemon::addresses::expendable;
 use daemon::{OnError, Supervisor, TaskKind};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -319,16 +320,6 @@ impl Admission {
             node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),
         })
     }
-}
-
-/// Selects the connection that ends when there are too many: the oldest one of the address with the most. The argument has the
-/// addresses of all connections, oldest first. Those of an IPv6 /64 count as one.
-fn expendable(clients: impl Iterator<Item = IpAddr> + Clone) -> usize {
-    let clients = clients.map(daemon::addresses::network);
-    let mut counts = BTreeMap::<IpAddr, usize>::new();
-    clients.clone().for_each(|client| *counts.entry(client).or_default() += 1);
-    let most = counts.values().max().copied();
-    clients.into_iter().position(|client| counts.get(&client).copied() == most).unwrap_or_default()
 }
 
 impl Invitations {
