@@ -34,9 +34,14 @@ pub fn connect<IO: AsyncRead + AsyncWrite + Unpin>(
     name: ServerName<'static>,
     io: IO,
 ) -> Connect<IO> {
-    let mut config = ClientConfig::clone(connector.config());
+    TlsConnector::from(Arc::new(limit_tickets(connector.config()))).connect(name, io)
+}
+
+/// A copy of the settings with the limit of session tickets. It counts them, so each connection needs its own.
+pub fn limit_tickets(config: &ClientConfig) -> ClientConfig {
+    let mut config = config.clone();
     config.time_provider = Arc::new(TicketLimit::default());
-    TlsConnector::from(Arc::new(config)).connect(name, io)
+    config
 }
 
 /// rustls accepts any number of tickets, and copies the server's chain for each one, even if resumption is disabled.

@@ -1,8 +1,8 @@
-//! Clients of API servers and scheduler extenders, with the limit for certificate chains.
+//! Clients of API servers and scheduler extenders, with the limits for certificate chains and session tickets.
 //! The client of kube does not accept another verifier.
 
 use api::outbound::Trust;
-use api_streams::tls::Verifier;
+use api_streams::tls::{Verifier, limit_tickets};
 use daemon::certificates::Roots;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_timeout::TimeoutConnector;
@@ -14,10 +14,10 @@ use kube::{Client, Config};
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use tower::retry::RetryLayer;
-use tower::{BoxError, ServiceBuilder};
+use tower::{BoxError, ServiceBuilder, ServiceExt};
 
-/// A client that trusts the CAs of the configuration, or those of the machine if it has none. Without a verification it is the
-/// client of kube instead. A proxy is an error, because kube is built without support for proxies.
+/// A client that trusts the CAs of the configuration, or those of the machine if it has none.
+/// A proxy is an error, because kube is built without support for proxies.
 ///
 /// # Panics
 /// No default provider of rustls is installed. `main` installs one; a test must do so itself.
@@ -26,28 +26,35 @@ pub(crate) fn client(config: Config) -> kube::Result<Client> {
 }
 
 fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -> kube::Result<Client> {
-    if config.accept_invalid_certs || config.proxy_url.is_some() {
+    if config.proxy_url.is_some() {
         return Client::try_from(config);
     }
-    let trust = config.root_cert.clone().map_or_else(default_trust, |authorities| {
-        Arc::new(Trust::from(Roots::parsable(authorities.into_iter().map(CertificateDer::from))))
+    let trust = (!config.accept_invalid_certs).then(|| {
+        config.root_cert.clone().map_or_else(default_trust, |authorities| {
+            Arc::new(Trust::from(Roots::parsable(authorities.into_iter().map(CertificateDer::from))))
+        })
     });
     // Without a list, kube would load the CAs of the machine for a verifier that is replaced.
     config.root_cert.get_or_insert_default();
     let mut tls = config.rustls_client_config()?;
-    let verifier = Verifier { provider: Arc::clone(tls.crypto_provider()), check: Some(trust) };
-    tls.dangerous().set_certificate_verifier(Arc::new(verifier));
+    if let Some(trust) = trust {
+        let verifier = Verifier { provider: Arc::clone(tls.crypto_provider()), check: Some(trust) };
+        tls.dangerous().set_certificate_verifier(Arc::new(verifier));
+    }
     // rustls resumes a session without verifying the certificate, which may have expired.
     tls.resumption = rustls::client::Resumption::disabled();
 
-    let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
-    if let Some(name) = config.tls_server_name.clone() {
-        let name = ServerName::try_from(name).map_err(RustlsTlsError::InvalidServerName);
-        https = https.with_server_name_resolver(FixedServerNameResolver::new(name.map_err(kube::Error::RustlsTls)?));
-    }
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    let mut connector = TimeoutConnector::new(https.enable_http1().wrap_connector(tcp));
+    let name = config.tls_server_name.clone().map(ServerName::try_from).transpose();
+    let name = name.map_err(RustlsTlsError::InvalidServerName).map_err(kube::Error::RustlsTls)?;
+    let mut connector = TimeoutConnector::new(tower::service_fn(move |uri: http::Uri| {
+        let mut https = HttpsConnectorBuilder::new().with_tls_config(limit_tickets(&tls)).https_or_http();
+        if let Some(name) = name.clone() {
+            https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
+        }
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        https.enable_http1().wrap_connector(tcp).oneshot(uri)
+    }));
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
     connector.set_write_timeout(config.write_timeout);
@@ -70,8 +77,38 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
     use rustls::ServerConfig;
     use rustls::pki_types::PrivateKeyDer;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
+
+    #[tokio::test]
+    async fn a_flood_of_session_tickets_ends_only_its_own_connection() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+        let server = ServerConfig::builder().with_no_client_auth();
+        let mut server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
+        for is_insecure in [true, false] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut config = Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());
+            (config.accept_invalid_certs, config.root_cert) = (is_insecure, Some(vec![own.cert.der().to_vec()]));
+            let client = client(config).unwrap();
+            for (tickets, want) in [(200, false), (16, true)] {
+                server.send_tls13_tickets = tickets;
+                let acceptor = TlsAcceptor::from(Arc::new(server.clone()));
+                let serve = async {
+                    let mut stream = acceptor.accept(listener.accept().await?.0).await?;
+                    stream.read_u8().await?;
+                    stream.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").await?;
+                    stream.flush().await?;
+                    Ok::<_, std::io::Error>(stream)
+                };
+                let request = http::Request::get("/").body(Body::empty()).unwrap();
+                let (_stream, response) = tokio::join!(serve, client.send(request));
+                assert_eq!(response.is_ok(), want, "{is_insecure}, {tickets}");
+            }
+        }
+    }
 
     #[tokio::test]
     async fn a_client_uses_only_the_first_intermediates_of_an_api_server() {
