@@ -5,10 +5,14 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use std::error::Error;
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{Connect, TlsConnector};
+
+pub const TOO_MANY_TICKETS: &str = "tls: the server sent too many session tickets";
 
 /// Entries in the chain of a server. A handshake can contain 11,000 tiny ones, which the connection would keep.
 const CHAIN_MAX: usize = 256;
@@ -42,6 +46,20 @@ pub fn limit_tickets(config: &ClientConfig) -> ClientConfig {
     let mut config = config.clone();
     config.time_provider = Arc::new(TicketLimit::default());
     config
+}
+
+/// Replaces an error that the limit of session tickets has caused, which rustls reports as a failure of the clock.
+pub fn explain<E: Error + Send + Sync + 'static>(error: E) -> Box<dyn Error + Send + Sync> {
+    if is_ticket_limit(&error) { TOO_MANY_TICKETS.into() } else { Box::new(error) }
+}
+
+fn is_ticket_limit(error: &(dyn Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        return is_ticket_limit(inner);
+    }
+    error.downcast_ref::<rustls::Error>() == Some(&rustls::Error::FailedToGetCurrentTime)
+        || error.source().is_some_and(is_ticket_limit)
 }
 
 /// rustls accepts any number of tickets, and copies the server's chain for each one, even if resumption is disabled.
@@ -114,5 +132,21 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("connection error")]
+    struct Outer(#[source] io::Error);
+
+    #[test]
+    fn only_the_error_of_the_ticket_limit_is_replaced() {
+        let message = |cause: rustls::Error| explain(Outer(io::Error::other(cause))).to_string();
+        assert_eq!(message(rustls::Error::FailedToGetCurrentTime), TOO_MANY_TICKETS);
+        assert_eq!(message(rustls::Error::DecryptError), "connection error");
     }
 }

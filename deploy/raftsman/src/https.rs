@@ -2,7 +2,7 @@
 //! The client of kube does not accept another verifier.
 
 use api::outbound::Trust;
-use api_streams::tls::{Verifier, limit_tickets};
+use api_streams::tls::{Verifier, explain, limit_tickets};
 use daemon::certificates::Roots;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_timeout::TimeoutConnector;
@@ -14,7 +14,7 @@ use kube::{Client, Config};
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use tower::retry::RetryLayer;
-use tower::{BoxError, ServiceBuilder, ServiceExt};
+use tower::{ServiceBuilder, ServiceExt};
 
 /// A client that trusts the CAs of the configuration, or those of the machine if it has none.
 /// A proxy is an error, because kube is built without support for proxies.
@@ -65,7 +65,7 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
         .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
-        .map_err(BoxError::from)
+        .map_err(explain::<legacy::Error>)
         .service(connections);
     Ok(Client::new(service, config.default_namespace))
 }

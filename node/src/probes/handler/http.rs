@@ -8,6 +8,7 @@
 
 use super::url::Url;
 use super::{TEXT_BYTES_MAX, Target, connect, text};
+use api_streams::tls::{TOO_MANY_TICKETS, explain};
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use rustls::pki_types::ServerName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,12 +172,12 @@ async fn exchange(
     let stream: Box<dyn AsyncRead + Send + Unpin> = Box::new(stream);
     let mut reader = BufReader::new(stream).take(HEAD_BYTES_MAX);
     loop {
-        let first = read_line(&mut reader).await.map_err(|error| error.to_string())?;
+        let first = read_line(&mut reader).await.map_err(|error| explain(error).to_string())?;
         if first.is_empty() {
             return Err("EOF".to_owned());
         }
         let code = status_code(first.as_bytes()).ok_or_else(|| malformed(first.as_bytes()))?;
-        let headers = read_headers(&mut reader).await.map_err(|error| error.to_string())?;
+        let headers = read_headers(&mut reader).await.map_err(|error| explain(error).to_string())?;
         if !matches!(code, 100 | 102..=199) {
             return Ok(Response { code, headers, body: reader });
         }
@@ -222,6 +223,7 @@ fn tls_cause(error: &io::Error) -> Cause {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidMessage(_)) => Cause::PlainResponse,
+        Some(rustls::Error::FailedToGetCurrentTime) => Cause::Other(TOO_MANY_TICKETS.to_owned()),
         Some(other) => Cause::Other(format!("remote error: tls: {other}")),
         None => Cause::Other(error.to_string()),
     }
