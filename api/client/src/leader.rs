@@ -21,9 +21,11 @@ use tokio_util::sync::CancellationToken;
 /// Time without a renewal after which another candidate may take the Lease.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// Time since its last renewal after which the holder stops leading.
-const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// Time between two attempts to acquire or renew the Lease.
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
+/// Time between two reads of [`Term::extend_by_reads`].
+const READ_PERIOD: Duration = Duration::from_millis(500);
 
 /// The Lease and the candidate of an election.
 #[derive(Clone, Debug)]
@@ -40,6 +42,30 @@ pub struct Term {
     pub token: CancellationToken,
     /// Rejects writes after the end of the term. All writes as the leader must go through it.
     pub fence: Fence,
+    /// True if the Lease was taken from a holder that had not released it.
+    pub follows_expiry: bool,
+}
+
+impl Term {
+    /// Continues the term while reads show `identity` as the holder, even if renewals fail. Ends the term and returns when they
+    /// show another holder. Reads need a quorum, so the term of a server that is cut off still ends.
+    ///
+    /// The Lease can then expire during the term. Therefore a successor with [`Self::follows_expiry`] must wait for
+    /// [`RENEW_DEADLINE`], or verify that this process has stopped acting.
+    pub async fn extend_by_reads(&self, leases: &Api<Lease>, name: &str, identity: &str) {
+        loop {
+            tokio::time::sleep(READ_PERIOD).await;
+            let began = Instant::now();
+            // The renewals log the errors of the API.
+            let Ok(Ok(lease)) = tokio::time::timeout(RETRY_PERIOD, leases.get(name)).await else { continue };
+            let holder = lease.spec.and_then(|spec| spec.holder_identity);
+            if holder.as_deref() != Some(identity) || self.fence.check().is_err() {
+                self.fence.close();
+                return self.token.cancel();
+            }
+            self.fence.extend(began + RENEW_DEADLINE);
+        }
+    }
 }
 
 /// Runs `body` for each term in which this process leads, and returns when `token` is cancelled. `body` must end soon after
@@ -50,12 +76,16 @@ where
     F: FnMut(Term) -> R,
     R: Future<Output = ()>,
 {
-    let mut candidate = Candidate { leases, election, observed: None };
+    let mut candidate = Candidate { leases, election, observed: None, follows_expiry: false };
     let gauge = metrics::leader(candidate.election.lease);
     while let Some(acquired) = candidate.acquire(&token).await {
         tracing::info!(lease = candidate.election.lease, "started leading");
         gauge.set(1);
-        let term = Term { token: token.child_token(), fence: Fence::until(acquired + RENEW_DEADLINE) };
+        let term = Term {
+            token: token.child_token(),
+            fence: Fence::until(acquired + RENEW_DEADLINE),
+            follows_expiry: candidate.follows_expiry,
+        };
         let renewing = async {
             candidate.hold(&term).await;
             term.token.cancel();
@@ -84,6 +114,8 @@ struct Candidate {
     /// The Lease as last read, and when it was first read in this state. Expiry is measured by this clock, never by the
     /// holder's.
     observed: Option<(LeaseSpec, Instant)>,
+    /// See [`Term::follows_expiry`]. Set before the write, whose response can be lost.
+    follows_expiry: bool,
 }
 
 /// Result of one attempt to write the Lease.
@@ -154,6 +186,9 @@ impl Candidate {
         let is_ours = spec.holder_identity.as_deref() == Some(identity);
         if !is_ours && (is_leading || !may_acquire(&spec, since)) {
             return Ok(Attempt::Lost);
+        }
+        if !is_ours {
+            self.follows_expiry = spec.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty());
         }
         lease.spec = Some(claim(&spec, identity, now));
         attempt_result(self.leases.replace(name, &PostParams::default(), &lease).await)

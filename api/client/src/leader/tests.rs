@@ -113,3 +113,45 @@ async fn a_term_ends_when_another_candidate_holds_the_lease_but_not_on_other_cha
     };
     tokio::join!(running, watched);
 }
+
+#[tokio::test(start_paused = true)]
+async fn reads_extend_a_term_until_they_fail_or_show_another_holder() {
+    for is_taken in [false, true] {
+        // Renewals and reads have separate servers, so that they can fail separately.
+        let (server, token) = (Server::default(), CancellationToken::new());
+        let readable = Server::with([(LEASE, lease(&held_by("me")))]);
+        let leases: Api<Lease> = Api::namespaced(readable.client(), "kube-system");
+        let (running, mut terms) = compete(&server, &token);
+        let watched = async {
+            let term = terms.recv().await.unwrap();
+            server.fail_requests(Some(500));
+            let _ = tokio::time::timeout(LEASE_DURATION * 4, term.extend_by_reads(&leases, "test", "me")).await;
+            assert_eq!((term.fence.check(), term.token.is_cancelled()), (Ok(()), false));
+            let limit = if is_taken {
+                readable.put(LEASE, lease(&held_by("other")));
+                RETRY_PERIOD
+            } else {
+                readable.fail_requests(Some(500));
+                RENEW_DEADLINE
+            };
+            let _ = tokio::time::timeout(limit, term.extend_by_reads(&leases, "test", "me")).await;
+            assert_eq!(term.fence.check(), Err(NotLeading));
+            term.token.cancelled().await;
+            token.cancel();
+        };
+        tokio::join!(running, watched);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_term_reports_that_the_former_holder_did_not_release_the_lease() {
+    for (holder, follows_expiry) in [("other", true), ("", false), ("me", false)] {
+        let (server, token) = (Server::with([(LEASE, lease(&held_by(holder)))]), CancellationToken::new());
+        let (running, mut terms) = compete(&server, &token);
+        let watched = async {
+            assert_eq!(terms.recv().await.unwrap().follows_expiry, follows_expiry, "{holder}");
+            token.cancel();
+        };
+        tokio::join!(running, watched);
+    }
+}

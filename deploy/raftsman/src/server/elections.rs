@@ -63,7 +63,7 @@ impl Elections {
 
 async fn lead<R: Future<Output = ()>>(
     lease: &str,
-    Term { token, fence }: Term,
+    Term { token, fence, .. }: Term,
     start: impl Fn(Supervisor, Fence) -> R,
 ) {
     // Handlers of informers start tasks from another thread.

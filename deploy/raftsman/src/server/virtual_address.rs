@@ -3,6 +3,9 @@
 //!
 //! The address has a lifetime of seconds, which the holder extends. So the kernel removes it before the Lease expires, even if
 //! the process is killed or hangs. Other servers take the Lease as soon as the address is gone: see [`takeover`].
+//!
+//! The holder keeps the address while it reads its name in the Lease, because administrators need the address to repair a full store
+//! or a webhook that rejects renewals. A server that takes an expired Lease therefore waits until the address is gone.
 
 mod takeover;
 
@@ -20,12 +23,14 @@ use node::programs;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const LEASE: &str = "raftsman-virtual-address";
 const CANDIDATE: TaskKind = TaskKind { name: "virtual address", on_error: OnError::ShutDown };
 /// Time for which the address outlives a killed process. No other server takes it before that.
 const LIFETIME: Duration = Duration::from_secs(4);
+/// Maximum time for which a server has the address after it lost the Lease, with a margin of a second.
+const HANDOVER_MAX: Duration = Duration::from_secs(leader::RENEW_DEADLINE.as_secs() + LIFETIME.as_secs() + 1);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between the announcements with which neighbors update their ARP caches. They are repeated because they can be lost.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,6 +39,8 @@ struct Candidate {
     address: Ipv4Addr,
     /// Selects the network device.
     own: IpAddr,
+    /// The API's port of the virtual address.
+    probed: SocketAddr,
     identity: String,
     leases: Api<Lease>,
 }
@@ -46,7 +53,7 @@ pub(super) fn start(config: &Config, identity: &str, api: &Handle, candidates: &
     let (identity, api, token) = (identity.to_owned(), api.clone(), candidates.token().clone());
     candidates.spawn(CANDIDATE, async move {
         let leases = Api::namespaced(clients::component(&api, CONTROLLER_MANAGER, &Fence::open()), "kube-system");
-        let candidate = &Candidate { address, own, identity, leases };
+        let candidate = &Candidate { address, own, probed, identity, leases };
         // A new election finds the Lease that was taken over in its first attempt.
         loop {
             let election = Election { lease: LEASE, identity: candidate.identity.clone() };
@@ -70,7 +77,14 @@ impl Candidate {
 
     /// Holds the address until the end of the term.
     async fn hold(&self, term: &Term) -> Result<()> {
-        let Self { address, own, .. } = *self;
+        let Self { address, own, probed, .. } = *self;
+        // A shutdown does not interrupt this wait: it would release the Lease, and the next server would add the address at once.
+        if term.follows_expiry && timeout(HANDOVER_MAX, takeover::until_absent(probed)).await.is_err() {
+            tracing::warn!(%address, "the virtual address still responds after the term of its former holder");
+        }
+        if term.token.is_cancelled() {
+            return Ok(());
+        }
         let has_own = |interface: &host::Interface| interface.addresses.iter().any(|network| network.addr() == own);
         let found = host::interfaces().await?.into_iter().find(has_own);
         let device = found.with_context(|| format!("no network device has the address {own}"))?.name;
@@ -79,6 +93,7 @@ impl Candidate {
         let outcome = tokio::select! {
             biased;
             () = term.token.cancelled() => Ok(()),
+            () = term.extend_by_reads(&self.leases, LEASE, &self.identity) => Ok(()),
             outcome = self.keep(&device, &term.fence, extended) => outcome,
             () = announce(address.to_string(), &device) => Ok(()),
         };

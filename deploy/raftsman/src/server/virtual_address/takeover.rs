@@ -49,6 +49,12 @@ pub(super) async fn run(leases: &Api<Lease>, identity: &str, probed: SocketAddr)
     }
 }
 
+pub(super) async fn until_absent(probed: SocketAddr) {
+    while !is_absent(probed).await {
+        sleep(READ_INTERVAL).await;
+    }
+}
+
 impl Renewal {
     /// Records a read. A released Lease is never late, because the election takes it.
     fn is_late(&mut self, lease: &Lease, identity: &str, now: Instant) -> bool {
