@@ -114,7 +114,7 @@ async fn run_clients(
     api: &Handle,
     stages: &Stages,
 ) -> Result<()> {
-    pod_range::assign(config, api).await;
+    pod_range::assign(config, api, &stages.clients).await;
     stages.start_clients(control::start(config, pki, root_ca, api, stages)).await?;
     tokio::select! {
         biased;

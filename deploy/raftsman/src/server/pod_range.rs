@@ -5,21 +5,47 @@ use crate::config::{Component, Config, PodNetwork};
 use api::auth::UserInfo;
 use api::server::Handle;
 use controllers::node_ipam;
+use daemon::{OnError, Supervisor, TaskKind};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
-pub(super) async fn assign(config: &Config, api: &Handle) {
-    let ranges = wanted(config).unwrap_or_default();
+const ASSIGN: TaskKind = TaskKind { name: "range of pods", on_error: OnError::Log };
+/// Maximum delay of the server's start. A failing webhook may need the controllers or this node to recover.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Sets the ranges. After [`WAIT_MAX`], the attempts continue in a task.
+pub(super) async fn assign(config: &Config, api: &Handle, supervisor: &Supervisor) {
+    let Some(ranges) = wanted(config) else { return };
+    let nodes = Api::all(clients::client(api, UserInfo::new("raftsman", ["system:masters"]), "raftsman"));
+    let mut writing = Box::pin(write(nodes, config.node.name.clone(), ranges));
+    if timeout(WAIT_MAX, &mut writing).await.is_err() {
+        let token = supervisor.token().clone();
+        supervisor.spawn(ASSIGN, async move {
+            token.run_until_cancelled(writing).await;
+            Ok::<(), Infallible>(())
+        });
+    }
+}
+
+/// Retries until the API server accepts or rejects the ranges.
+async fn write(nodes: Api<Node>, name: String, ranges: Vec<IpNet>) {
     let Some(range) = ranges.first() else { return };
-    let nodes: Api<Node> = Api::all(clients::client(api, UserInfo::new("raftsman", ["system:masters"]), "raftsman"));
-    let name = &config.node.name;
     let spec = json!({"podCIDR": range, "podCIDRs": ranges});
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "spec": spec});
-    if let Err(error) = nodes.patch(name, &PatchParams::apply("raftsman"), &Patch::Apply(node)).await {
-        tracing::warn!(%range, %error, "failed to set the range of the pods; a Node keeps its range until it is deleted");
+    let node = Patch::Apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "spec": spec}));
+    while let Err(error) = nodes.patch(&name, &PatchParams::apply("raftsman"), &node).await {
+        if matches!(&error, kube::Error::Api(status) if status.code < 500 && status.code != 429) {
+            tracing::warn!(%range, %error, "failed to set the range of the pods; a Node keeps its range until it is deleted");
+            return;
+        }
+        tracing::warn!(%range, %error, "failed to set the range of the pods; retrying");
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -31,4 +57,27 @@ fn wanted(config: &Config) -> Option<Vec<IpNet>> {
     let needs_one = !is_assigned && node.runtime_socket.is_none() && node.pod_network != PodNetwork::Cni;
     let first = needs_one.then(|| config.pod_pools.iter().map(|pool| pool.range(0)).collect());
     node.pod_cidr.map(|ranges| ranges.iter().map(|range| range.trunc()).collect()).or(first).filter(|_| node.is_wanted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_client::testing::Server;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_range_is_written_again_unless_it_was_rejected() {
+        const NODE: &str = "/api/v1/nodes/a";
+        for (code, is_retried) in [(500, true), (429, true), (409, false), (422, false)] {
+            let server = Server::with([(NODE, json!({"metadata": {"name": "a"}, "spec": {}}))]);
+            server.fail_requests(Some(code));
+            let ranges = vec!["10.42.7.0/24".parse().unwrap()];
+            let mut writing = Box::pin(write(Api::all(server.client()), "a".to_owned(), ranges));
+            assert_eq!(timeout(WAIT_MAX, &mut writing).await.is_err(), is_retried, "{code}");
+            if is_retried {
+                server.fail_requests(None);
+                writing.await;
+                assert_eq!(server.get(NODE).unwrap()["spec"]["podCIDR"], "10.42.7.0/24");
+            }
+        }
+    }
 }
