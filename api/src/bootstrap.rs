@@ -60,7 +60,8 @@ pub async fn run(registry: &Registry, advertise: Option<SocketAddr>) -> Result<(
     until_store_responds(async || run_once(registry, advertise).await).await
 }
 
-async fn until_store_responds(attempt: impl AsyncFn() -> Result<(), Status>) -> Result<(), Status> {
+/// Repeats a step of the start while the store is unavailable; see [`run`].
+pub(crate) async fn until_store_responds<T>(attempt: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
     loop {
         match attempt().await {
             Err(status) if is_unavailable(&status) => {

@@ -17,7 +17,7 @@ use crate::auth::tokens::Tokens;
 use crate::auth::x509::{Verifier, X509Error};
 use crate::bootstrap::hooks::{Hook, Hooks};
 use crate::bootstrap::identity::Identity;
-use crate::bootstrap::{self, ClientCa, Keeper};
+use crate::bootstrap::{self, ClientCa, Keeper, until_store_responds};
 use crate::config::{AuditConfig, Config, FrontProxy, KubeletClient};
 use crate::fairness::Fairness;
 use crate::filters::authenticate::Authenticator;
@@ -32,8 +32,9 @@ use crate::http::tls::{self, ServerTls, TlsError, TlsMaterial};
 use crate::outbound::turns::Turns;
 use crate::registry::{Registry, Settings};
 use crate::{aggregation, resources};
+use api_machinery::gvk::GroupResource;
 use api_machinery::status::Status;
-use api_storage::{Reencrypted, StorageError};
+use api_storage::{Reencrypted, Storage, StorageError};
 use daemon::{OnError, Supervisor, TaskKind};
 use dispatch::App;
 use futures::FutureExt;
@@ -75,7 +76,7 @@ pub enum StartError {
     #[error("failed to read the APIServices: {0}")]
     Aggregation(Status),
     #[error("failed to read the RBAC policy: {0}")]
-    Policy(#[from] feed::FeedError),
+    Policy(Status),
     #[error("failed to find the kinds that tokens are bound to: {0}")]
     Tokens(#[from] Status),
     #[error("failed to read priority levels, flow schemas or blocked requests: {0}")]
@@ -178,20 +179,20 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         hooks.finish(Hook::Roles);
         hooks.finish(Hook::PriorityClasses);
     }
-    let mut policy = feed::Feed::new(storage, Arc::clone(&authorizer));
-    policy.load().await?;
-    registry.load_definitions().await.map_err(StartError::Definitions)?;
-    Dynamic::load(&registry).await.map_err(StartError::Admission)?;
+    let policy =
+        until_store_responds(async || load_policy(storage, &authorizer).await).await.map_err(StartError::Policy)?;
+    until_store_responds(async || registry.load_definitions().await).await.map_err(StartError::Definitions)?;
+    until_store_responds(async || Dynamic::load(&registry).await).await.map_err(StartError::Admission)?;
     let blocked = Arc::new(Blocked::default());
-    blocked.load(&registry).await.map_err(StartError::FlowControl)?;
+    until_store_responds(async || blocked.load(&registry).await).await.map_err(StartError::FlowControl)?;
     let fairness = config.priority_and_fairness.then(|| Arc::new(Fairness::new(Arc::clone(&registry))));
     if let Some(fairness) = &fairness {
-        fairness.load().await.map_err(StartError::FlowControl)?;
+        until_store_responds(async || fairness.load().await).await.map_err(StartError::FlowControl)?;
     }
 
     let (front_proxy, identity) = watch::channel(config.front_proxy.clone());
-    let aggregator =
-        aggregation::Aggregator::load(Arc::clone(&registry), identity).await.map_err(StartError::Aggregation)?;
+    let load_aggregator = async || aggregation::Aggregator::load(Arc::clone(&registry), identity.clone()).await;
+    let aggregator = until_store_responds(load_aggregator).await.map_err(StartError::Aggregation)?;
 
     let shutdown = checks::Shutdown::default();
     let streams = CancellationToken::new();
@@ -270,6 +271,13 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         Ok::<(), std::convert::Infallible>(())
     });
     Ok(handle)
+}
+
+async fn load_policy(storage: &Storage, authorizer: &Arc<Authorizer>) -> Result<feed::Feed, Status> {
+    let mut policy = feed::Feed::new(storage, Arc::clone(authorizer));
+    let roles = GroupResource { group: "rbac.authorization.k8s.io", resource: "roles" };
+    policy.load().await.map_err(|feed::FeedError::Storage(error)| error.status(roles, ""))?;
+    Ok(policy)
 }
 
 impl Handle {

@@ -1,7 +1,7 @@
 //! A store for tests that can delay writes of objects named `gated` and counts reads of objects named `counted`.
 
 use async_trait::async_trait;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use store_client::{MemoryStore, Result, Store, WatchHandle};
 use store_types::etcdserverpb as pb;
 use tokio::sync::watch;
@@ -10,11 +10,18 @@ pub(crate) struct Gate {
     store: MemoryStore,
     is_open: watch::Sender<bool>,
     reads: AtomicUsize,
+    /// Makes reads of CustomResourceDefinitions fail as if the store had no leader.
+    pub(crate) fails_definitions: AtomicBool,
 }
 
 impl Gate {
     pub(crate) fn open() -> Self {
-        Self { store: MemoryStore::new(), is_open: watch::Sender::new(true), reads: AtomicUsize::new(0) }
+        Self {
+            store: MemoryStore::new(),
+            is_open: watch::Sender::new(true),
+            reads: AtomicUsize::new(0),
+            fails_definitions: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn set_open(&self, is_open: bool) {
@@ -51,6 +58,11 @@ macro_rules! delegate {
             async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
                 if request.key.ends_with(b"/counted") {
                     self.reads.fetch_add(1, Ordering::SeqCst);
+                }
+                if self.fails_definitions.load(Ordering::SeqCst)
+                    && String::from_utf8_lossy(&request.key).contains("/customresourcedefinitions")
+                {
+                    return Err(store_client::Error::NO_LEADER);
                 }
                 self.store.range(request).await
             }

@@ -27,6 +27,7 @@ use pki::{Ca, Identity};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tower::ServiceExt;
 
@@ -509,4 +510,14 @@ async fn the_extension_of_tokens_can_be_switched_off() {
         assert_eq!(claims["exp"], claims["iat"].as_i64().expect("a time") + lifetime);
         assert_eq!(claims["kubernetes.io"]["warnafter"].is_null(), is_off);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_start_waits_for_a_store_that_fails_after_the_bootstrap() {
+    let store = Arc::new(gate::Gate::open());
+    store.fails_definitions.store(true, Ordering::SeqCst);
+    let mut starting = Box::pin(server_on(Arc::<gate::Gate>::clone(&store)));
+    assert!(tokio::time::timeout(Duration::from_secs(60), &mut starting).await.is_err());
+    store.fails_definitions.store(false, Ordering::SeqCst);
+    starting.await;
 }
