@@ -162,6 +162,10 @@ impl Certificates {
                 Ok(Outcome::Pending(_)) => {}
                 Err(error) => match error.downcast_ref() {
                     Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
+                        // An agent with an expired certificate and no token sends no credentials.
+                        if status.code == 403 && !status.message.contains("\"system:anonymous\"") {
+                            bail!("the certificate signing request is forbidden: {}", status.message);
+                        }
                         bail!("the token or certificate is wrong or has expired: {}", status.message);
                     }
                     _ => tracing::warn!(error = crate::message(&error), "failed to request a certificate; retrying"),
@@ -218,27 +222,46 @@ mod tests {
     use hyper_util::rt::TokioIo;
     use rustls::pki_types::pem::PemObject;
     use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use serde_json::{Value, json};
     use std::convert::Infallible;
+    use std::path::Path;
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
 
-    /// Sends the certificate chain of an API server, and responds to each request with the ConfigMap.
+    /// Responds to each request with the ConfigMap.
     async fn serve(listener: &TcpListener, pki: &Pki, published: &str) -> Infallible {
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"ca.crt": published}});
+        respond(listener, pki, 200, map).await
+    }
+
+    /// Sends the certificate chain of an API server, and the same response to each request.
+    async fn respond(listener: &TcpListener, pki: &Pki, code: u16, body: Value) -> Infallible {
         let serving = pki.pair("a.apiserver").unwrap();
         let chain = authorities(&(serving.certificate + &pki.ca_certificate().unwrap()));
         let key = PrivateKeyDer::from_pem_slice(serving.key.as_bytes()).unwrap();
         let tls = rustls::ServerConfig::builder().with_no_client_auth();
         let tls = tls.with_single_cert(chain.into_iter().map(CertificateDer::from).collect(), key).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(tls));
-        let map =
-            serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"ca.crt": published}});
         loop {
             let (connection, _) = listener.accept().await.unwrap();
             let Ok(connection) = acceptor.accept(connection).await else { continue };
             let service = hyper::service::service_fn(|_: http::Request<hyper::body::Incoming>| {
-                std::future::ready(Ok::<_, Infallible>(http::Response::new(map.to_string())))
+                std::future::ready(http::Response::builder().status(code).body(body.to_string()))
             });
             let _ = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), service).await;
+        }
+    }
+
+    fn agent_of(listener: &TcpListener, ca: &str, folder: &Path) -> Certificates {
+        let mut given = kube::Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());
+        given.root_cert = Some(authorities(ca));
+        Certificates {
+            folder: folder.to_owned(),
+            node: "node".to_owned(),
+            serving_names: Vec::new(),
+            self_signed: String::new(),
+            link: Link::new(given),
+            is_raftsman: true,
         }
     }
 
@@ -256,16 +279,7 @@ mod tests {
         let (forged, leaf) = (attacker.ca_certificate().unwrap(), pki.pair("a.apiserver").unwrap().certificate);
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut given = kube::Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());
-        given.root_cert = Some(authorities(&old));
-        let agent = Certificates {
-            folder: folder.path().to_owned(),
-            node: "node".to_owned(),
-            serving_names: Vec::new(),
-            self_signed: String::new(),
-            link: Link::new(given),
-            is_raftsman: true,
-        };
+        let agent = agent_of(&listener, &old, folder.path());
         for (phase, published, want) in [
             (Phase::Trust, format!("{old}{forged}{leaf}"), both.clone()),
             (Phase::Trust, new.clone(), both.clone()),
@@ -281,6 +295,28 @@ mod tests {
             }
             assert_eq!(agent.link.authorities(), authorities(&want));
             assert_eq!(authorities(&files::read(&folder.path().join(CA_FILE)).unwrap()), authorities(&want));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_failed_authentication_is_blamed_on_the_token() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        pki.ensure_server("a", &[]).unwrap();
+        for (code, message, is_blamed) in [
+            (401, "Unauthorized", true),
+            (403, "User \"system:anonymous\" cannot get resource", true),
+            (403, "a webhook denied the request", false),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let agent = agent_of(&listener, &pki.ca_certificate().unwrap(), folder.path());
+            let status = json!({"status": "Failure", "code": code, "message": message});
+            let error = tokio::select! {
+                renewed = agent.renew(Identity::Node) => renewed.unwrap_err().to_string(),
+                never = respond(&listener, &pki, code, status) => match never {},
+            };
+            assert_eq!((error.contains("token"), error.contains(message)), (is_blamed, true), "{error}");
         }
     }
 }
