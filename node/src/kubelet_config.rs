@@ -90,6 +90,11 @@ impl KubeletConfig {
         Ok(config)
     }
 
+    /// The field `address`, unless `--bind-address` names a single address.
+    pub fn listen_address(&self, bind_address: Option<IpAddr>) -> Option<IpAddr> {
+        self.address.filter(|_| bind_address.is_none_or(|address| address.is_unspecified()))
+    }
+
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         Self::parse_for(text, Path::new("/sys/devices/system"))
     }

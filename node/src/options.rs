@@ -47,8 +47,7 @@ impl Options {
 
     /// Makes the server listen on the `address` of the KubeletConfiguration, unless `--bind-address` names a single address.
     pub fn use_kubelet_address(&mut self, bind_address: Option<IpAddr>) {
-        if bind_address.is_none_or(|address| address.is_unspecified())
-            && let Some(address) = self.real.as_ref().and_then(|real| real.kubelet.address)
+        if let Some(address) = self.real.as_ref().and_then(|real| real.kubelet.listen_address(bind_address))
             && let Some(server) = &mut self.server
         {
             server.listen.set_ip(address);

@@ -89,7 +89,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     };
     config.bind_address = given.bind_address.unwrap_or(config.advertise_address);
     let listen = SocketAddr::new(config.bind_address, config.node.port);
-    check::require(vec![check::port("--kubelet-port", listen)])?;
+    check::require(vec![check::kubelet_port(&config, given.bind_address)])?;
 
     let is_raftsman = matches!(cluster, Cluster::Raftsman { .. });
     let certificates = Certificates::open(&config, link.clone(), is_raftsman)?;

@@ -10,9 +10,9 @@ use clap::Args;
 use ipnet::IpNet;
 use node::pod_network::host;
 use node::programs;
-use node::{Tools, find_program};
+use node::{KubeletConfig, Tools, find_program};
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 /// Flags of `raftsman check`.
@@ -85,7 +85,7 @@ pub(crate) fn findings(mut settings: Settings, is_agent: bool) -> Result<Vec<Fin
         findings.push(runtime.block_on(networks(&config)));
     }
     if config.node.is_wanted {
-        findings.push(port("--kubelet-port", at(config.node.port)));
+        findings.push(kubelet_port(&config, Some(config.bind_address)));
         findings.extend(runtime.block_on(node(&config)));
     }
     Ok(findings)
@@ -148,9 +148,18 @@ pub(crate) async fn node(config: &Config) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn port(flag: &str, address: SocketAddr) -> Finding {
+fn port(flag: &str, address: SocketAddr) -> Finding {
     let bound = TcpListener::bind(address).map(|_| format!("{address} is free"));
     Finding::required(flag, bound.map_err(|error| format!("cannot listen on {address}: {error}")))
+}
+
+/// Checks the address at which the node will listen. `bind_address` is the value of `--bind-address`.
+pub(crate) fn kubelet_port(config: &Config, bind_address: Option<IpAddr>) -> Finding {
+    let address = match config.node.kubelet_config.as_deref().map(KubeletConfig::read).transpose() {
+        Ok(kubelet) => kubelet.and_then(|kubelet| kubelet.listen_address(bind_address)),
+        Err(error) => return Finding::required("--kubelet-config", Err(error.to_string())),
+    };
+    port("--kubelet-port", SocketAddr::new(address.unwrap_or(config.bind_address), config.node.port))
 }
 
 /// Pods and Services would hide machines that have the same addresses.
@@ -185,5 +194,20 @@ mod tests {
             error.contains("--used: cannot listen on") && error.contains("; disk speed: cannot write to /proc"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn the_port_of_the_node_is_checked_at_the_address_of_the_kubelet_configuration() {
+        let folder = tempfile::tempdir().unwrap();
+        let (data_dir, file) = (folder.path(), folder.path().join("kubelet.yaml"));
+        let content = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\naddress: 127.0.0.7";
+        std::fs::write(&file, content).unwrap();
+        for (flag, checked) in [("advertise-address", "127.0.0.7:"), ("bind-address", "192.0.2.1:")] {
+            let text = format!("data-dir = {data_dir:?}\nkubelet-config = {file:?}\n{flag} = '192.0.2.1'");
+            let settings = Settings { disable: vec![Component::NetworkPolicy], ..toml::from_str(&text).unwrap() };
+            let all = findings(settings, true).unwrap();
+            let finding = all.iter().find(|finding| finding.subject == "--kubelet-port").unwrap();
+            assert!(finding.to_string().contains(checked), "{finding}");
+        }
     }
 }
