@@ -391,7 +391,10 @@ impl Pki {
         let (Ok(signer), Some(signed_by)) = (self.signer(authority), self.authority_of(facts)) else { return Ok(true) };
         let chain = self.chain(authority, &signer, wanted)?;
         let signer = Facts::of(&signer.certificate)?;
+        // Earlier releases gave this group to `kubelet-client`.
+        let is_admin = facts.organisation.as_deref() == Some("system:masters");
         Ok(signed_by == authority
+            && (!is_admin || facts.organisation == wanted.organisation)
             && facts.issuer == signer.subject
             && read::split(pem).into_iter().skip(1).collect::<String>() == chain)
     }
@@ -578,5 +581,16 @@ mod tests {
         let pair = Pki::create(folder.path()).unwrap().pair("kubelet-client").unwrap();
         let group = Facts::of(&pair.certificate).unwrap().organisation;
         assert_eq!(group.as_deref(), Some("system:raftsman:kubelet-clients"));
+    }
+
+    #[test]
+    fn an_existing_client_of_kubelets_loses_the_group_of_administrators() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(folder.path()).unwrap();
+        let admin = pki.pair("admin").unwrap();
+        pki.write("kubelet-client", &admin).unwrap();
+        let pair = Pki::create(folder.path()).unwrap().pair("kubelet-client").unwrap();
+        assert_eq!(Facts::of(&pair.certificate).unwrap().organisation.as_deref(), Some(KUBELET_CLIENTS));
+        assert!(pair.key != admin.key && pki.pair("admin").unwrap() == admin);
     }
 }
