@@ -40,6 +40,21 @@ impl Programs {
         command.env_remove("CARGO_TARGET_DIR").env_remove("SUDO_USER");
         command
     }
+
+    /// Runs lines of bash in this folder, with separate mount and network namespaces, unless tests of containers are skipped.
+    /// `$1` is the folder of this crate, and `$2` the real `raftsman`.
+    fn run_isolated(&self, lines: &str) -> Result<()> {
+        if containers_are_skipped() {
+            return Ok(());
+        }
+        let output = Command::new("unshare")
+            .args(["--mount", "--net", "bash", "-ec", lines, "bash", env!("CARGO_MANIFEST_DIR")])
+            .arg(e2e::binary::raftsman()?)
+            .current_dir(self.0.path())
+            .output()?;
+        ensure!(output.status.success(), "{}", text(&output));
+        Ok(())
+    }
 }
 
 fn text(output: &Output) -> String {
@@ -139,7 +154,7 @@ fn down_retries_the_cleanup_of_a_node_with_any_runtime_until_it_succeeds() -> Re
     Ok(())
 }
 
-/// Runs `down` twice for a sandbox that a reboot has removed. The script needs a separate network namespace.
+/// Runs `down` twice for a sandbox that a reboot has removed.
 const DOWN_WITHOUT_SANDBOX: &str = r#"mkdir -p data/node/containerd
 echo raftsman-removed >data/up.sandbox
 ln -s ../bin/raftsman data/up.binary
@@ -153,18 +168,12 @@ test -e called
 
 #[test]
 fn down_of_a_sandbox_never_changes_the_network_of_the_machine() -> Result<()> {
-    if containers_are_skipped() {
-        return Ok(());
-    }
     let programs = Programs::new()?;
     programs.add("raftsman", "touch called; ip link delete raftsman0")?;
-    let arguments = ["--net", "bash", "-ec", DOWN_WITHOUT_SANDBOX, "bash", env!("CARGO_MANIFEST_DIR")];
-    let output = Command::new("unshare").args(arguments).current_dir(programs.path("")).output()?;
-    ensure!(output.status.success(), "{}", text(&output));
-    Ok(())
+    programs.run_isolated(DOWN_WITHOUT_SANDBOX)
 }
 
-/// Runs `stop-containers` of the program `$1` with a broken containerd. The script needs separate mount and network namespaces.
+/// Runs `stop-containers` with a broken containerd.
 const STOP_WITHOUT_CONTAINERD: &str = r#"mount -t tmpfs none /run
 mkdir -p store node/containerd/config.toml
 touch store/lock
@@ -172,28 +181,17 @@ for fault in true "mount --bind /bin/false $(command -v busybox)"; do
     $fault
     nft 'add table inet raftsman-pods; add table ip raftsman-services'
     ip link add raftsman-node type bridge
-    if "$1" stop-containers --data-dir "$PWD"; then exit 1; fi
+    if "$2" stop-containers --data-dir "$PWD"; then exit 1; fi
     if (nft list tables; ip link) | grep raftsman-; then exit 1; fi
 done
 "#;
 
 #[test]
 fn the_network_is_removed_if_containerd_cannot_start() -> Result<()> {
-    if containers_are_skipped() {
-        return Ok(());
-    }
-    let folder = tempfile::tempdir()?;
-    let output = Command::new("unshare")
-        .args(["--mount", "--net", "bash", "-ec", STOP_WITHOUT_CONTAINERD, "bash"])
-        .arg(e2e::binary::raftsman()?)
-        .current_dir(folder.path())
-        .output()?;
-    ensure!(output.status.success(), "{}", text(&output));
-    Ok(())
+    Programs::new()?.run_isolated(STOP_WITHOUT_CONTAINERD)
 }
 
-/// Runs `down` with the program `$2`, first while another node has the lock of the network. The script needs separate mount and
-/// network namespaces.
+/// Runs `down` with the program `$2`, first while another node has the lock of the network.
 const DOWN_BESIDE_ANOTHER_NODE: &str = r#"mount -t tmpfs none /run
 mkdir -p /run/raftsman data/store data/node/containerd/config.toml
 touch data/store/lock
@@ -209,17 +207,7 @@ if (nft list tables; ip link) | grep raftsman; then exit 1; fi
 
 #[test]
 fn down_keeps_the_network_of_another_running_node() -> Result<()> {
-    if containers_are_skipped() {
-        return Ok(());
-    }
-    let folder = tempfile::tempdir()?;
-    let output = Command::new("unshare")
-        .args(["--mount", "--net", "bash", "-ec", DOWN_BESIDE_ANOTHER_NODE, "bash", env!("CARGO_MANIFEST_DIR")])
-        .arg(e2e::binary::raftsman()?)
-        .current_dir(folder.path())
-        .output()?;
-    ensure!(output.status.success(), "{}", text(&output));
-    Ok(())
+    Programs::new()?.run_isolated(DOWN_BESIDE_ANOTHER_NODE)
 }
 
 #[test]
