@@ -51,8 +51,14 @@ pub async fn apply(
         let denied = Attributes::on_object(&user, "impersonate", "", "users", &wanted.name);
         return Err(Status::not_authorized(&denied.for_status(), ""));
     }
+    // kube-apiserver tries the constrained modes first. The order matters only for a node, to which they add `system:nodes`.
+    // For other users they come last, because they would cost a call of an authorization webhook for each new target.
+    let is_node = wanted.node().is_some();
+    if is_node && wanted.is_granted_for(authorizer, &user, info).boxed().await {
+        return Ok(Arc::new(wanted.user()));
+    }
     if let Err(status) = wanted.check(authorizer, &user, "impersonate", "").boxed().await
-        && !wanted.is_granted_for(authorizer, &user, info).boxed().await
+        && (is_node || !wanted.is_granted_for(authorizer, &user, info).boxed().await)
     {
         return Err(status);
     }
@@ -338,5 +344,11 @@ mod tests {
             let outcome = request("/api/v1/pods", op(), &[("impersonate-user", "joe"), (header, "x")]);
             assert_eq!(outcome.is_ok(), is_granted, "{header}");
         }
+    }
+
+    #[test]
+    fn a_node_gets_its_group_if_both_kinds_of_impersonation_are_allowed() {
+        let node = impersonate(UserInfo::new("root", [MASTERS]), &[("impersonate-user", "system:node:n1")]).unwrap();
+        assert_eq!(node.groups, ["system:nodes", "system:authenticated"]);
     }
 }

@@ -39,7 +39,7 @@ impl Identity {
         false
     }
 
-    fn node(&self) -> Option<&str> {
+    pub(super) fn node(&self) -> Option<&str> {
         self.name.strip_prefix("system:node:").filter(|name| is_dns1123_subdomain(name).is_empty())
     }
 
