@@ -147,7 +147,7 @@ impl Identity {
 
     /// Checks that the user has the verb on every part. Users, service accounts and groups are resources of `api_group`.
     async fn check(&self, authorizer: &Authorizer, user: &UserInfo, verb: &str, api_group: &str) -> Result<(), Status> {
-        let on = |group, resource, name| Attributes::on_object(user, verb, group, resource, name);
+        let on = |group, resource, name| on_part(user, verb, group, resource, name);
         let identity = match self.account() {
             Some((namespace, name)) => on(api_group, "serviceaccounts", name).in_namespace(namespace),
             None => on(api_group, "users", &self.name),
@@ -185,6 +185,11 @@ impl Identity {
         }
         UserInfo { name: self.name, uid: self.uid, groups, extra: self.extra }
     }
+}
+
+/// The attributes of a verb on one part of an identity.
+fn on_part<'a>(user: &'a UserInfo, verb: &'a str, group: &'a str, resource: &'a str, name: &'a str) -> Attributes<'a> {
+    Attributes { version: "v1", ..Attributes::on_object(user, verb, group, resource, name) }
 }
 
 /// Returns 403 unless the authorizer allows this part of an identity.

@@ -396,3 +396,19 @@ async fn authentication_is_reloaded_while_the_file_for_authorization_is_invalid(
     assert!(tokio::time::timeout(RELOAD_INTERVAL * 2, &mut running).await.is_err());
     assert!(Arc::ptr_eq(&reloaded, &tokens.external()), "retries for the other file keep the cached tokens");
 }
+
+#[tokio::test]
+async fn the_authorization_webhook_is_asked_about_impersonation_in_version_v1() {
+    let (server, webhook) = webhook_that_hangs_for_accounts().await;
+    let authorizer = crate::auth::authz::Authorizer::default();
+    authorizer.set_chain(Some(vec![Link::Webhook(webhook)]));
+    let info = RequestInfo::new(&::http::Method::GET, &::http::Uri::from_static("/api/v1/pods")).unwrap();
+    for (name, resource) in [("joe", "users"), ("system:node:n1", "nodes")] {
+        let mut headers = ::http::HeaderMap::new();
+        headers.insert("impersonate-user", ::http::HeaderValue::from_static(name));
+        impersonate::apply(&authorizer, Arc::new(UserInfo::new("jane", ["x"])), &info, &mut headers).await.unwrap();
+        let review = server.take().pop().unwrap().body;
+        assert_eq!(review["spec"]["resourceAttributes"]["resource"], resource);
+        assert_eq!(review["spec"]["resourceAttributes"]["version"], "v1");
+    }
+}

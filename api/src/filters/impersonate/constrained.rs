@@ -3,7 +3,7 @@
 //! It takes two permissions: the verb `impersonate:MODE` on the identity, and `impersonate-on:MODE:VERB` on the target of the
 //! request.
 
-use super::{AUTHENTICATION, Identity};
+use super::{AUTHENTICATION, Identity, on_part};
 use crate::auth::UserInfo;
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::tokens::NODE_NAME;
@@ -31,7 +31,7 @@ impl Identity {
                 return self.check(authorizer, user, &verb, AUTHENTICATION).await.is_ok();
             };
             let name = if *mode == "associated-node" { "*" } else { node };
-            if authorizer.permits(&Attributes::on_object(user, &verb, AUTHENTICATION, "nodes", name)).await {
+            if authorizer.permits(&on_part(user, &verb, AUTHENTICATION, "nodes", name)).await {
                 self.groups = vec![NODES.to_owned()];
                 return true;
             }
