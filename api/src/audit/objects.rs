@@ -136,6 +136,18 @@ pub(super) fn to_json(headers: &HeaderMap, body: &Bytes, is_resource: bool) -> O
     }
 }
 
+/// True for YAML and protobuf, for which [`to_json`] fails if the body is incomplete or needs too much memory.
+pub(super) fn needs_decoding(headers: &HeaderMap) -> bool {
+    media_type(headers).is_some_and(|name| name == "application/yaml" || name == Encoding::Protobuf.content_type())
+}
+
+/// True if the body should be an object in JSON and cannot be parsed. Other documents, such as those of OpenAPI, are not parsed.
+pub(super) fn is_invalid_json(headers: &HeaderMap, body: &Bytes, is_resource: bool) -> bool {
+    media_type(headers) == Some("application/json")
+        && (is_resource || to_json(headers, body, false).is_some())
+        && serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err()
+}
+
 /// The Status in the body of a response, if it has one.
 pub(super) fn status(headers: &HeaderMap, body: &Bytes) -> Option<Status> {
     memchr::memmem::find(head(body), b"Status")?;

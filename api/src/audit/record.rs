@@ -18,7 +18,7 @@ use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// Annotation of events without an object that was too large.
+/// Annotation of events whose object is missing because it was too large or could not be decoded.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 
 /// The event of a request. If nothing else has finished it, the last event is written when the record is dropped: at the end of
@@ -132,11 +132,19 @@ impl Record {
 
     /// Records a response that was collected while it was sent.
     fn response_copy(&self, headers: &HeaderMap, content: Collected) {
-        let Some(json) = objects::to_json(headers, &content.into_bytes(), self.is_for_resource()) else { return };
+        let body = content.into_bytes();
         // The copy is incomplete if the client has disconnected.
-        match serde_json::from_slice::<serde::de::IgnoredAny>(&json) {
-            Ok(_) => self.response_json(json),
-            Err(_) => self.annotate(TRUNCATED, "true"),
+        if objects::is_invalid_json(headers, &body, self.is_for_resource()) {
+            return self.annotate(TRUNCATED, "true");
+        }
+        self.response_body(headers, &body);
+    }
+
+    fn response_body(&self, headers: &HeaderMap, body: &Bytes) {
+        match objects::to_json(headers, body, self.is_for_resource()) {
+            Some(json) => self.response_json(json),
+            None if objects::needs_decoding(headers) => self.annotate(TRUNCATED, "true"),
+            None => {}
         }
     }
 
@@ -175,11 +183,8 @@ impl Record {
         let mut status = status.unwrap_or_else(|| Status { status: String::new(), ..Status::failure(code, "", "") });
         status.code = code;
         self.event.lock().set_status(status);
-        if wants_object
-            && let Some(body) = &whole
-            && let Some(json) = objects::to_json(response.headers(), body, self.is_for_resource())
-        {
-            self.response_json(json);
+        if wants_object && let Some(body) = &whole {
+            self.response_body(response.headers(), body);
         }
         if is_long_running {
             self.write(Stage::ResponseStarted, || {}).await;

@@ -478,3 +478,22 @@ async fn the_event_of_a_long_list_has_the_time_at_which_its_response_ended() {
     let logged: jiff::Timestamp = events[0]["stageTimestamp"].as_str().unwrap().parse().unwrap();
     assert!(logged <= sent, "{logged} is after {sent}");
 }
+
+#[tokio::test]
+async fn a_response_that_cannot_be_decoded_is_marked_as_truncated() {
+    for (media_type, content, wanted) in [
+        ("application/vnd.kubernetes.protobuf", "k8s\0\x12\x7f", json!("true")),
+        ("application/yaml", "items: [", json!("true")),
+        ("application/json", r#"{"items":["#, json!("true")),
+        ("application/json", r#"{"major":"1"}"#, Value::Null),
+        ("text/plain", "ok", Value::Null),
+    ] {
+        let fixture = Fixture::new(Mode::Blocking);
+        let mut response = Response::new(Body::boxed(Full::new(Bytes::from(content)).map_err(|never| match never {})));
+        response.headers_mut().insert("content-type", HeaderValue::from_static(media_type));
+        let mut response = fixture.record().respond(false, response).await;
+        assert!(response.frame().await.is_some());
+        drop(response);
+        assert_eq!(fixture.events().await[0]["annotations"]["audit.k8s.io/truncated"], wanted, "{content}");
+    }
+}
