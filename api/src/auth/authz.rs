@@ -69,10 +69,15 @@ impl Authorizer {
 
     /// The decision by the cached state, with its reason. It ignores webhooks, and pods that are not decoded yet.
     pub fn authorize(&self, attributes: &Attributes<'_>) -> Decision {
+        self.authorize_after(self.authorize_node(attributes).as_ref(), attributes)
+    }
+
+    /// As [`Self::authorize`], with a known result of the Node authorizer.
+    fn authorize_after(&self, of_node: Option<&node::Outcome>, attributes: &Attributes<'_>) -> Decision {
         if attributes.user.in_group(MASTERS) {
             return Decision { allowed: true, reason: String::new(), ..Decision::default() };
         }
-        let denial = match self.authorize_node(attributes) {
+        let denial = match of_node {
             Some(Ok(())) => return Decision { allowed: true, reason: String::new(), ..Decision::default() },
             Some(Err(denial)) if !denial.reason.is_empty() => format!("node: {}", denial.reason),
             _ => String::new(),
@@ -92,8 +97,15 @@ impl Authorizer {
         if let Some(chain) = chain.filter(|_| !attributes.user.in_group(MASTERS)) {
             return self.decide_by(&chain, attributes).boxed().await;
         }
-        let decision = self.authorize(attributes);
-        if !decision.allowed && self.catch_up(attributes).await { self.authorize(attributes) } else { decision }
+        let of_node = self.authorize_node(attributes);
+        let decision = self.authorize_after(of_node.as_ref(), attributes);
+        match of_node {
+            Some(Err(denial)) if !decision.allowed && denial.is_unrelated => {
+                let outcome = self.recheck(denial, attributes).boxed().await;
+                self.authorize_after(Some(&outcome), attributes)
+            }
+            _ => decision,
+        }
     }
 
     /// As [`Self::decide`], but without the reason, which costs more than the decision.
@@ -114,19 +126,18 @@ impl Authorizer {
     }
 
     /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache
-    /// has caught up and its pods are decoded. Returns true if an earlier denial may no longer hold.
-    async fn catch_up(&self, attributes: &Attributes<'_>) -> bool {
-        let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return false };
-        let Err(denial) = nodes.authorize(node, attributes) else { return true };
-        if denial.is_unrelated && !nodes.find_relation(node, attributes).boxed().await {
-            nodes.catch_up(attributes).await;
-            nodes.find_relation(node, attributes).boxed().await;
+    /// has caught up and its pods are decoded.
+    async fn recheck(&self, denial: node::Denial, attributes: &Attributes<'_>) -> node::Outcome {
+        let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return Err(denial) };
+        if nodes.find_relation(node, attributes).await {
+            return Ok(());
         }
-        denial.is_unrelated
+        nodes.catch_up(attributes).await;
+        if nodes.find_relation(node, attributes).await { Ok(()) } else { Err(denial) }
     }
 
     /// The decision of the Node authorizer; `None` if the user is not a node.
-    fn authorize_node(&self, attributes: &Attributes<'_>) -> Option<Result<(), node::Denial>> {
+    fn authorize_node(&self, attributes: &Attributes<'_>) -> Option<node::Outcome> {
         let nodes = self.nodes.as_ref()?;
         Some(nodes.authorize(attributes.user.node_name()?, attributes))
     }

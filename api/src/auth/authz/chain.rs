@@ -27,8 +27,11 @@ impl Authorizer {
     }
 
     async fn node_opinion(&self, attributes: &Attributes<'_>) -> Opinion {
-        self.catch_up(attributes).await;
-        match self.authorize_node(attributes) {
+        let outcome = match self.authorize_node(attributes) {
+            Some(Err(denial)) if denial.is_unrelated => Some(self.recheck(denial, attributes).await),
+            outcome => outcome,
+        };
+        match outcome {
             Some(Err(denial)) => Opinion { reason: denial.reason.to_string(), ..Opinion::default() },
             allowed => Opinion { allows: allowed.map(|_| true), ..Opinion::default() },
         }

@@ -41,7 +41,7 @@ pub(super) struct Denial {
     pub is_unrelated: bool,
 }
 
-type Outcome = Result<(), Denial>;
+pub(super) type Outcome = Result<(), Denial>;
 
 fn deny(reason: impl Into<Cow<'static, str>>) -> Outcome {
     Err(Denial { reason: reason.into(), is_unrelated: false })
@@ -55,13 +55,15 @@ impl NodeAuthorizer {
 
     /// Decodes the node's new pods in the cache, and if necessary its changed ones. Returns true if the request is then allowed.
     pub(super) async fn find_relation(&self, node: &str, attributes: &Attributes<'_>) -> bool {
-        for which in [Collect::New, Collect::NewAndChanged] {
-            self.pods.collect(node, which).await;
-            if self.authorize(node, attributes).is_ok() {
-                return true;
-            }
+        self.pods.collect(node, Collect::New).await;
+        // Read before the lookup, which would otherwise miss a pod that a concurrent request decodes between the two.
+        let is_complete = self.pods.are_collected(node);
+        let is_allowed = self.authorize(node, attributes).is_ok();
+        if is_allowed || is_complete {
+            return is_allowed;
         }
-        false
+        self.pods.collect(node, Collect::NewAndChanged).await;
+        self.authorize(node, attributes).is_ok()
     }
 
     /// Waits until the caches that decide about the request are as new as this call, or for [`CATCH_UP_SECONDS_MAX`].

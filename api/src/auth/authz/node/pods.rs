@@ -151,6 +151,11 @@ impl Pods {
         }
     }
 
+    /// True if the node has no new or changed pods for [`Self::collect`].
+    pub(super) fn are_collected(&self, name: &str) -> bool {
+        self.uncollected(name, Collect::NewAndChanged).is_empty()
+    }
+
     /// True if the object is a pod of the node, or if a pod of the node refers to it. False until the cache is filled.
     pub(super) fn refer_to(&self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
         self.related(node).is_some_and(|related| related.contains(kind, namespace, name))
