@@ -70,12 +70,19 @@ impl Registry {
         Ok((object, memory))
     }
 
-    /// Sets the defaults of an object that is being written. Reserves the memory of those in the spec of a built-in kind, where
-    /// one list item can get several maps.
+    /// Sets the defaults of an object that is being written. Reserves the memory of those in the spec, status and labels of a built-in
+    /// kind, where one list item can get several maps, or a whole map is copied.
     pub(super) fn set_defaults(&self, cx: &Cx<'_>, kind: &Kind, object: &mut Value) -> Result<Reserved, Status> {
         let new_bytes = cx.request.and_then(|request| request.new_values_bytes.get());
         let is_measured = kind.custom().is_none() && new_bytes.is_none_or(|bytes| *bytes > UNMEASURED_BYTES_MAX);
-        let measure = |object: &Value| if is_measured { memory_bytes(&object["spec"]) } else { 0 };
+        let measure = |object: &Value| {
+            if !is_measured {
+                return 0;
+            }
+            memory_bytes(&object["spec"])
+                + memory_bytes(&object["status"])
+                + memory_bytes(&object["metadata"]["labels"])
+        };
         let bytes_before = measure(object);
         kind.set_defaults(object)?;
         self.memory.reserve(cx.user.owner(), measure(object).saturating_sub(bytes_before))

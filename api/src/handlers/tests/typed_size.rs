@@ -69,3 +69,14 @@ async fn the_defaults_of_claim_templates_count_toward_the_memory_of_requests() {
     server.post(path, &set).await.expect(429);
     server.patch(&format!("{path}/s"), "merge-patch", &set).await.expect(429);
 }
+
+#[tokio::test]
+async fn defaults_outside_of_the_spec_count_toward_the_memory_of_requests() {
+    let server = Server::start().await;
+    let bytes = 4 * api_machinery::codec::DECODED_BYTES_MAX;
+    let _all = server.handlers.registry.memory().reserve(server.user.owner(), bytes).unwrap();
+    // The body is just too small to be counted. The copy in `allocatable` is larger, because it has strings.
+    let capacity: Value = (0..1680).map(|index| (format!("r{index:04}"), json!(1))).collect();
+    let node = json!({"metadata": {"name": "n"}, "status": {"capacity": capacity}});
+    server.post("/api/v1/nodes", &node).await.expect(429);
+}
