@@ -20,8 +20,8 @@ const SPARE_BYTES: usize = 2 * DECODED_BYTES_MAX;
 const LITTLE_BYTES_MAX: usize = SPARE_BYTES / 4;
 /// Smaller objects are not counted: the limit on requests in flight bounds them.
 const COUNTED_BYTES_MIN: usize = 256 * 1024;
-/// The built-in defaults of a body up to this decoded size are not measured. They add at most four times as much, which is too
-/// little to be counted.
+/// The built-in defaults of a body up to this decoded size are not measured. They add a few KiB and at most four times the body,
+/// which is too little to be counted. Empty claim templates of a StatefulSet come closest.
 const UNMEASURED_BYTES_MAX: usize = COUNTED_BYTES_MIN / 5;
 
 /// Counts the memory of decoded objects by their owner; see [`crate::auth::UserInfo::owner`].
@@ -123,6 +123,11 @@ impl Drop for Reserved {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::registry::Kinds;
+    use api_machinery::codec::{self, Format};
+    use api_machinery::schema::{Definition, Schema, Shape};
+    use api_storage::{ContinueKey, Storage};
+    use serde_json::json;
 
     #[test]
     fn large_objects_are_rejected_while_others_fill_the_memory_and_small_ones_never() {
@@ -144,5 +149,49 @@ mod tests {
         assert!(memory.reserve("e", COUNTED_BYTES_MIN).is_err(), "the spare memory has a limit, too");
         drop((all, others));
         assert!(memory.0.lock().is_empty());
+    }
+
+    /// One object for each struct that the definition can contain. That struct is empty, and the outermost list has `count` items.
+    fn sparse_objects(schema: &Schema, definition: &Definition, count: usize) -> Vec<Value> {
+        let mut objects = vec![json!({})];
+        for (name, field) in definition.fields() {
+            let (shape, is_list) = match &field.shape {
+                Shape::List(item) => (&item.shape, true),
+                shape => (shape, false),
+            };
+            let Shape::Ref(index) = shape else { continue };
+            let inner = schema.at(*index);
+            if inner.scalar.is_some() || inner.name == definition.name {
+                continue;
+            }
+            for value in sparse_objects(schema, inner, if is_list { 1 } else { count }) {
+                let value = if is_list { Value::Array(vec![value; count]) } else { value };
+                objects.push(json!({name: value}));
+            }
+        }
+        objects
+    }
+
+    #[test]
+    fn no_list_item_of_a_built_in_kind_gets_more_defaults_than_small_bodies_allow() {
+        let factor = COUNTED_BYTES_MIN / UNMEASURED_BYTES_MAX;
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let mut checked = 0;
+        for kind in Kinds::new(crate::resources::TABLE, &storage).iter() {
+            let schema = kind.schema();
+            let Some(definition) = kind.definition(&schema) else { continue };
+            let measure = |object: &Value| {
+                let mut body = codec::decode(Format::Json, object.to_string().as_bytes()).unwrap();
+                kind.set_defaults(&mut body.value).unwrap();
+                (body.memory_bytes, memory_bytes(&body.value))
+            };
+            let [short, long] = [1, 2].map(|count| sparse_objects(&schema, definition, count));
+            for (one, two) in short.iter().zip(&long).filter(|(one, two)| one != two) {
+                let ((body_one, kept_one), (body_two, kept_two)) = (measure(one), measure(two));
+                assert!(kept_two <= kept_one + factor * (body_two - body_one), "{}: {two}", definition.name);
+                checked += 1;
+            }
+        }
+        assert!(checked > 500, "{checked}");
     }
 }
