@@ -120,3 +120,43 @@ async fn an_unauthenticated_http2_connection_ends_even_if_its_client_ignores_goa
         assert_eq!([has_goaway, responses < REQUESTS], [identity.is_none(); 2]);
     }
 }
+
+#[tokio::test]
+async fn http2_clients_without_credentials_cannot_send_headers_without_end() {
+    const CONTINUATION: u8 = 9;
+    // Too few for the limit on unauthenticated requests, so only their size can end the connection.
+    const REQUESTS: u32 = 120;
+    // GET https://x/livez
+    const BLOCK: &[u8] = b"\x82\x87\x01\x01x\x04\x06/livez";
+    // The header `x` with a value of 127 + 120 * 128 bytes.
+    let large = [b"\x00\x01x\x7f\x80\x78".to_vec(), vec![b'x'; 15_487]].concat();
+    let frames: [(u8, u8, &[u8]); 4] = [
+        (HEADERS, END_STREAM, BLOCK),
+        (CONTINUATION, 0, &large),
+        (CONTINUATION, 0, &large),
+        (CONTINUATION, END_HEADERS, &large),
+    ];
+    let server = crate::server().await;
+    for (identity, wanted) in [(None, 10..REQUESTS), (Some(&server.admin), REQUESTS..REQUESTS + 1)] {
+        let dial = Dial { http2: true, ..server.dial(identity) };
+        let mut stream = dial.tls(server.address).await.expect("TLS");
+        stream.write_all(daemon::frames::PREFACE).await.expect("sent");
+        stream.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await.expect("sent");
+        let mut responses = 0_u32;
+        while responses < REQUESTS {
+            let mut request = Vec::new();
+            for (kind, flags, payload) in frames {
+                let [high, low] = (payload.len() as u16).to_be_bytes();
+                request.extend([0, high, low, kind, flags]);
+                request.extend(u32::to_be_bytes(2 * responses + 1));
+                request.extend_from_slice(payload);
+            }
+            let is_sent = stream.write_all(&request).await.is_ok() && stream.flush().await.is_ok();
+            if !is_sent || read_response(&mut stream, &mut false).await.is_err() {
+                break;
+            }
+            responses += 1;
+        }
+        assert!(wanted.contains(&responses), "{responses}");
+    }
+}

@@ -34,7 +34,7 @@ async fn clients_without_credentials_cannot_send_headers_without_end() {
     for _ in 0..REQUESTS {
         assert_eq!(get(&mut admin, "/version", HEADER_BYTES).await.expect("a response"), 200);
     }
-    // With HTTP/2 the connection would end after the first request.
+    // HTTP/1.1. The test for HTTP/2 is in `limits.rs`, because it needs a client that ignores GOAWAY.
     let mut client = server.dial(None).connect(server.address).await;
     let mut responses = 0;
     while responses < REQUESTS {
