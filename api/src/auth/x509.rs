@@ -286,4 +286,30 @@ mod tests {
         *peer.identity.verified.lock() = Some(Verified { generation: 0, outcome });
         assert_eq!(verifier.authenticate(&peer).expect("valid now").expect("has a name").name, "jane");
     }
+
+    #[test]
+    fn only_a_ca_for_clients_can_sign_their_certificates() {
+        use ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+        use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign};
+        const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
+        for (is_ca, usage, purpose, want) in [
+            (CA, KeyCertSign, ClientAuth, true),
+            (CA, KeyCertSign, Any, true),
+            (CA, KeyCertSign, ServerAuth, false),
+            (CA, DigitalSignature, ClientAuth, false),
+            (IsCa::ExplicitNoCa, KeyCertSign, ClientAuth, false),
+            (IsCa::NoCa, KeyCertSign, ClientAuth, false),
+        ] {
+            let case = format!("{is_ca:?}, {usage:?}, {purpose:?}");
+            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+            params.is_ca = is_ca;
+            params.key_usages = vec![usage];
+            params.extended_key_usages = vec![purpose];
+            let der = params.self_signed(&key).expect("signs").der().clone();
+            let verifier = Verifier::new(&[ca().der, der.clone()]).expect("certificates");
+            let signer = Ca { issuer: Issuer::new(params, key), der };
+            let peer = client(&signer, "admin", &["system:masters"], ClientAuth, 2100);
+            assert_eq!(verifier.authenticate(&peer).is_ok(), want, "{case}");
+        }
+    }
 }

@@ -174,4 +174,17 @@ mod tests {
             assert_eq!(trust.check(leaf.der(), &[], &name, UnixTime::now()).is_ok(), want, "{second}");
         }
     }
+
+    #[test]
+    fn a_trusted_certificate_that_is_no_ca_verifies_only_itself() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let [own, other] = ["own", "other"].map(|name| rcgen::CertificateParams::new([name.to_owned()]).unwrap());
+        let trusted = own.self_signed(&key).unwrap();
+        let forged = other.signed_by(&key, &rcgen::Issuer::from_params(&own, &key)).unwrap();
+        let trust = Trust::from(Roots::parsable([trusted.der().clone()]));
+        for (leaf, name, want) in [(trusted, "own", true), (forged, "other", false)] {
+            let outcome = trust.check(leaf.der(), &[], &ServerName::try_from(name).unwrap(), UnixTime::now());
+            assert_eq!(outcome.is_ok(), want, "{name}: {outcome:?}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! The verifier of client certificates that all servers share.
 
-use super::roots::{Roots, end_seconds};
+use super::roots::{Role, Roots, end_seconds};
 use super::{check_lengths, usable_intermediates};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -18,7 +18,7 @@ pub enum InvalidCa {
     Empty(#[from] VerifierBuilderError),
 }
 
-/// Verifies a client with its [`usable_intermediates`] and the roots that have not expired.
+/// Verifies a client with its [`usable_intermediates`] and the roots whose restrictions allow it.
 #[derive(Debug)]
 pub struct ClientVerifier {
     roots: Roots,
@@ -42,15 +42,15 @@ impl ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> u64 {
-        let ends = usable_intermediates(intermediates).iter().map(end_seconds).chain(self.roots.ends.iter().copied());
+        let ends = usable_intermediates(intermediates).iter().map(end_seconds).chain(self.roots.ends());
         ends.filter(|end| *end >= now.as_secs()).fold(end_seconds(leaf), u64::min)
     }
 
-    fn with_unexpired_roots(&self, now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
-        if !self.roots.has_expired_root(now) {
+    fn for_leaf(&self, leaf: &[u8], now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
+        if self.roots.all_allow(leaf, Role::Client, now) {
             return Ok(Arc::clone(&self.with_all_roots));
         }
-        webpki(self.roots.unexpired(now)?).map_err(|_| CertificateError::Expired)
+        webpki(self.roots.for_leaf(leaf, Role::Client, now)?).map_err(|_| CertificateError::UnknownIssuer)
     }
 }
 
@@ -66,7 +66,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         check_lengths(intermediates)?;
-        self.with_unexpired_roots(now)?.verify_client_cert(leaf, usable_intermediates(intermediates), now)
+        self.for_leaf(leaf, now)?.verify_client_cert(leaf, usable_intermediates(intermediates), now)
     }
 
     fn verify_tls12_signature(
