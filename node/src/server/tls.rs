@@ -180,11 +180,11 @@ impl Acceptor {
         let subject = certificate.subject();
         let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok());
         let name = name.filter(|name| !name.is_empty()).ok_or(Unauthenticated)?;
-        let groups = subject.iter_organization().filter_map(|group| group.as_str().ok());
-        Ok(Subject {
-            name: name.to_owned(),
-            groups: groups.chain(["system:authenticated"]).map(str::to_owned).collect(),
-        })
+        let mut groups: Vec<&str> = subject.iter_organization().filter_map(|group| group.as_str().ok()).collect();
+        if name != "system:anonymous" && !groups.contains(&"system:unauthenticated") {
+            groups.push("system:authenticated");
+        }
+        Ok(Subject { name: name.to_owned(), groups: groups.into_iter().map(str::to_owned).collect() })
     }
 }
 
@@ -364,5 +364,22 @@ pub(crate) mod tests {
         assert!(verifier.verify_client_cert(&leaf, &vec![leaf.clone(); 200], UnixTime::now()).is_ok());
         let empty = vec![CertificateDer::from(Vec::<u8>::new()); 20_000];
         assert!(verifier.verify_client_cert(&leaf, &empty, UnixTime::now()).is_err());
+    }
+
+    #[test]
+    fn the_certificate_of_an_anonymous_user_does_not_make_it_authenticated() {
+        let (own, key) = (Authority::new(), KeyPair::generate().unwrap());
+        let acceptor = super::acceptor(&certificates(&own)).unwrap();
+        for (name, group, want) in [
+            ("jane", "ops", "ops system:authenticated"),
+            ("system:anonymous", "guests", "guests"),
+            ("guest", "system:unauthenticated", "system:unauthenticated"),
+        ] {
+            let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params.distinguished_name.push(DnType::OrganizationName, group);
+            let leaf = params.signed_by(&key, &Issuer::from_params(&own.0, &own.1)).unwrap();
+            assert_eq!(acceptor.subject(std::slice::from_ref(leaf.der())).unwrap().groups.join(" "), want);
+        }
     }
 }
