@@ -44,12 +44,12 @@ pub(super) async fn discover_ca(server: &Uri, hashes: &[KeyHash]) -> Result<Stri
     // The client library logs a warning about this request.
     tracing::info!(%server, "reading the CA from a server that is not verified yet; its hash is checked");
     let attempt = async || {
-        let trusted = pinned(&cluster_info(server, Vec::new()).await?, hashes);
-        // The hash covers only the key. An attacker can put it into a certificate with another name, which verifies no server.
-        if let Ok(pem) = &trusted {
+        let unverified = pinned(&cluster_info(server, Vec::new()).await?, hashes);
+        let Ok(pem) = &unverified else { return Ok(unverified) };
+        // The hash covers only the key. An attacker can put it into a certificate with another name, expiry or constraints.
+        let verified =
             cluster_info(server, authorities(pem)).await.context("failed to connect with the published CA")?;
-        }
-        Ok(trusted)
+        Ok(pinned(&verified, hashes))
     };
     let trusted = retry(&format!("read cluster-info from {server}"), attempt).await;
     trusted.with_context(|| format!("failed to verify {server}"))

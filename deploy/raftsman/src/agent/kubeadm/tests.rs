@@ -27,15 +27,19 @@ async fn listen() -> (TcpListener, Uri) {
     (listener, server)
 }
 
-/// Serves `cluster-info` with these CAs, in the form of kubeadm, until a handshake fails. Panics if a client sends a token.
-async fn serve(listener: TcpListener, own: &CertifiedKey<KeyPair>, authorities: String) {
-    let cluster = json!({"name": "", "cluster": {"certificate-authority-data": STANDARD.encode(authorities)}});
-    let kubeconfig = format!("clusters: [{cluster}]\ncontexts: null\ncurrent-context: ''\nusers: null");
-    let body = json!({"data": {"kubeconfig": kubeconfig}}).to_string();
+/// Serves `cluster-info` in the form of kubeadm, until a handshake fails. Connections get the bundles of CAs in turn. Panics if a
+/// client sends a token.
+async fn serve(listener: TcpListener, own: &CertifiedKey<KeyPair>, bundles: Vec<String>) {
+    let mut bodies = bundles.iter().cycle().map(|authorities| {
+        let cluster = json!({"name": "", "cluster": {"certificate-authority-data": STANDARD.encode(authorities)}});
+        let kubeconfig = format!("clusters: [{cluster}]\ncontexts: null\ncurrent-context: ''\nusers: null");
+        json!({"data": {"kubeconfig": kubeconfig}}).to_string()
+    });
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
     let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key);
     let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));
     while let Ok(connection) = tls.accept(listener.accept().await.unwrap().0).await {
+        let body = bodies.next().unwrap();
         let service = hyper::service::service_fn(|request: Request<Incoming>| {
             assert_eq!((request.uri().path(), request.headers().get("authorization")), (CLUSTER_INFO, None));
             std::future::ready(Ok::<_, Infallible>(http::Response::new(body.clone())))
@@ -65,7 +69,7 @@ async fn only_the_cas_with_a_given_hash_are_trusted() {
     };
     tokio::select! {
         () = first_starts => {}
-        () = serve(listener, &real, added.cert.pem() + &real.cert.pem()) => panic!("a handshake has failed"),
+        () = serve(listener, &real, vec![added.cert.pem() + &real.cert.pem()]) => panic!("a handshake has failed"),
     }
     assert_eq!(trusted(None, vec![right]).await, wanted, "a later start needs neither server nor token");
 }
@@ -77,7 +81,22 @@ async fn a_ca_is_not_saved_unless_the_server_has_a_certificate_of_it() {
     let cluster = Cluster::Kubeadm { server, token: Some("token".to_owned()), hashes: vec![key_hash(&real)] };
     tokio::select! {
         _ = first_contact(&cluster, folder.path()) => panic!("the agent has not waited for the real server"),
-        () = serve(listener, &impostor, real.cert.pem()) => {}
+        () = serve(listener, &impostor, vec![real.cert.pem()]) => {}
     }
     assert!(!folder.path().join(CA_FILE).exists());
+}
+
+#[tokio::test]
+async fn the_saved_ca_is_that_of_the_verified_response() {
+    let ((listener, server), real) = (listen().await, certificate("127.0.0.1"));
+    // It has the name and the public key of the real one, but the attacker has chosen its expiry and signed it.
+    let (mut params, attacker) = (rcgen::CertificateParams::default(), KeyPair::generate().unwrap());
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(2100, 1, 1);
+    let forged = params.signed_by(&real.signing_key, &rcgen::Issuer::from_params(&params, &attacker)).unwrap();
+    let hashes = [key_hash(&real)];
+    tokio::select! {
+        found = discover_ca(&server, &hashes) => assert_eq!(authorities(&found.unwrap()), [real.cert.der().to_vec()]),
+        () = serve(listener, &real, vec![forged.pem(), real.cert.pem()]) => panic!("a handshake has failed"),
+    }
 }
