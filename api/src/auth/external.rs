@@ -172,4 +172,4 @@ impl Expression {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -71,9 +71,8 @@ impl Call<'_> {
 
     /// Checks that the user may create objects, for an update that creates one.
     pub(super) async fn may_create(&self) -> Result<(), Status> {
-        let info = &*self.shown.info;
-        let attributes = Attributes::on_object(&self.cx.user, "create", &info.group, &info.resource, self.name())
-            .in_namespace(self.namespace());
+        let requested = Attributes::of_request(&self.cx.user, &self.cx.info);
+        let attributes = Attributes { verb: "create", namespace: self.namespace(), ..requested };
         if self.registry().authorizer().permits(&attributes).await {
             return Ok(());
         }

@@ -41,6 +41,13 @@ fn kubeconfig(folder: &TempDir, server: &Server, path: &str) -> Option<PathBuf> 
     write(folder, "Config", config)
 }
 
+/// Makes `server` the authorizer after Node and RBAC.
+pub(crate) fn add_webhook(authorizer: &Authorizer, server: &Server) {
+    let folder = TempDir::new().unwrap();
+    let settings = Settings { authorization_webhook: kubeconfig(&folder, server, "/"), ..Settings::default() };
+    authorizer.set_chain(authorization::read(&settings, &mut Files::default()).unwrap());
+}
+
 fn issuer(url: &str, ca_pem: &str) -> Value {
     json!({"issuer": {"url": url, "audiences": ["cluster"], "certificateAuthority": ca_pem},
         "claimValidationRules": [{"claim": "tenant", "requiredValue": "t"}],

@@ -240,3 +240,17 @@ async fn a_terminating_namespace_allows_no_tokens_bindings_or_evictions() {
         assert!(code == 403 && message.ends_with("because it is being terminated"), "{path}: {message}");
     }
 }
+
+#[tokio::test]
+async fn an_update_that_creates_an_object_is_authorized_with_its_api_version() {
+    let webhook = crate::outbound::testing::Server::start(
+        |_, review| json!({"status": {"allowed": review["spec"]["resourceAttributes"]["version"] != "v1"}}),
+    )
+    .await;
+    let mut server = Server::start().await;
+    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    let path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/a";
+    server.put(path, &json!({"metadata": {"name": "a"}})).await.expect(403);
+    assert_eq!(webhook.take()[0].body["spec"]["resourceAttributes"]["verb"], "create");
+}
