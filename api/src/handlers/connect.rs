@@ -24,6 +24,9 @@ impl Call<'_> {
     /// Handles all subresources that lead to another machine, except the log.
     pub(super) async fn connect(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let info = &self.cx.info;
+        if self.query().get("dryRun").is_some() {
+            return Err(Status::bad_request("dryRun is not supported"));
+        }
         let counted = self.handlers.forwarded.begin(&self.cx.user)?;
         let response = match info.subresource() {
             "proxy" => self.proxy(body).await,

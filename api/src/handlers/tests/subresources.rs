@@ -217,3 +217,12 @@ async fn the_status_of_flow_control_objects_cannot_change_generate_name() {
         assert_eq!(patched["metadata"].get("generateName"), None, "{resource}");
     }
 }
+
+#[tokio::test]
+async fn connections_reject_a_dry_run() {
+    let server = Server::start().await;
+    for subresource in ["attach", "exec", "portforward", "proxy/a"] {
+        let (code, _, message) = server.get(&format!("{PODS}/p/{subresource}?dryRun=All")).await.rejection();
+        assert_eq!((code, message.as_str()), (400, "dryRun is not supported"), "{subresource}");
+    }
+}
