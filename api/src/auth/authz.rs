@@ -16,9 +16,11 @@ pub mod rule;
 
 use crate::auth::external::Link;
 use crate::auth::user::{MASTERS, UserInfo};
+use crate::outbound::turns::Turns;
 use futures::FutureExt;
 use parking_lot::RwLock;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use attributes::Attributes;
 pub use node::NodeAuthorizer;
@@ -43,6 +45,7 @@ pub struct Authorizer {
     policy: RwLock<Policy>,
     nodes: Option<NodeAuthorizer>,
     chain: RwLock<Option<Arc<[Link]>>>,
+    slow_turns: Turns<1, { usize::MAX }>,
 }
 
 impl Authorizer {
@@ -93,6 +96,9 @@ impl Authorizer {
 
     /// Authorizes a request by all authorizers.
     pub async fn decide(&self, attributes: &Attributes<'_>) -> Decision {
+        if self.is_slow(attributes) {
+            self.wait_for_turn(attributes.caller).boxed().await;
+        }
         let chain = self.chain.read().clone();
         if let Some(chain) = chain.filter(|_| !attributes.user.in_group(MASTERS)) {
             return self.decide_by(&chain, attributes).boxed().await;
@@ -114,6 +120,9 @@ impl Authorizer {
         if has_chain {
             return self.decide(attributes).boxed().await.allowed;
         }
+        if self.is_slow(attributes) {
+            self.wait_for_turn(attributes.caller).boxed().await;
+        }
         if self.allows(attributes) {
             return true;
         }
@@ -123,6 +132,16 @@ impl Authorizer {
             Ok(()) => true,
             Err(denial) => denial.is_unrelated && nodes.find_relation(node, attributes).boxed().await,
         }
+    }
+
+    fn is_slow(&self, attributes: &Attributes<'_>) -> bool {
+        !attributes.user.in_group(MASTERS) && self.policy.read().is_slow(attributes.user, attributes.namespace)
+    }
+
+    /// Lets the slow decisions of a caller continue one by one, and other tasks run between them.
+    async fn wait_for_turn(&self, caller: &UserInfo) {
+        let _turn = self.slow_turns.take(caller, Duration::MAX).await;
+        tokio::task::yield_now().await;
     }
 
     /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache

@@ -12,6 +12,7 @@ mod deadlines;
 mod deletes;
 mod events;
 mod kinds;
+mod large_roles;
 mod limits;
 mod logs;
 mod many_items;

@@ -17,6 +17,11 @@ const RULES_CHECKED_MAX: usize = 100_000;
 const BINDINGS_CHECKED_MAX: usize = 20_000;
 /// Texts in the rules that [`Policy::rules_for`] returns. Lists of rules are copied and sent to clients.
 const LISTED_TEXTS_MAX: usize = 200_000;
+/// Texts (verbs, groups, resources and names) in a user's roles in one namespace, above which decisions take turns.
+/// The role `admin` has a few hundred.
+const BRIEF_TEXTS_MAX: usize = 20_000;
+/// The share of [`BRIEF_TEXTS_MAX`] that the lookup of a role takes, in addition to the length of its name.
+const LOOKUP_TEXTS: usize = 20;
 /// Missing roles that an error names.
 const MISSING_MAX: usize = 32;
 
@@ -86,6 +91,8 @@ struct Rules {
     list: Arc<[Rule]>,
     /// The share of [`RULES_CHECKED_MAX`] that a comparison with a request takes.
     cost: usize,
+    /// The share of [`BRIEF_TEXTS_MAX`] that these rules take.
+    texts: usize,
 }
 
 /// The bindings of one namespace or of the cluster.
@@ -139,7 +146,8 @@ impl Policy {
     /// Adds or replaces a Role, or, without a namespace, a ClusterRole.
     pub fn set_role(&mut self, namespace: &str, name: &str, role: Role) {
         let bytes: usize = role.rules.iter().map(Rule::text_bytes).sum();
-        let rules = Rules { cost: role.rules.len().max(bytes / ITEM_BYTES), list: role.rules.into() };
+        let texts = role.rules.iter().map(Rule::text_count).sum::<usize>() + bytes / ITEM_BYTES;
+        let rules = Rules { cost: role.rules.len().max(bytes / ITEM_BYTES), texts, list: role.rules.into() };
         self.roles.entry(namespace.to_owned()).or_default().insert(name.to_owned(), rules);
     }
 
@@ -219,6 +227,17 @@ impl Policy {
         })
     }
 
+    /// True if the RoleBindings of the user, which tenants can write, may make a decision in this namespace slow.
+    pub(super) fn is_slow(&self, user: &UserInfo, namespace: &str) -> bool {
+        let Some(scope) = self.scopes.get(namespace).filter(|_| !namespace.is_empty()) else { return false };
+        let mut texts = 0;
+        scope.held(user).any(|held| {
+            let role = &held.bound.binding.role_ref;
+            texts += LOOKUP_TEXTS + role.name.len() + self.role(role, namespace).map_or(0, |rules| rules.texts);
+            texts > BRIEF_TEXTS_MAX
+        })
+    }
+
     /// The rules that apply to the user.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> Listed {
         let mut listed = Listed { errors: self.missing(user, namespace), is_complete: true, ..Listed::default() };
@@ -262,10 +281,7 @@ impl Policy {
 
     /// The bindings of the user and its groups at the cluster scope and in the namespace, each with its own namespace.
     fn held<'a>(&'a self, user: &'a UserInfo, namespace: &'a str) -> impl Iterator<Item = (&'a str, &'a Held)> {
-        let of = |scope: &'a Scope| {
-            let groups = user.groups.iter().filter_map(|group| scope.groups.get(group));
-            scope.users.get(&user.name).into_iter().chain(groups).flatten()
-        };
+        let of = |scope: &'a Scope| scope.held(user);
         let cluster = self.scopes.get("").map(of).into_iter().flatten().map(|held| ("", held));
         let local = if namespace.is_empty() { None } else { self.scopes.get(namespace) };
         let local = local.map(of).into_iter().flatten().map(move |held| (namespace, held));
@@ -277,6 +293,11 @@ impl Policy {
 }
 
 impl Scope {
+    fn held<'a>(&'a self, user: &'a UserInfo) -> impl Iterator<Item = &'a Held> {
+        let groups = user.groups.iter().filter_map(move |group| self.groups.get(group));
+        self.users.get(&user.name).into_iter().chain(groups).flatten()
+    }
+
     /// The index and the key for a subject; `None` for an invalid one.
     fn entry_of(&mut self, subject: &Subject, namespace: &str) -> Option<(&mut HashMap<String, Vec<Held>>, String)> {
         match subject.kind.as_str() {

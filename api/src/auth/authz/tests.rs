@@ -267,8 +267,8 @@ async fn access_reviews_evaluate_any_user_and_rules_reviews_list_the_rules_of_th
 }
 
 /// Without these limits, a user who may write roles in one namespace could keep all threads busy for minutes.
-#[test]
-fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
+#[tokio::test]
+async fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
     let authorizer = authorizer();
     let jane = UserInfo::new("jane", ["dev"]);
     let names: Vec<String> = (0..100_000).map(|number| format!("n{number}")).collect();
@@ -288,12 +288,11 @@ fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
     assert!(authorizer.allows(&asked(&jane, "delete", "a@pods/n99999")));
     assert!(!authorizer.allows(&asked(&jane, "delete", "a@pods/other")));
     let wanted = |rules: Value| json!({"metadata": {"name": "r"}, "rules": rules});
-    let check =
-        |rules| check_role(&authorizer, &jane, "a", "roles", "r", &wanted(rules)).now_or_never().unwrap().is_ok();
-    assert!(check(named("delete")));
-    assert!(!check(named("update")));
+    let check = async |rules: Value| check_role(&authorizer, &jane, "a", "roles", "r", &wanted(rules)).await.is_ok();
+    assert!(check(named("delete")).await);
+    assert!(!check(named("update")).await);
     let unknown = json!({"verbs": ["update"], "apiGroups": [""], "resources": ["pods"]});
-    assert!(!check(vec![unknown; 30_000].into()));
+    assert!(!check(vec![unknown; 30_000].into()).await);
     assert_eq!(review::rules(&authorizer, &jane, "a")["incomplete"], true);
 }
 
