@@ -53,7 +53,10 @@ impl Call<'_> {
             "SelfSubjectAccessReview" => Ok(review::access(authorizer, &self.cx.user, &self.cx.user, spec).await),
             "SelfSubjectRulesReview" => match value::str_or_empty(spec, &["namespace"]) {
                 "" => Err(Status::bad_request("no namespace on request")),
-                namespace => Ok(review::rules(authorizer, &self.cx.user, namespace)),
+                namespace => {
+                    self.registry().wait_for_turn(&self.cx.user).await;
+                    Ok(review::rules(authorizer, &self.cx.user, namespace))
+                }
             },
             "LocalSubjectAccessReview" => {
                 let namespace = self.namespace();

@@ -9,6 +9,9 @@ use api_machinery::selector::{FieldRequirement, FieldSelector, LabelSelector};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// Total length of the rules in a SelfSubjectRulesReview. Further rules are left out, and the review is marked as incomplete.
+const RULES_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// kube-apiserver's errors for selectors that cannot be parsed. The review is evaluated without them.
 const FIELD_SELECTOR: &str = "spec.resourceAttributes.fieldSelector ignored due to parse error";
 const LABEL_SELECTOR: &str = "spec.resourceAttributes.labelSelector ignored due to parse error";
@@ -108,7 +111,13 @@ fn is_readable(selector: &Value, parses: impl Fn(&str) -> bool) -> bool {
 
 /// The status of a SelfSubjectRulesReview.
 pub fn rules(authorizer: &Authorizer, user: &UserInfo, namespace: &str) -> Value {
-    let Listed { rules, mut errors, is_complete } = authorizer.rules_for(user, namespace);
+    let Listed { mut rules, mut errors, is_complete } = authorizer.rules_for(user, namespace);
+    let mut bytes = 0;
+    rules.retain(|rule| {
+        bytes += rule.text_bytes();
+        bytes <= RULES_BYTES_MAX
+    });
+    let is_complete = is_complete && bytes <= RULES_BYTES_MAX;
     if !is_complete {
         errors.push("the user has more rules than can be listed".to_owned());
     }

@@ -3,6 +3,7 @@
 use super::*;
 
 const REQUESTS: usize = 25;
+const RULES_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
 
 /// Binds a role with this rule to a new user `bindings` times. That user sends all further requests.
 fn become_tenant(server: &mut Server, rule: Value, bindings: usize) {
@@ -32,4 +33,23 @@ async fn only_decisions_with_many_rules_take_turns() {
         become_tenant(&mut server, json!({"verbs": vec!["list"; 64]}), bindings);
         assert_eq!(takes_turns(&server, path, &review, 201).await, want, "{bindings} bindings");
     }
+}
+
+#[tokio::test]
+async fn reviews_of_rules_and_escalation_checks_take_turns() {
+    let mut server = Server::start().await;
+    become_tenant(&mut server, json!({"verbs": ["list"]}), 1);
+    assert!(takes_turns(&server, RULES_REVIEWS, &json!({"spec": {"namespace": "default"}}), 201).await);
+    let role =
+        json!({"metadata": {"name": "r"}, "rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]});
+    assert!(takes_turns(&server, "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles", &role, 403).await);
+}
+
+#[tokio::test]
+async fn a_review_lists_a_limited_number_of_bytes() {
+    let mut server = Server::start().await;
+    become_tenant(&mut server, json!({"verbs": ["get"], "resourceNames": ["n".repeat(1_000_000)]}), 6);
+    let review = server.post(RULES_REVIEWS, &json!({"spec": {"namespace": "default"}})).await.expect(201);
+    assert_eq!(review["status"]["incomplete"], true);
+    assert_eq!(review["status"]["resourceRules"].as_array().unwrap().len(), 4);
 }

@@ -1,6 +1,7 @@
 //! Prevents privilege escalation: users can only grant permissions that they have. All roles and bindings share this hook.
 
 use crate::auth::authz::escalation::{check_aggregation, check_binding, check_role};
+use crate::auth::user::MASTERS;
 use crate::registry::Registry;
 use crate::registry::strategy::{Cx, Hooks, Reservation};
 use crate::resources::value::{keep, same};
@@ -16,6 +17,10 @@ pub(super) struct NoEscalation {
 
 impl NoEscalation {
     async fn check(&self, cx: &Cx<'_>, registry: &Registry, object: &Value) -> Result<Reservation, Status> {
+        if !cx.user.in_group(MASTERS) {
+            // Even a small object can need millions of lookups.
+            registry.wait_for_turn(cx.user).await;
+        }
         if self.resource.ends_with("bindings") {
             check_binding(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await?;
         } else {
