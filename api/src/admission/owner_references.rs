@@ -32,6 +32,8 @@ pub(super) async fn check(
     }
     let snapshot = registry.snapshot();
     for [version, name_of_kind, name, _] in &blocking(owners) - &blocking(before) {
+        tokio::task::coop::consume_budget().await;
+        cx.deadline.check()?;
         let owner = snapshot.kinds().iter().find(|kind| kind.info.kind == name_of_kind && kind.api_version == version);
         let (group, resource) = owner.map_or(("*", "*"), Kind::key);
         let namespace = owner.and_then(|owner| owner.scope(cx.namespace)).unwrap_or_default();

@@ -252,6 +252,8 @@ impl Registry {
                 let validate = || strategy.validate_subresource_update(cx, new, old);
                 errors.append(self.validated(cx, kind, part, new, Some(old), validate).await?);
                 errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
+                // The authorization stops at the deadline. Clients must then get 504, because they do not retry after 422.
+                cx.deadline.check()?;
             }
             Part::Exact => {}
         }

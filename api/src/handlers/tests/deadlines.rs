@@ -97,3 +97,14 @@ async fn the_timeout_of_a_request_shortens_the_deadline_of_its_write() {
     drop(slots);
     server.post(&path, &service).await.expect(201);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_write_authorizes_no_further_owners() {
+    let server = super::plugins::server_with("OwnerReferencesPermissionEnforcement", "", json!([])).await;
+    let path = format!("{MAPS}?dryRun=All");
+    // Starts the caches.
+    server.post(&path, &json!({"metadata": {"name": "m"}})).await.expect(201);
+    let owner = |uid: u32| json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid.to_string(), "blockOwnerDeletion": true});
+    let owned = json!({"metadata": {"name": "m", "ownerReferences": (0..2_000).map(owner).collect::<Value>()}});
+    assert_eq!(with_waits_of(10, server.post(&path, &owned)).await.code, 504);
+}

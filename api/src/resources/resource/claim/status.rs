@@ -184,6 +184,10 @@ pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value,
         false => &[arbitrary.as_str()],
     };
     for driver in changed_drivers(after, before) {
+        tokio::task::coop::consume_budget().await;
+        if let Err(late) = cx.deadline.check() {
+            return Error::forbidden(&Path::of(&["status", "devices"]), late.message).into();
+        }
         let mut is_allowed = false;
         for &verb in verbs {
             is_allowed = is_allowed || authorizer.permits(&access(verb, "driver", cx.namespace, driver)).await;
