@@ -3,8 +3,12 @@
 //! The structs of k8s-openapi store optional structs inline, where Go has pointers. So a volume of 30 bytes in JSON occupies 3 KB.
 //! Only lists can repeat such structs often: validation keeps maps of structs short, except in CustomResourceDefinitions, which
 //! informers do not keep as structs.
+//!
+//! Fields without a schema become maps, where Go keeps their text. Informers remove them or keep them as text, except for the
+//! `managedFields` in the templates of workloads, which controllers compare and write back.
 
 use super::Kind;
+use api_machinery::codec::memory_bytes;
 use api_machinery::field::{Error, Path};
 use api_machinery::schema::{Definition, Schema, Shape};
 use serde_json::Value;
@@ -14,6 +18,10 @@ use std::sync::LazyLock;
 /// More get 422. Each field has its own limit, so that a full spec does not block new conditions or finalizers.
 const ITEMS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// Limit for the decoded `fieldsV1` in all templates of a workload. Some clients copy the metadata of a pod into a template; this is
+/// enough for a pod with about 2,000 environment variables.
+const TEMPLATE_OWNERS_BYTES_MAX: usize = 2 * 1024 * 1024;
+
 /// The [`struct_bytes`] of the built-in definitions, by their position in the schema.
 static STRUCT_BYTES: LazyLock<Vec<usize>> =
     LazyLock::new(|| Schema::built_in().definitions().iter().map(struct_bytes).collect());
@@ -22,9 +30,43 @@ static STRUCT_BYTES: LazyLock<Vec<usize>> =
 static FEW_ITEMS_MAX: LazyLock<usize> =
     LazyLock::new(|| ITEMS_BYTES_MAX / STRUCT_BYTES.iter().copied().fold(size_of::<String>(), usize::max));
 
-/// Returns an error if a top-level field exceeds [`ITEMS_BYTES_MAX`], and needs more memory than in the stored object `old`.
+/// Returns an error if a top-level field exceeds a limit, and needs more memory than in the stored object `old`.
 pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<Error> {
-    if kind.custom().is_some() || count_items(new) <= *FEW_ITEMS_MAX {
+    if kind.custom().is_some() {
+        return None;
+    }
+    validate_items(kind, new, old).or_else(|| validate_templates(&new["spec"], old))
+}
+
+fn validate_templates(spec: &Value, old: Option<&Value>) -> Option<Error> {
+    if spec["template"].is_null() && spec["jobTemplate"].is_null() {
+        return None;
+    }
+    let bytes = owners_bytes(spec);
+    if bytes <= TEMPLATE_OWNERS_BYTES_MAX || old.is_some_and(|old| bytes <= owners_bytes(&old["spec"])) {
+        return None;
+    }
+    let detail = format!(
+        "has templates with too large managedFields: controllers would need more than {} MiB for them",
+        TEMPLATE_OWNERS_BYTES_MAX / (1024 * 1024)
+    );
+    Some(Error::forbidden(&Path::root("spec"), detail))
+}
+
+/// Memory for all `fieldsV1` in a value.
+fn owners_bytes(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(owners_bytes).sum(),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| if name == "fieldsV1" { memory_bytes(value) } else { owners_bytes(value) })
+            .sum(),
+        _ => 0,
+    }
+}
+
+fn validate_items(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<Error> {
+    if count_items(new) <= *FEW_ITEMS_MAX {
         return None;
     }
     let (name, _) = kind.definition(Schema::built_in())?.fields().find(|&(name, field)| {
@@ -87,6 +129,17 @@ fn struct_bytes(definition: &Definition) -> usize {
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1;
+    use serde_json::json;
+
+    #[test]
+    fn stored_templates_with_too_large_managed_fields_can_stay_but_not_grow() {
+        let [old, larger] = [4_000, 4_001].map(|maps| {
+            let fields = vec![json!({"a": 0}); maps];
+            json!({"spec": {"template": {"metadata": {"managedFields": [{"fieldsV1": fields}]}}}})
+        });
+        assert!(validate_templates(&old["spec"], Some(&old)).is_none());
+        assert!(validate_templates(&larger["spec"], Some(&old)).is_some());
+    }
 
     #[test]
     fn estimates_are_close_to_the_sizes_of_the_largest_list_items() {

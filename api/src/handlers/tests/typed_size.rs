@@ -80,3 +80,24 @@ async fn defaults_outside_of_the_spec_count_toward_the_memory_of_requests() {
     let node = json!({"metadata": {"name": "n"}, "status": {"capacity": capacity}});
     server.post("/api/v1/nodes", &node).await.expect(429);
 }
+
+#[tokio::test]
+async fn the_managed_fields_of_all_templates_in_a_workload_share_a_limit() {
+    let server = Server::start().await;
+    for (maps, code) in [(1_500, 422), (500, 201)] {
+        let fields: Value = (0..maps).map(|index| (format!("f:{index}"), json!({"f:a": {}}))).collect();
+        let metadata = json!({"name": "a", "labels": {"a": "b"}, "managedFields": [{"fieldsV1": fields}]});
+        let mut template = json!({"metadata": metadata, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        let claim = json!({"metadata": metadata,
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+        let set = json!({"serviceName": "s", "selector": {"matchLabels": {"a": "b"}}, "template": template,
+            "volumeClaimTemplates": [claim]});
+        template["spec"]["restartPolicy"] = "Never".into();
+        let cron = json!({"schedule": "@daily", "jobTemplate": {"metadata": metadata, "spec": {"template": template}}});
+        for (group, resource, spec) in [("apps", "statefulsets", set), ("batch", "cronjobs", cron)] {
+            let path = format!("/apis/{group}/v1/namespaces/default/{resource}");
+            let reply = server.post(&path, &json!({"metadata": {"name": "a"}, "spec": spec})).await;
+            assert_eq!(reply.code, code, "{resource}");
+        }
+    }
+}
