@@ -22,6 +22,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Namespaces whose newest quotas are kept. When there are more, those without waiting requests are forgotten; the next
 /// request in them may need a second attempt.
 const NAMESPACES_MAX: usize = 1_000;
+/// Memory for the decoded quotas of a namespace: about 2,000 ordinary ones. With more, requests that can use a quota get 403.
+const QUOTAS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Manager of the usage in `metadata.managedFields`.
 const MANAGER: &str = "kube-apiserver";
 
@@ -101,9 +103,11 @@ pub(crate) async fn charge(
     let Some(quotas) = registry.kinds().stored("", "resourcequotas").filter(|_| !cached.is_empty()) else {
         return Ok(Charges::default());
     };
-    // The decoded quotas are dropped before the request waits for its turn.
-    let is_free =
-        evaluate(registry, cx, quotas, &cached, &request).await?.is_ok_and(|charged| cx.dry_run || charged.is_empty());
+    let is_free = super::with_rules(registry, cx, &cached, || {
+        let used = quota::charge(&decode(quotas, &cached, &request)?, &request);
+        Ok(used.is_ok_and(|used| cx.dry_run || used.iter().all(Option::is_none)))
+    })
+    .await?;
     if is_free {
         return Ok(Charges::default());
     }
@@ -117,12 +121,11 @@ pub(crate) async fn charge(
         current = turn.update(listed.items);
         charged = evaluate(registry, cx, quotas, &current, &request).await?;
     }
-    let charged = charged.map_err(|why| Status::forbidden(kind.resource(), super::name_of(new), why))?;
+    let changes = charged.map_err(|why| Status::forbidden(kind.resource(), super::name_of(new), why))?;
     if cx.dry_run {
         return Ok(Charges::default());
     }
-    let changes = charged.into_iter().map(|(stored, quota, used)| change(quotas, cx, &stored, &quota, &used));
-    Ok(Charges { changes: changes.collect::<Result<_, _>>()?, turn: Some(turn) })
+    Ok(Charges { changes, turn: Some(turn) })
 }
 
 impl Newest {
@@ -141,26 +144,40 @@ impl Newest {
     }
 }
 
-/// A quota that a request changes: its stored and its decoded state, and the new usage.
-type Charged = (Arc<Stored>, Value, Amounts);
-
-/// The quotas that the request changes. The inner error is the reason to reject the request.
+/// The changes of quotas that the request causes. The inner error is the reason to reject the request.
 async fn evaluate(
     registry: &Registry,
     cx: &Cx<'_>,
     kind: &Kind,
     quotas: &[Arc<Stored>],
     request: &Request<'_>,
-) -> Result<Result<Vec<Charged>, String>, Status> {
+) -> Result<Result<Vec<Companion>, String>, Status> {
     let work = || {
-        let decoded: Result<Vec<Value>, _> = quotas.iter().map(|quota| quota.decode()).collect();
-        let decoded = decoded.map_err(|error| kind.status(&error, ""))?;
-        Ok(quota::charge(&decoded, request).map(|used| {
-            let all = quotas.iter().zip(decoded).zip(used);
-            all.filter_map(|((stored, quota), used)| Some((Arc::clone(stored), quota, used?))).collect()
-        }))
+        let decoded = decode(kind, quotas, request)?;
+        let used = match quota::charge(&decoded, request) {
+            Ok(used) => used,
+            Err(why) => return Ok(Err(why)),
+        };
+        let all = quotas.iter().zip(&decoded).zip(used);
+        let changes = all.filter_map(|((stored, quota), used)| Some(change(kind, cx, stored, quota, &used?)));
+        changes.collect::<Result<Vec<_>, Status>>().map(Ok)
     };
     super::with_rules(registry, cx, quotas, work).await
+}
+
+/// Decodes quotas up to [`QUOTAS_BYTES_MAX`]. Their memory is not reserved, so a request must drop them before it waits.
+fn decode(kind: &Kind, quotas: &[Arc<Stored>], request: &Request<'_>) -> Result<Vec<Value>, Status> {
+    let (mut decoded, mut total_bytes) = (Vec::new(), 0);
+    for stored in quotas {
+        let (quota, bytes) = stored.decode_measured().map_err(|error| kind.status(&error, ""))?;
+        total_bytes += bytes;
+        if total_bytes > QUOTAS_BYTES_MAX {
+            let why = format!("the quotas of the namespace need more than {} MiB of memory", QUOTAS_BYTES_MAX >> 20);
+            return Err(Status::forbidden(request.resource, super::name_of(request.new), why));
+        }
+        decoded.push(quota);
+    }
+    Ok(decoded)
 }
 
 /// The change of a quota's `status.used`.

@@ -1,6 +1,7 @@
 //! ResourceQuotas: requests are charged when they are stored, and only then.
 
 use super::{Server, map, pod};
+use api_storage::NewObject;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use store_client::MemoryStore;
@@ -156,4 +157,22 @@ async fn a_server_starts_although_a_quota_forbids_its_config_map() {
     quota["status"] = json!({"hard": none, "used": none});
     server.put(&format!("{system}/resourcequotas/q/status"), &quota).await.expect(200);
     assert_eq!(crate::bootstrap::run(server.handlers.registry(), None).await, Ok(()));
+}
+
+#[tokio::test]
+async fn the_decoded_quotas_of_a_namespace_have_a_memory_limit() {
+    let server = Server::start().await;
+    // An exceeded quota makes the server list all of them, so the test does not depend on the cache.
+    create_quota(&server, "q", json!({"configmaps": "0"})).await;
+    let kind = server.handlers.registry().kinds().find("", "v1", "resourcequotas").unwrap();
+    // About 18 MB when decoded.
+    let maps = vec![json!({"a": 0}); 26_000];
+    for (name, want) in [("a", "exceeded quota: q"), ("b", "need more than 32 MiB")] {
+        let quota = json!({"kind": "ResourceQuota", "apiVersion": "v1",
+            "metadata": {"name": name, "namespace": "default", "uid": name, "managedFields": [{"fieldsV1": {"f:a": maps}}]}});
+        let new = NewObject { value: &quota, fields: kind.strategy.fields(&quota) };
+        kind.store().unwrap().create(Some("default"), name, new, None).await.unwrap();
+        let (code, _, message) = server.post(MAPS, &map("a")).await.rejection();
+        assert!(code == 403 && message.contains(want), "{code}: {message}");
+    }
 }
