@@ -121,7 +121,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
             sandboxes: tokio::sync::watch::Sender::default(),
         },
     };
-    let mut options = nodes::options(&config, nodes::server(listen, move || certificates.serving()), network)?;
+    let mut options = nodes::options(&config, nodes::server(listen, move || Ok(certificates.serving())), network)?;
     options.labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());
     // Raftsman and kubeadm have one CA for servers and clients. The file in kubeadm's settings exists only after `kubeadm join`.
     if matches!(cluster, Cluster::Other { .. }) {

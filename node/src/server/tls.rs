@@ -55,10 +55,20 @@ impl Reloading {
         Ok(Self { source, loaded: Mutex::new((certificates, acceptor)) })
     }
 
-    /// An acceptor with the present certificates. Uses the old ones if the new ones are invalid.
+    /// An acceptor with the present certificates. Uses the old ones if the new ones are invalid. A new client CA also applies
+    /// with an invalid serving certificate, so that a removed CA does not stay trusted.
     pub fn acceptor(&self) -> Acceptor {
         let read = self.source.read().map_err(TlsError::Source);
         let mut loaded = self.loaded.lock();
+        if let Ok(new) = &read
+            && new.client_ca_pem != loaded.0.client_ca_pem
+        {
+            let with_new_ca = Certificates { client_ca_pem: new.client_ca_pem.clone(), ..loaded.0.clone() };
+            // An invalid CA is logged below.
+            if let Ok(acceptor) = acceptor(&with_new_ca) {
+                *loaded = (with_new_ca, acceptor);
+            }
+        }
         let renewed = match read {
             Ok(certificates) if certificates == loaded.0 => return loaded.1.clone(),
             Ok(certificates) => acceptor(&certificates).map(|acceptor| (certificates, acceptor)),
@@ -332,6 +342,19 @@ pub(crate) mod tests {
         assert_eq!(ask_at(&reloading.acceptor(), &new, Some(client)).await, Err(Unauthenticated));
         *present.lock() = Err("the disk is broken".to_owned());
         assert_eq!(ask_at(&reloading.acceptor(), &new, Some(new.leaf(ADMINISTRATORS))).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn a_client_ca_is_replaced_although_the_serving_certificate_is_broken() {
+        let (old, new) = (Authority::new(), Authority::new());
+        for key_pem in [Vec::new(), certificates(&new).key_pem] {
+            let present = Arc::new(Mutex::new(certificates(&old)));
+            let read = Arc::clone(&present);
+            let reloading = Reloading::new(CertificateSource::new(move || Ok(read.lock().clone()))).unwrap();
+            *present.lock() = Certificates { key_pem, ..certificates(&new) };
+            assert_eq!(ask_at(&reloading.acceptor(), &old, Some(old.leaf(ADMINISTRATORS))).await, Err(Unauthenticated));
+            assert_eq!(ask_at(&reloading.acceptor(), &old, Some(new.leaf(ADMINISTRATORS))).await, Ok(true));
+        }
     }
 
     #[tokio::test]

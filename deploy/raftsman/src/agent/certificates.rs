@@ -83,10 +83,13 @@ impl Certificates {
     }
 
     /// The present certificates of the node's server.
-    pub(super) fn serving(&self) -> Result<node::Certificates> {
-        let pem = self.stored(Identity::Serving)?.map_or_else(|| self.self_signed.clone(), |(pem, _)| pem).into_bytes();
+    pub(super) fn serving(&self) -> node::Certificates {
+        let serving = self.stored(Identity::Serving).map(|stored| {
+            let pem = stored.map_or_else(|| self.self_signed.clone(), |(pem, _)| pem);
+            crate::pki::Pair { certificate: pem.clone(), key: pem }
+        });
         let client_ca: String = self.link.authorities().iter().map(|der| to_pem(der)).collect();
-        Ok(node::Certificates { certificate_pem: pem.clone(), key_pem: pem, client_ca_pem: client_ca.into() })
+        crate::server::nodes::certificates(serving, client_ca)
     }
 
     fn identities(&self) -> impl Iterator<Item = Identity> {

@@ -95,7 +95,7 @@ fn hollow_server(pki: &Pki, name: &str, address: IpAddr) -> ServerOptions {
             Some(valid) => valid,
             None => (ca.clone(), pki.node_serving(&name, address)?, Instant::now()),
         };
-        Ok(certificates(issued.insert(valid).1.clone(), ca.certificate))
+        Ok(certificates(Ok(issued.insert(valid).1.clone()), ca.certificate))
     };
     server(SocketAddr::new(address, 0), read)
 }
@@ -108,7 +108,12 @@ pub(crate) fn server(
     ServerOptions { listen, certificates }
 }
 
-fn certificates(serving: Pair, client_ca: String) -> Certificates {
+/// An unreadable serving certificate is left empty. The node then keeps its old one, and still gets the present client CA.
+pub(crate) fn certificates(serving: Result<Pair>, client_ca: String) -> Certificates {
+    let serving = serving.unwrap_or_else(|error| {
+        tracing::warn!(error = crate::message(&error), "failed to read the serving certificate of the node");
+        Pair { certificate: String::new(), key: String::new() }
+    });
     Certificates {
         certificate_pem: serving.certificate.into_bytes(),
         key_pem: serving.key.into_bytes(),
@@ -140,7 +145,7 @@ pub(crate) fn engine(config: &Config, peers: Peers) -> Result<Engine, node::Miss
 /// The API server and the node agent share one certificate, which has the names of both.
 fn own_server(config: &Config, pki: &Pki) -> ServerOptions {
     let (pki, name) = (pki.clone(), format!("{}.apiserver", config.name));
-    let read = move || Ok(certificates(pki.pair(&name)?, pki.ca_certificate()?));
+    let read = move || Ok(certificates(pki.pair(&name), pki.ca_certificate()?));
     server(SocketAddr::new(config.bind_address, config.node.port), read)
 }
 
