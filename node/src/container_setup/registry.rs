@@ -55,10 +55,12 @@ impl ContainerSetup {
             if reference.name.is_empty() {
                 continue;
             }
-            let Some(secret) = api.get_opt(&escape(&reference.name)).await? else {
+            let Some(mut secret) = api.get_opt(&escape(&reference.name)).await? else {
                 missing.push(reference.name.clone());
                 continue;
             };
+            // Decoded, they can take 30 MB for each waiting pod.
+            secret.metadata.managed_fields = None;
             let slot = self.parsing_secrets.acquire(namespace).await;
             let parsed = tokio::task::spawn_blocking(move || {
                 let _slot = slot;

@@ -129,16 +129,23 @@ impl Fetcher {
             return Ok(found);
         }
         let _slot = self.lists.acquire(namespace).await;
-        let mut left_ports = SERVICE_PORTS_MAX;
+        let api: Api<Service> = Api::namespaced(self.client.clone(), namespace);
+        let mut ports = 0;
         let mut next = Some(ListParams::default().limit(SERVICES_PAGE));
         while let Some(page) = next {
-            let list = Api::namespaced(self.client.clone(), namespace).list(&page).await?;
-            for service in list.items.into_iter().map(address_of) {
-                let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
-                left_ports = left_ports.checked_sub(ports).ok_or(FetchError::TooManyPorts)?;
-                found.push(service);
+            let request =
+                kube::core::Request::new(api.resource_url()).list(&page).map_err(kube::Error::BuildRequest)?;
+            let keep = |service: Service| {
+                ports += service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
+                if ports <= SERVICE_PORTS_MAX {
+                    found.push(address_of(service));
+                }
+            };
+            let list = api_client::lists::for_each(&self.client, request, keep).await;
+            if ports > SERVICE_PORTS_MAX {
+                return Err(FetchError::TooManyPorts);
             }
-            let token = list.metadata.continue_.filter(|token| !token.is_empty());
+            let token = list?.continue_.filter(|token| !token.is_empty());
             next = token.map(|token| page.continue_token(&token));
         }
         Ok(found)
@@ -287,6 +294,19 @@ mod tests {
         let mut slow = Box::pin(futures::future::join_all((0..SLOTS).map(|_| fetcher.services("a", true))));
         assert!(tokio::time::timeout(limit, &mut slow).await.is_err());
         tokio::time::timeout(limit, fetcher.services("b", true)).await.expect("a slot is free").unwrap();
+    }
+
+    #[tokio::test]
+    async fn services_are_decoded_one_at_a_time() {
+        let ports = vec![r#"{"port":1}"#; SERVICE_PORTS_MAX + 1].join(",");
+        // The second item is invalid, so the page cannot be decoded as a whole.
+        let page = [r#"{"metadata":{},"items":[{"spec":{"ports":["#, ports.as_str(), "]}},0]}"].concat();
+        let respond = move |_: Request<kube::client::Body>| {
+            std::future::ready(Ok::<_, Infallible>(Response::new(Body::from(page.clone()))))
+        };
+        let fetcher = Fetcher::new(Client::new(tower::service_fn(respond), "default"));
+        let error = fetcher.services("a", true).await.unwrap_err();
+        assert!(matches!(error, FetchError::TooManyPorts), "{error}");
     }
 
     #[tokio::test]

@@ -55,7 +55,10 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
     };
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
     let found = claims.get(&escape(&claim.claim)).await;
-    let found = found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", message(error))))?;
+    let mut found =
+        found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", message(error))))?;
+    // Decoded, they can take 30 MB for each pod that waits for the next response.
+    found.metadata.managed_fields = None;
     if claim.is_ephemeral {
         check_owner(&found, pod).map_err(failed)?;
     }
