@@ -71,6 +71,8 @@ pub struct Node {
     defaulted: Box<[usize]>,
     /// True if this node or one below has rules.
     has_rules: bool,
+    /// True if one of those rules uses `oldSelf`.
+    has_transition_rules: bool,
 }
 
 impl Node {
@@ -106,10 +108,13 @@ impl Node {
             constraints: Constraint::all(schema, patterns).into(),
             rules: Rules::compile(schema, is_resource).map(Box::new),
             has_rules: false,
+            has_transition_rules: false,
         };
         let mut children =
             node.properties.iter().map(|(_, child)| child).chain(node.values.as_deref()).chain(node.items.as_deref());
-        node.has_rules = node.rules.is_some() || children.any(|child| child.has_rules);
+        node.has_rules = node.rules.is_some() || children.clone().any(|child| child.has_rules);
+        node.has_transition_rules = node.rules.iter().flat_map(|rules| &rules.all).any(|rule| rule.is_transition)
+            || children.any(|child| child.has_transition_rules);
         node
     }
 
@@ -132,7 +137,9 @@ impl Node {
     }
 
     /// Calls `visit` for each field or item that has a schema, with its old value. Only lists with keys have old items.
-    fn children(&self, at: &At<'_>, value: &Value, old: Option<&Value>, visit: &mut Visit<'_>) {
+    ///
+    /// Returns true if an item skips transition rules, because earlier items took all old ones with its key.
+    fn children(&self, at: &At<'_>, value: &Value, old: Option<&Value>, visit: &mut Visit<'_>) -> bool {
         for (name, value) in value.as_object().into_iter().flatten() {
             let old = old.and_then(|old| old.get(name));
             match (self.property(name), &self.values) {
@@ -141,14 +148,20 @@ impl Node {
                 (None, None) => {}
             }
         }
-        let (Some(items), Some(node)) = (value.as_array(), &self.items) else { return };
-        let olds = old.and_then(Value::as_array).filter(|_| self.list == Some(ListKind::Map));
-        let olds: Option<HashMap<Key<'_>, &Value>> =
-            olds.map(|olds| olds.iter().map(|old| (Key::owned(self.identity(old)), old)).collect());
-        for (index, item) in items.iter().enumerate() {
-            let old = olds.as_ref().and_then(|olds| olds.get(&Key::owned(self.identity(item))).copied());
-            visit(node, &At::Index(at, index), item, old);
+        let (Some(items), Some(node)) = (value.as_array(), &self.items) else { return false };
+        let old_items = old.and_then(Value::as_array).filter(|_| self.list == Some(ListKind::Map));
+        // Items with the same key are paired in order. If they shared one old item, each would repeat the work for its content.
+        let mut unpaired: HashMap<Key<'_>, Vec<&Value>> = HashMap::new();
+        for old in old_items.into_iter().flatten().rev() {
+            unpaired.entry(Key::owned(self.identity(old))).or_default().push(old);
         }
+        let mut has_surplus = false;
+        for (index, item) in items.iter().enumerate() {
+            let same_key = old_items.and_then(|_| unpaired.get_mut(&Key::owned(self.identity(item))));
+            has_surplus |= same_key.as_ref().is_some_and(|left| left.is_empty());
+            visit(node, &At::Index(at, index), item, same_key.and_then(Vec::pop));
+        }
+        has_surplus && node.has_transition_rules
     }
 }
 

@@ -104,6 +104,29 @@ fn a_list_that_already_has_duplicates_can_be_changed() {
 }
 
 #[test]
+fn each_old_item_is_compared_with_at_most_one_new_item() {
+    let list = Node::root(&yaml("{x-list-type: map, x-list-map-keys: [k], items: {type: object}}"));
+    let old = yaml("[{k: a, v: 1}, {k: b, v: 2}, {k: b, v: 3}]");
+    let new = yaml("[{k: b}, {k: a}, {k: a}, {k: b}, {k: b}]");
+    let mut found = Vec::new();
+    list.children(&At::Root, &new, Some(&old), &mut |_, _, _, old| found.push(old.and_then(|old| old["v"].as_i64())));
+    assert_eq!(found, [Some(2), Some(1), None, Some(3), None]);
+}
+
+#[test]
+fn a_new_duplicate_cannot_skip_transition_rules() {
+    let is_valid = |rule: &str, new: &str| {
+        let fields = json!({"k": {"type": "string"}, "v": {"type": "integer", VALIDATIONS: [{"rule": rule}]}});
+        let item = json!({"type": "object", "properties": fields});
+        let list = Node::root(&json!({"type": "array", LIST_TYPE: "map", LIST_MAP_KEYS: ["k"], "items": item}));
+        list.validate(&yaml(new), Some(&yaml("[{k: a, v: 1}, {k: b}, {k: b}]"))).is_empty()
+    };
+    assert!(!is_valid("self == oldSelf", "[{k: a, v: 1}, {k: a, v: 2}]"));
+    assert!(is_valid("self == oldSelf", "[{k: a, v: 1}, {k: b}, {k: b}, {k: c, v: 2}]"));
+    assert!(is_valid("self > 0", "[{k: a, v: 1}, {k: a, v: 2}]"));
+}
+
+#[test]
 fn old_duplicates_in_one_list_allow_new_ones_in_another() {
     let schema = "{type: object, additionalProperties: {type: array, x-list-type: set, items: {type: integer}}}";
     assert_eq!(errors(schema, "{a: [1, 1], b: [2, 2]}", Some("{a: [1, 1]}")), "");

@@ -62,9 +62,9 @@ impl Node {
         } else if let (Some(node), Some(status)) = (self.property("status"), value.get("status")) {
             walk.value(node, &At::Field(at, "status"), status, old.and_then(|old| old.get("status")));
         }
-        let Walk { mut errors, duplicates, .. } = walk;
+        let Walk { mut errors, duplicates, skips_rules, .. } = walk;
         // Duplicates from before the schema had list types must not block changes of the object.
-        if !duplicates.is_empty() && !old.is_some_and(|old| has_duplicates(self, old)) {
+        if !duplicates.is_empty() && (skips_rules || !old.is_some_and(|old| has_duplicates(self, old))) {
             errors.append(duplicates);
         }
         if *steps > STEPS_MAX {
@@ -86,12 +86,14 @@ struct Walk<'a> {
     errors: ErrorList,
     /// The errors of lists whose items or keys must be unique.
     duplicates: ErrorList,
+    /// True if a new duplicate would skip transition rules; see [`Node::children`].
+    skips_rules: bool,
     steps: &'a mut usize,
 }
 
 impl<'a> Walk<'a> {
     fn new(steps: &'a mut usize) -> Self {
-        Self { errors: ErrorList::new(), duplicates: ErrorList::new(), steps }
+        Self { errors: ErrorList::new(), duplicates: ErrorList::new(), skips_rules: false, steps }
     }
 
     fn is_over(&self) -> bool {
@@ -114,7 +116,8 @@ impl<'a> Walk<'a> {
             (expected, found) if expected == found => {}
             (expected, found) => self.fail(wrong_type(at, expected, found)),
         }
-        node.children(at, value, old, &mut |node, at, value, old| self.value(node, at, value, old));
+        let skips_rules = node.children(at, value, old, &mut |node, at, value, old| self.value(node, at, value, old));
+        self.skips_rules |= skips_rules;
         node.constraints.iter().for_each(|constraint| self.constraint(constraint, at, value));
         if let (Some(_), Value::Array(items)) = (node.list, value) {
             self.unique(node, at, items);
