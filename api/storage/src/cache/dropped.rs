@@ -8,6 +8,8 @@ use std::collections::HashMap;
 
 /// Number of values that are remembered. When there are more, all are forgotten.
 const VALUES_MAX: usize = 16_384;
+/// Longer values are cut, so they can share an entry. The node name in a Binding is not validated.
+const VALUE_BYTES_MAX: usize = 253;
 
 pub(super) struct Dropped {
     /// Revisions by value. All indexed fields share the entries, which can only make a revision too high.
@@ -33,10 +35,11 @@ impl Dropped {
 
     /// The revision after which the window has every change of the objects with this value.
     pub(super) fn floor_of(&self, value: &str) -> i64 {
-        self.last.get(value).copied().unwrap_or(self.complete_from)
+        self.last.get(shortened(value)).copied().unwrap_or(self.complete_from)
     }
 
     fn set(&mut self, value: &str, revision: i64) {
+        let value = shortened(value);
         if let Some(last) = self.last.get_mut(value) {
             *last = revision;
         } else if self.last.len() < VALUES_MAX {
@@ -47,9 +50,21 @@ impl Dropped {
     }
 }
 
+fn shortened(value: &str) -> &str {
+    &value[..value.floor_char_boundary(VALUE_BYTES_MAX)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_values_are_not_kept_whole() {
+        let (mut dropped, long) = (Dropped::new(10), "ä".repeat(30_000));
+        dropped.set(&long, 11);
+        assert!(dropped.last.keys().all(|value| value.len() < 1024));
+        assert_eq!([dropped.floor_of(&long), dropped.floor_of("other")], [11, 10]);
+    }
 
     #[test]
     fn forgotten_values_count_as_changed() {
