@@ -312,4 +312,54 @@ mod tests {
             assert_eq!(verifier.authenticate(&peer).is_ok(), want, "{case}");
         }
     }
+
+    /// A CA that `parent` has signed, or a root.
+    fn custom_ca(name: &str, parent: Option<&Ca>, change: impl FnOnce(&mut CertificateParams)) -> Ca {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        change(&mut params);
+        let signed = match parent {
+            Some(parent) => params.signed_by(&key, &parent.issuer),
+            None => params.self_signed(&key),
+        };
+        Ca { der: signed.expect("signs").der().clone(), issuer: Issuer::new(params, key) }
+    }
+
+    /// Verifies a client of `issuer`. Besides `root`, an unrelated CA without restrictions is trusted.
+    fn verify_chain(root: &Ca, issuer: &Ca, intermediates: &[&Ca]) -> Result<(), X509Error> {
+        let jane = client(issuer, "jane", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100);
+        let mut chain = vec![jane.chain[0].clone()];
+        chain.extend(intermediates.iter().map(|ca| ca.der.clone()));
+        Verifier::new(&[ca().der, root.der.clone()])?.authenticate(&Peer::new(jane.address, chain)).map(drop)
+    }
+
+    #[test]
+    fn the_path_length_of_a_root_limits_the_intermediates_in_the_path() {
+        for limit in 0..=2 {
+            let root = custom_ca("root", None, |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(limit)));
+            let first = custom_ca("first", Some(&root), |_| {});
+            let second = custom_ca("second", Some(&first), |_| {});
+            for (length, issuer) in [(0, &root), (1, &first), (2, &second)] {
+                let outcome = verify_chain(&root, issuer, &[&root, &second, &first]);
+                assert_eq!(outcome.is_ok(), length <= limit, "{length} of {limit}: {outcome:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_intermediate_needs_the_key_usage_for_certificates() {
+        use rcgen::KeyUsagePurpose::{CrlSign, KeyCertSign};
+        let root = custom_ca("root", None, |_| {});
+        for (usages, want) in [(vec![], true), (vec![KeyCertSign], true), (vec![CrlSign], false)] {
+            let issuer = custom_ca("issuer", Some(&root), |params| params.key_usages = usages);
+            assert_eq!(verify_chain(&root, &issuer, &[&issuer]).is_ok(), want);
+        }
+    }
+
+    #[test]
+    fn a_root_is_not_trusted_before_its_validity_begins() {
+        let root = custom_ca("root", None, |params| params.not_before = rcgen::date_time_ymd(2100, 1, 1));
+        assert_eq!(verify_chain(&root, &root, &[]), Err(X509Error::NotYetValid { not_before_seconds: 4_102_444_800 }));
+    }
 }

@@ -45,13 +45,6 @@ impl ClientVerifier {
         let ends = usable_intermediates(intermediates).iter().map(end_seconds).chain(self.roots.ends());
         ends.filter(|end| *end >= now.as_secs()).fold(end_seconds(leaf), u64::min)
     }
-
-    fn for_leaf(&self, leaf: &[u8], now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
-        if self.roots.all_allow(leaf, Role::Client, now) {
-            return Ok(Arc::clone(&self.with_all_roots));
-        }
-        webpki(self.roots.for_leaf(leaf, Role::Client, now)?).map_err(|_| CertificateError::UnknownIssuer)
-    }
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -66,7 +59,11 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         check_lengths(intermediates)?;
-        self.for_leaf(leaf, now)?.verify_client_cert(leaf, usable_intermediates(intermediates), now)
+        self.roots.verify(leaf, intermediates, Role::Client, now, |roots, issuers| {
+            let verifier = webpki(Arc::new(roots)).map_err(|_| CertificateError::UnknownIssuer)?;
+            verifier.verify_client_cert(leaf, issuers, now).map(drop)
+        })?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -1,14 +1,18 @@
-//! Trusted certificates with their restrictions. Unlike Go, webpki ignores the expiry, the CA flag and the key usages of roots.
+//! Trusted certificates with their restrictions.
+//!
+//! Unlike Go, webpki ignores the validity, CA flag, path length and key usages of roots, and the key usage of intermediates.
 
 use super::usable_intermediates;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
 use std::sync::Arc;
+use std::time::Duration;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
-/// Root certificates, each of which is trusted until it expires.
+/// Root certificates, each of which is trusted while it is valid.
 #[derive(Debug)]
 pub struct Roots {
     all: Arc<RootCertStore>,
@@ -26,7 +30,10 @@ pub(super) enum Role {
 #[derive(Debug, Default)]
 struct Restrictions {
     /// In seconds since the epoch.
+    start_seconds: u64,
     end_seconds: u64,
+    /// Maximum number of intermediates between the root and a leaf.
+    path_length: usize,
     /// Set to the root itself if it must not sign other certificates. A peer must then present exactly this one.
     only_leaf: Option<CertificateDer<'static>>,
     allows_clients: bool,
@@ -77,10 +84,12 @@ impl Roots {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let (leaf, roots) = (ParsedCertificate::try_from(leaf)?, self.for_leaf(leaf, Role::Server, now)?);
+        let parsed = ParsedCertificate::try_from(leaf)?;
         let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&leaf, &roots, usable_intermediates(intermediates), now, algorithms)?;
-        verify_server_name(&leaf, name)
+        self.verify(leaf, intermediates, Role::Server, now, |roots, issuers| {
+            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, issuers, now, algorithms)
+        })?;
+        verify_server_name(&parsed, name)
     }
 
     /// The end of each root, in seconds since the epoch.
@@ -88,43 +97,80 @@ impl Roots {
         self.restrictions.iter().map(|root| root.end_seconds)
     }
 
-    pub(super) fn all_allow(&self, leaf: &[u8], role: Role, now: UnixTime) -> bool {
-        self.restrictions.iter().all(|root| root.allow(leaf, role, now))
-    }
-
-    /// The roots that may verify this certificate. Fails if the restrictions exclude all of them.
-    pub(super) fn for_leaf(
+    /// Calls `webpki` with the roots and the [`usable_intermediates`] whose restrictions allow this certificate.
+    pub(super) fn verify(
         &self,
         leaf: &[u8],
+        intermediates: &[CertificateDer<'_>],
         role: Role,
         now: UnixTime,
-    ) -> Result<Arc<RootCertStore>, CertificateError> {
-        if self.all_allow(leaf, role, now) {
-            return Ok(self.all());
+        webpki: impl Fn(RootCertStore, &[CertificateDer<'_>]) -> Result<(), rustls::Error>,
+    ) -> Result<(), rustls::Error> {
+        if self.ends().max().is_some_and(|end| end < now.as_secs()) {
+            return Err(CertificateError::Expired.into());
         }
-        if self.ends().all(|end| end < now.as_secs()) {
-            return Err(CertificateError::Expired);
-        }
+        let mut issuers = usable_intermediates(intermediates).to_vec();
+        issuers.retain(|issuer| x509_parser::parse_x509_certificate(issuer).is_ok_and(|(_, parsed)| may_sign(&parsed)));
         let usable = self.all.roots.iter().zip(&self.restrictions).filter(|(_, own)| own.allow(leaf, role, now));
-        let roots: RootCertStore = usable.map(|(root, _)| root.clone()).collect();
-        if roots.is_empty() { Err(CertificateError::UnknownIssuer) } else { Ok(Arc::new(roots)) }
+        let (valid, future): (Vec<_>, Vec<_>) = usable.partition(|(_, own)| own.start_seconds <= now.as_secs());
+        let Err(error) = find_path(&valid, &issuers, &webpki) else { return Ok(()) };
+        // A caller that caches the rejection needs the time at which it ends.
+        if let Some(start) = future.iter().map(|(_, own)| own.start_seconds).min()
+            && find_path(&future, &issuers, &webpki).is_ok()
+        {
+            let not_before = UnixTime::since_unix_epoch(Duration::from_secs(start));
+            return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
+        }
+        Err(error)
     }
+}
+
+/// Tries each root with every selection of as many issuers as its path length allows, because rustls does not return the path that
+/// it has found. Without such limits, this is one call of `webpki`.
+fn find_path(
+    roots: &[(&TrustAnchor<'static>, &Restrictions)],
+    issuers: &[CertificateDer<'_>],
+    webpki: &impl Fn(RootCertStore, &[CertificateDer<'_>]) -> Result<(), rustls::Error>,
+) -> Result<(), rustls::Error> {
+    let mut first_error = None;
+    for mask in (0..(1_usize << issuers.len())).rev() {
+        let indexes = (0..issuers.len()).filter(|&index| mask & (1_usize << index) != 0);
+        let selected: Vec<CertificateDer<'_>> =
+            indexes.map(|index| CertificateDer::from(&issuers[index][..])).collect();
+        let fitting = roots.iter().filter(|(_, own)| own.path_length.min(issuers.len()) == selected.len());
+        let fitting: RootCertStore = fitting.map(|&(root, _)| root.clone()).collect();
+        if fitting.is_empty() {
+            continue;
+        }
+        match webpki(fitting, &selected) {
+            Ok(()) => return Ok(()),
+            Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {}
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| CertificateError::UnknownIssuer.into()))
+}
+
+fn may_sign(certificate: &X509Certificate<'_>) -> bool {
+    // Certificates of version 1 have no extensions, and thus no CA flag.
+    let is_ca = certificate.is_ca() || certificate.version == X509Version::V1;
+    is_ca && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
 impl Restrictions {
     /// A root that cannot be parsed allows nothing.
     fn of(root: &CertificateDer<'_>) -> Self {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(root) else { return Self::default() };
-        let (Ok(usage), Ok(extended)) = (parsed.key_usage(), parsed.extended_key_usage()) else {
+        let (Ok(basic), Ok(extended)) = (parsed.basic_constraints(), parsed.extended_key_usage()) else {
             return Self::default();
         };
-        // Certificates of version 1 have no extensions, and thus no CA flag.
-        let is_ca = parsed.is_ca() || parsed.version == X509Version::V1;
-        let may_sign = is_ca && usage.is_none_or(|usage| usage.value.key_cert_sign());
+        let path_length = basic.and_then(|basic| basic.value.path_len_constraint);
         let purposes = extended.map(|extended| extended.value).filter(|purposes| !purposes.any);
         Self {
+            start_seconds: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or_default(),
             end_seconds: end_seconds(root),
-            only_leaf: (!may_sign).then(|| root.clone().into_owned()),
+            path_length: path_length.map_or(usize::MAX, |length| length as usize),
+            only_leaf: (!may_sign(&parsed)).then(|| root.clone().into_owned()),
             allows_clients: purposes.is_none_or(|purposes| purposes.client_auth),
             allows_servers: purposes.is_none_or(|purposes| purposes.server_auth),
         }
