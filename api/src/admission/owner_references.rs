@@ -24,6 +24,7 @@ pub(super) async fn check(
     let (group, resource) = kind.key();
     // As in kube-apiserver, a change through `status` needs `delete` on that subresource.
     let delete = Attributes {
+        version: &kind.info.version,
         subresource: cx.subresource.unwrap_or_default(),
         ..Attributes::on_object(cx.user, "delete", group, resource, meta::name(new)).in_namespace(cx.namespace)
     };
@@ -38,6 +39,7 @@ pub(super) async fn check(
         let (group, resource) = owner.map_or(("*", "*"), Kind::key);
         let namespace = owner.and_then(|owner| owner.scope(cx.namespace)).unwrap_or_default();
         let finalize = Attributes {
+            version: owner.map_or("*", |owner| owner.info.version.as_str()),
             subresource: "finalizers",
             namespace,
             ..Attributes::on_object(cx.user, "update", group, resource, name)

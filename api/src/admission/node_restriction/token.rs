@@ -49,7 +49,7 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
     // An administrator can allow more audiences, for example those of image registries.
     let verb = "request-serviceaccounts-token-audience";
     let more = Attributes::on_object(cx.user, verb, "", audience, account).in_namespace(cx.namespace);
-    if has_audience(&pod, audience) || registry.authorizer().permits(&more).await {
+    if has_audience(&pod, audience) || registry.authorizer().permits(&Attributes { version: "v1", ..more }).await {
         return Ok(());
     }
     if let Some(nodes) = registry.authorizer().nodes()

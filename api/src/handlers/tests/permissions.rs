@@ -254,3 +254,19 @@ async fn an_update_that_creates_an_object_is_authorized_with_its_api_version() {
     server.put(path, &json!({"metadata": {"name": "a"}})).await.expect(403);
     assert_eq!(webhook.take()[0].body["spec"]["resourceAttributes"]["verb"], "create");
 }
+
+#[tokio::test]
+async fn the_parameters_of_a_policy_are_authorized_with_their_api_version() {
+    let webhook = crate::outbound::testing::Server::start(
+        |_, review| json!({"status": {"allowed": review["spec"]["resourceAttributes"]["version"] != "v1"}}),
+    )
+    .await;
+    let mut server = Server::start().await;
+    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]});
+    let policy = json!({"metadata": {"name": "a"}, "spec": {"paramKind": {"apiVersion": "v1", "kind": "Secret"},
+        "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}]}});
+    server.post("/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies", &policy).await.expect(422);
+    assert_eq!(webhook.take()[0].body["spec"]["resourceAttributes"]["resource"], "secrets");
+}

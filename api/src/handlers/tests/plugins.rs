@@ -204,3 +204,18 @@ async fn a_new_owner_needs_the_permission_to_delete_the_subresource() {
         server.put("/api/v1/namespaces/n/finalize", &namespace).await.expect(code);
     }
 }
+
+#[tokio::test]
+async fn a_new_owner_is_authorized_with_api_versions() {
+    let webhook = crate::outbound::testing::Server::start(|_, _| json!({"status": {"allowed": true}})).await;
+    let mut server = server_with("OwnerReferencesPermissionEnforcement", "", json!([])).await;
+    let mut namespace = server.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    namespace["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "1", "blockOwnerDeletion": true}]);
+    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    server.put("/api/v1/namespaces/n", &namespace).await.expect(200);
+    let versions: Vec<_> =
+        webhook.take().iter().map(|review| review.body["spec"]["resourceAttributes"]["version"].clone()).collect();
+    assert_eq!(versions, ["v1", "v1"]);
+}

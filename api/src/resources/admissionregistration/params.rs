@@ -120,9 +120,9 @@ impl<S: Strategy> ParamAccess<S> {
 }
 
 async fn policy_problem(cx: &Cx<'_>, registry: &Registry, kind: &Value) -> Option<String> {
-    let (group, resource) = resource_of(registry, kind);
+    let [group, version, resource] = resource_of(registry, kind);
     let attributes = Attributes::on_object(cx.user, "get", &group, &resource, "*").in_namespace("*");
-    (!registry.authorizer().permits(&attributes).await).then(|| {
+    (!registry.authorizer().permits(&Attributes { version: &version, ..attributes }).await).then(|| {
         format!(
             "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
             shown(cx.user),
@@ -141,12 +141,13 @@ async fn binding_problem(cx: &Cx<'_>, registry: &Registry, policies: &str, spec:
     let policy = policy.await;
     let kind = policy.as_ref().map(|policy| &policy["spec"]["paramKind"]).filter(|kind| !kind.is_null());
     // Without the kind of the parameters, the user needs access to all kinds.
-    let (group, resource) = kind.map_or_else(|| ("*".to_owned(), "*".to_owned()), |kind| resource_of(registry, kind));
+    let [group, version, resource] =
+        kind.map_or_else(|| ["*"; 3].map(str::to_owned), |kind| resource_of(registry, kind));
     let reference = &spec["paramRef"];
     let verb = if text(reference, "name").is_empty() { "list" } else { "get" };
     let attributes = Attributes::on_object(cx.user, verb, &group, &resource, text(reference, "name"))
         .in_namespace(text(reference, "namespace"));
-    if registry.authorizer().permits(&attributes).await {
+    if registry.authorizer().permits(&Attributes { version: &version, ..attributes }).await {
         return None;
     }
     let user = shown(cx.user);
@@ -160,13 +161,13 @@ async fn binding_problem(cx: &Cx<'_>, registry: &Registry, policies: &str, spec:
     })
 }
 
-/// Group and resource of a kind. The resource of an unknown kind is `*`.
-fn resource_of(registry: &Registry, kind: &Value) -> (String, String) {
+/// Group, version and resource of a kind. The resource of an unknown kind is `*`.
+fn resource_of(registry: &Registry, kind: &Value) -> [String; 3] {
     let (api_version, name) = (text(kind, "apiVersion"), text(kind, "kind"));
-    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let snapshot = registry.snapshot();
     let known = snapshot.kinds().iter().find(|kind| kind.api_version == api_version && kind.info.kind == name);
-    (group.to_owned(), known.map_or("*", |kind| &kind.info.resource).to_owned())
+    [group, version, known.map_or("*", |kind| &kind.info.resource)].map(str::to_owned)
 }
 
 /// The user as Go prints it.

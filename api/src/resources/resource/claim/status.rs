@@ -162,10 +162,11 @@ pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value,
     let mut errors = ErrorList::new();
     let (after, before) = (&new["status"], &old["status"]);
     let verb = cx.request.map_or("update", |request| request.info.verb().as_str());
+    let version = cx.request.map_or("*", |request| request.info.version());
     let (associated, arbitrary) = (format!("associated-node:{verb}"), format!("arbitrary-node:{verb}"));
     let access = |verb, subresource, namespace, name| {
         let attributes = Attributes::on_object(cx.user, verb, GROUP, "resourceclaims", name).in_namespace(namespace);
-        Attributes { subresource, ..attributes }
+        Attributes { version, subresource, ..attributes }
     };
     let is_bound = !same_allocation(&after["allocation"], &before["allocation"])
         || !same(&after["reservedFor"], &before["reservedFor"]);
