@@ -29,6 +29,7 @@ pub(super) struct Certificates {
     /// Names in the certificates of this server.
     names: Vec<String>,
     used: Files,
+    /// The CA that the API server trusts. It is newer than the one in `used` while another file is invalid.
     root_ca: watch::Sender<String>,
 }
 
@@ -83,7 +84,7 @@ impl Certificates {
 
     /// The certificate and keys for the API server to start with.
     pub(super) fn material(&self) -> TlsMaterial {
-        material(&self.used)
+        material(&self.used.serving, &self.used.ca)
     }
 
     /// The certificates of the cluster CA, now and after each change.
@@ -92,7 +93,15 @@ impl Certificates {
     }
 
     /// Renews certificates, and uses the content of the files. Returns true if that has changed.
+    ///
+    /// New CAs apply even if another file causes an error, so that a removed CA does not stay trusted.
     pub(super) fn refresh(&mut self, exchange: Option<&Exchange>, running: &Running) -> Result<bool> {
+        let refreshed = self.refresh_all(exchange, running);
+        let authorities = self.refresh_authorities(running);
+        refreshed.and_then(|is_changed| authorities.map(|()| is_changed))
+    }
+
+    fn refresh_all(&mut self, exchange: Option<&Exchange>, running: &Running) -> Result<bool> {
         if let Some(exchange) = exchange {
             self.pki.apply(exchange)?;
         }
@@ -103,18 +112,37 @@ impl Certificates {
             return Ok(false);
         }
         running.api.replace_front_proxy(found.front_proxy.clone())?;
-        running.api.replace_certificates(
-            &material(&found),
-            found.ca.as_bytes(),
-            &kubelet_client(&found.kubelet_client, &found.ca),
-        )?;
+        self.replace_in_api(&running.api, &found, &found.ca)?;
         running.members.iter().for_each(Members::use_replaced_certificates);
         super::write_kubeconfig(&self.config, &self.pki, &running.api)?;
-        if found.ca != self.used.ca {
-            self.root_ca.send_replace(found.ca.clone());
-        }
         self.used = found;
         Ok(true)
+    }
+
+    /// Uses the present CAs with the last valid certificates.
+    fn refresh_authorities(&mut self, running: &Running) -> Result<()> {
+        let store_ca = crate::files::read(&self.pki.certificate_file("store-ca"));
+        if let Some(store_ca) = store_ca.ok().filter(|found| *found != self.used.store_ca) {
+            running.members.iter().for_each(Members::use_replaced_certificates);
+            self.used.store_ca = store_ca;
+        }
+        let ca = self.pki.ca_certificate()?;
+        if ca != *self.root_ca.borrow() {
+            self.replace_in_api(&running.api, &self.used, &ca)?;
+        }
+        Ok(())
+    }
+
+    fn replace_in_api(&self, api: &Handle, files: &Files, ca: &str) -> Result<()> {
+        api.replace_certificates(
+            &material(&files.serving, ca),
+            ca.as_bytes(),
+            &kubelet_client(&files.kubelet_client, ca),
+        )?;
+        if *self.root_ca.borrow() != ca {
+            self.root_ca.send_replace(ca.to_owned());
+        }
+        Ok(())
     }
 
     /// Refreshes until the shutdown. If the files are invalid, logs a warning and keeps the certificates in use.
@@ -177,7 +205,7 @@ async fn complete_phase(api: &Handle, authorities: &Authorities, state: State) -
 
 /// The chain ends with the CA, because a new agent has only its hash. Agents follow a rotation by this chain: they add its last
 /// certificate to their CAs, and remove those that it lacks.
-fn material(Files { serving, ca, .. }: &Files) -> TlsMaterial {
+fn material(serving: &Pair, ca: &str) -> TlsMaterial {
     TlsMaterial {
         cert_chain_pem: format!("{}\n{ca}", serving.certificate).into_bytes(),
         key_pem: serving.key.clone().into_bytes(),
@@ -277,6 +305,31 @@ mod tests {
             assert_eq!(accepted(), [true, has_admin]);
         }
         authorities.finish().await?;
+        stages.shut_down(&api, &member).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_ca_is_replaced_although_another_certificate_is_broken() -> Result<()> {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let folder = tempfile::tempdir()?;
+        let config = config(&folder.path().join("data"));
+        let stages = Stages::default();
+        let ControlPlane { pki, mut certificates, member, api, .. } = start_control_plane(&config, &stages).await?;
+        let running = Running { api: api.clone(), members: Some(member.members()) };
+        let admin = crate::kubeconfig::read(&crate::kubeconfig::path(&config.data_dir)).await?;
+        let (own, other) = (pki.ca_certificate()?, Pki::create(&folder.path().join("other"))?.ca_certificate()?);
+
+        std::fs::write(pki.certificate_file("default.apiserver"), "no certificate")?;
+        for (ca, want) in [(other, 401), (own, 200)] {
+            std::fs::write(pki.certificate_file("ca"), &ca)?;
+            certificates.refresh(None, &running).expect_err("a broken certificate");
+            let code = match crate::https::client(admin.clone())?.list_core_api_versions().await {
+                Err(kube::Error::Api(status)) => status.code,
+                outcome => outcome.map(|_| 200)?,
+            };
+            assert_eq!(code, want);
+            assert_eq!(*certificates.root_ca().borrow(), ca);
+        }
         stages.shut_down(&api, &member).await
     }
 }
