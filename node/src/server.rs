@@ -23,9 +23,8 @@ use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use k8s_openapi::api::core::v1::Pod;
+use kube::Client;
 use kube::api::ListParams;
-use kube::{Api, Client};
 use node_cri::Runtime;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -229,13 +228,16 @@ fn metrics() -> Result<String, StatusCode> {
     prometheus::TextEncoder::new().encode_to_string(&families).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
+/// Passes on the list of the API server as text, because a decoded pod can take 30 MB. The list is not streamed: a client that
+/// does not read would hold up the agent's connection to the API server.
 async fn pods(State(backend): State<Arc<Backend>>) -> Response {
-    let fields = format!("spec.nodeName={}", backend.node_name);
-    match Api::<Pod>::all(backend.client.clone()).list(&ListParams::default().fields(&fields)).await {
-        Ok(list) => axum::response::Response::builder()
-            .header("Content-Type", "application/json")
-            .body(serde_json::to_vec(&list).unwrap_or_default().into())
-            .unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response()),
+    let params = ListParams::default().fields(&format!("spec.nodeName={}", backend.node_name));
+    let list = async {
+        let request = kube::core::Request::new("/api/v1/pods").list(&params).map_err(kube::Error::BuildRequest)?;
+        backend.client.request_text(request).await
+    };
+    match list.await {
+        Ok(text) => ([("content-type", "application/json")], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
@@ -389,5 +391,16 @@ mod tests {
             () = client => {}
             () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
         }
+    }
+
+    #[tokio::test]
+    async fn pods_are_passed_on_without_decoding() {
+        // Decoding would drop the unknown field.
+        let pod = serde_json::json!({"metadata": {"name": "p"}, "unknown": 1});
+        let backend = container_logs::tests::backend_with(pod.clone());
+        let response = pods(State(Arc::new(backend))).await;
+        assert_eq!(response.headers()["content-type"], "application/json");
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&body).unwrap()["items"][0], pod);
     }
 }

@@ -190,7 +190,7 @@ fn parse_options(query: &HashMap<String, String>, now: Timestamp) -> Option<LogO
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use serde_json::{Value, json};
 
@@ -266,7 +266,7 @@ mod tests {
         assert!(!format!("{found:?}").contains("LARGE"));
     }
 
-    fn backend_with(pod: Value) -> Backend {
+    pub(crate) fn backend_with(pod: Value) -> Backend {
         Backend {
             client: crate::testing::api::FakeApi::new([("pods", pod)]).client(),
             runtime: Arc::new(node_cri::fake::FakeRuntime::new(Default::default())),
