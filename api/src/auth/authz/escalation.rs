@@ -4,7 +4,7 @@
 //! In kube-apiserver: `pkg/registry/rbac/validation/rule.go` and the `policybased` storages of the four kinds.
 
 use crate::auth::UserInfo;
-use crate::auth::authz::policy::{Listed, RoleRef};
+use crate::auth::authz::policy::RoleRef;
 use crate::auth::authz::rule::{ITEM_BYTES, Rule, compact, quote_list};
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::MASTERS;
@@ -125,7 +125,8 @@ fn confirm_no_escalation(
     namespace: &str,
     rules: &[Rule],
 ) -> Result<(), String> {
-    let Listed { rules: held, errors, .. } = authorizer.rules_for(user, namespace);
+    let listed = authorizer.rules_for(user, namespace);
+    let held: Vec<&Rule> = listed.rules().collect();
     let lookups_left = Cell::new(LOOKUPS_MAX);
     let is_within_limit = |lookups: usize| {
         let left = lookups_left.get().checked_sub(lookups);
@@ -136,7 +137,7 @@ fn confirm_no_escalation(
         held.iter().take_while(|held| is_within_limit(held.lookups(wanted))).any(|held| held.covers(wanted))
     };
     // An aggregated role can have too many rules to compare all pairs. A user who binds it usually holds the same rules.
-    let identical: BTreeSet<&Rule> = held.iter().collect();
+    let identical: BTreeSet<&Rule> = listed.rules().collect();
     let mut left = PERMISSIONS_MAX;
     let mut missing = Vec::new();
     for rule in rules.iter().filter(|rule| !identical.contains(rule) && !covered(rule)) {
@@ -158,8 +159,8 @@ fn confirm_no_escalation(
         quote_list(&user.groups),
         missing.into_iter().collect::<Vec<_>>().join("\n")
     );
-    if !errors.is_empty() {
-        text.push_str(&format!("; resolution errors: [{}]", errors.join(", ")));
+    if !listed.errors.is_empty() {
+        text.push_str(&format!("; resolution errors: [{}]", listed.errors.join(", ")));
     }
     Err(text)
 }

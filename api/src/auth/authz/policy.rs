@@ -15,7 +15,7 @@ use std::sync::Arc;
 const RULES_CHECKED_MAX: usize = 100_000;
 /// Bindings that are examined for one request.
 const BINDINGS_CHECKED_MAX: usize = 20_000;
-/// Texts in the rules that [`Policy::rules_for`] returns. Lists of rules are copied and sent to clients.
+/// Texts in the rules that [`Policy::rules_for`] returns. Lists of rules are compared and sent to clients.
 const LISTED_TEXTS_MAX: usize = 200_000;
 /// Texts (verbs, groups, resources and names) in a user's roles in one namespace, above which decisions take turns.
 /// The role `admin` has a few hundred.
@@ -28,11 +28,20 @@ const MISSING_MAX: usize = 32;
 /// The rules of a user.
 #[derive(Debug, Default)]
 pub struct Listed {
-    pub rules: Vec<Rule>,
+    /// Shared with the policy, because a copy could take 50 MB.
+    roles: Vec<Arc<[Rule]>>,
+    /// Number of listed rules. The last role can have further ones.
+    count: usize,
     /// An error for each role that is bound but does not exist.
     pub errors: Vec<String>,
     /// False if there are more rules than can be listed.
     pub is_complete: bool,
+}
+
+impl Listed {
+    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.roles.iter().flat_map(|rules| rules.iter()).take(self.count)
+    }
 }
 
 /// The role that a binding refers to.
@@ -244,13 +253,15 @@ impl Policy {
         let mut left = LISTED_TEXTS_MAX;
         let roles =
             self.held(user, namespace).filter_map(|(scope, held)| self.rules_of(&held.bound.binding.role_ref, scope));
-        for rule in roles.flat_map(|rules| rules.iter()) {
-            let Some(rest) = left.checked_sub(1 + rule.text_count() + rule.text_bytes() / ITEM_BYTES) else {
-                listed.is_complete = false;
-                break;
-            };
-            left = rest;
-            listed.rules.push(rule.clone());
+        for rules in roles {
+            listed.roles.push(Arc::clone(rules));
+            for rule in rules.iter() {
+                let Some(rest) = left.checked_sub(1 + rule.text_count() + rule.text_bytes() / ITEM_BYTES) else {
+                    return Listed { is_complete: false, ..listed };
+                };
+                left = rest;
+                listed.count += 1;
+            }
         }
         listed
     }

@@ -111,12 +111,14 @@ fn is_readable(selector: &Value, parses: impl Fn(&str) -> bool) -> bool {
 
 /// The status of a SelfSubjectRulesReview.
 pub fn rules(authorizer: &Authorizer, user: &UserInfo, namespace: &str) -> Value {
-    let Listed { mut rules, mut errors, is_complete } = authorizer.rules_for(user, namespace);
+    let listed = authorizer.rules_for(user, namespace);
     let mut bytes = 0;
-    rules.retain(|rule| {
+    let fitting = listed.rules().take_while(|rule| {
         bytes += rule.text_bytes();
         bytes <= RULES_BYTES_MAX
     });
+    let rules: Vec<Rule> = fitting.cloned().collect();
+    let Listed { mut errors, is_complete, .. } = listed;
     let is_complete = is_complete && bytes <= RULES_BYTES_MAX;
     if !is_complete {
         errors.push("the user has more rules than can be listed".to_owned());

@@ -340,7 +340,10 @@ fn long_names_count_towards_the_limits_of_rbac() {
     });
     let user = UserInfo::new("joe", ["g"; 100]);
     assert!(!authorizer.rules_for(&user, "a").is_complete, "100 MiB of rules");
-    assert!(authorizer.rules_for(&user, "b").rules.len() < 10, "100 MiB of role names");
+    assert!(authorizer.rules_for(&user, "b").rules().count() < 10, "100 MiB of role names");
+    let listed = authorizer.rules_for(&user, "a");
+    let same: Vec<_> = listed.rules().filter(|rule| rule.text_bytes() >= long.len()).collect();
+    assert!(std::ptr::eq(same[0], same[1]), "the rule is not copied");
 
     let resources: Vec<String> = (0..20).map(|number| format!("r{number}")).collect();
     let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": resources, "resourceNames": [long]});
