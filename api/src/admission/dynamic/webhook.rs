@@ -7,6 +7,7 @@ use super::request::Request;
 use super::response::{Failure, Response};
 use super::view::View;
 use crate::admission::webhook_users::Users;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::{fairness, metrics, outbound};
 use api_machinery::status::Status;
 use api_machinery::value::{i64_at, items_at, str_or_empty};
@@ -151,7 +152,14 @@ impl Webhook {
         let call = self.client.post(request.registry, Some(owner), body.into(), self.timeout, RESPONSE_BYTES_MAX);
         let is_overloaded = || self.client.is_overloaded(Instant::now());
         let response = match fairness::wait_for_webhook(request.http, review_bytes, is_overloaded, call).await {
-            Ok(bytes) => Response::read(&bytes, &self.review_version, &uid, self.is_mutating),
+            Ok(bytes) => {
+                if bytes.len() > BRIEF_OBJECT_BYTES_MAX {
+                    // The limit of concurrent calls does not bound the responses that wait.
+                    let _waiting = request.registry.memory().reserve(request.cx.user.owner(), bytes.len())?;
+                    request.registry.wait_for_turn(request.cx.user).await;
+                }
+                Response::read(&bytes, &self.review_version, &uid, self.is_mutating)
+            }
             Err(error) => Err(Failure::from(error)),
         };
         let outcome = match response {

@@ -1,4 +1,4 @@
-//! The queue of an admission webhook whose concurrent calls are all in use.
+//! The queues for the calls of an admission webhook and for the decoding of its responses.
 
 use super::webhooks::{PODS, hook};
 use super::*;
@@ -34,4 +34,30 @@ async fn users_take_turns_for_the_calls_of_a_webhook() {
     drop(calls.drain(..2));
     let (code, ..) = futures::future::select_all(calls).await;
     assert_eq!(code, 403, "the other user has waited until a call timed out");
+}
+
+#[tokio::test]
+async fn a_long_response_of_a_webhook_waits_for_a_turn_and_counts_as_memory() {
+    let backend = testing::Server::start(|_, review| {
+        let padding = " ".repeat(if review["request"]["name"] == "long" { 300_000 } else { 0 });
+        json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "padding": padding,
+            "response": {"uid": review["request"]["uid"], "allowed": true}})
+    })
+    .await;
+    let server = Server::start().await;
+    server.hooks("validating", &[hook(&backend, "any", "configmaps")]).await;
+    let registry = server.handlers.registry();
+    // Keeps the turn until it is polled again.
+    let mut turn = Box::pin(tokio::task::unconstrained(registry.wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    server.post(MAPS, &map("short")).await.expect(201);
+
+    let long = map("long");
+    let mut create = Box::pin(server.post(MAPS, &long));
+    while registry.memory().reserve("other", 128 << 20).is_ok() {
+        assert!(futures::poll!(&mut create).is_pending(), "the response was decoded without a turn");
+        tokio::task::yield_now().await;
+    }
+    drop(turn);
+    create.await.expect(201);
 }
