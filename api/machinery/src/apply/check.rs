@@ -135,6 +135,9 @@ fn check_items(schema: &Schema, list: &Field, item: &Field, items: &[Value], at:
     let of = Type::of(schema, list);
     let mut seen = HashSet::new();
     for (index, value) in items.iter().enumerate() {
+        if errors.limit.is_full() {
+            return;
+        }
         if !of.is_list() {
             check(schema, item, value, &At { parent: Some(at), step: Step::Index(index) }, errors);
             continue;

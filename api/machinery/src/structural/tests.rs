@@ -333,3 +333,16 @@ fn a_rule_fails_if_it_reads_an_unparsable_timestamp() {
         assert_eq!(accepts(&schema, &value), is_valid, "{rule}");
     }
 }
+
+#[test]
+fn the_names_and_defaults_of_list_keys_are_limited() {
+    let long = "a".repeat(600);
+    for (name, default, is_valid) in
+        [("group", "gateway.networking.k8s.io", true), ("group", long.as_str(), false), (long.as_str(), "a", false)]
+    {
+        let item = json!({"type": "object", "properties": {name: {"type": "string", "default": default}}});
+        let list = json!({"type": "array", LIST_TYPE: "map", LIST_MAP_KEYS: [name], "items": item});
+        let found = check(&json!({"type": "object", "properties": {"f": list}}), &Path::root("s"));
+        assert_eq!(found.is_empty(), is_valid, "{found:?}");
+    }
+}

@@ -6,9 +6,12 @@ use crate::field::{Error, ErrorKind, Path};
 use crate::jsonpath::JsonPath;
 use crate::structural::rules::{REASONS, Rule};
 use crate::structural::{LIST_MAP_KEYS, LIST_TYPE, MAP_TYPE, Node, VALIDATIONS, field, texts};
-use crate::value::{items_at, str_or_empty};
+use crate::value::{encoded_bytes, items_at, str_or_empty};
 use serde_json::Value;
 use std::collections::HashSet;
+
+/// Maximum length of the names and defaults of all keys of a list. Server-side apply repeats them in the identity of each item.
+const KEYS_BYTES_MAX: usize = 512;
 
 impl Checker {
     pub(super) fn lists_and_maps(&mut self, schema: &Value, path: &Path) {
@@ -52,12 +55,18 @@ impl Checker {
         self.expect(items, &at, "type", "object", REASON);
         let invalid = |text| Error::invalid(&path.child(LIST_MAP_KEYS), schema[LIST_MAP_KEYS].clone(), text);
         let (mut seen, required) = (HashSet::new(), texts(items, "required").collect::<HashSet<_>>());
+        let mut bytes = 0;
         for key in texts(schema, LIST_MAP_KEYS) {
             let Some(field) = items["properties"].get(key) else {
                 return self.errors.push(invalid("entries must all be names of item properties"));
             };
             if !seen.insert(key) {
                 return self.errors.push(invalid("must not contain duplicate entries"));
+            }
+            bytes += key.len() + field.get("default").map_or(0, encoded_bytes);
+            if bytes > KEYS_BYTES_MAX {
+                let text = format!("names and defaults of the keys must not have more than {KEYS_BYTES_MAX} bytes");
+                return self.forbid(&path.child(LIST_MAP_KEYS), text);
             }
             let at = at.child("properties").key(key);
             if let found @ ("array" | "object") = str_or_empty(field, &["type"]) {
