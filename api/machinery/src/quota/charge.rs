@@ -1,6 +1,6 @@
 //! Charges a request to the quotas of its namespace, or rejects it. The messages are those of kube-apiserver.
 
-use super::scope::{is_in_scope, is_terminating, volume_classes};
+use super::scope::{ScopeCache, is_in_scope_cached, is_terminating, volume_classes};
 use super::usage::{Rules, add_pod, is_limited, usage};
 use crate::amounts::{Amounts, add, read, text};
 use crate::gvk::GroupResource;
@@ -49,11 +49,15 @@ impl Request<'_> {
 /// The reason why the request is rejected.
 pub fn charge(quotas: &[Value], request: &Request<'_>) -> Result<Vec<Option<Amounts>>, String> {
     let mut matching = vec![false; quotas.len()];
+    let (new_scopes, old_scopes) = (ScopeCache::default(), ScopeCache::default());
+    let mut unchecked = REQUIRED.to_vec();
     for (quota, matches) in quotas.iter().zip(&mut matching) {
         let limits = limits(quota, request.resource);
-        *matches = !limits.is_empty() && is_in_scope(&quota["spec"], request.resource, request.new);
+        *matches = !limits.is_empty() && is_in_scope_cached(&quota["spec"], request.resource, request.new, &new_scopes);
         if *matches {
-            check_quota(quota, &limits, request)?;
+            // The containers are read once per required amount, not once per quota.
+            let required: Vec<&str> = unchecked.extract_if(.., |name| limits.contains(name)).collect();
+            check_quota(quota, &limits, &required, request)?;
         }
     }
     if !matching.contains(&true) {
@@ -70,7 +74,8 @@ pub fn charge(quotas: &[Value], request: &Request<'_>) -> Result<Vec<Option<Amou
         if !matches {
             return Ok(None);
         }
-        let was_counted = request.old.is_some_and(|old| is_in_scope(&quota["spec"], request.resource, old));
+        let was_counted =
+            request.old.is_some_and(|old| is_in_scope_cached(&quota["spec"], request.resource, old, &old_scopes));
         charge_one(quota, request, &new, old.as_ref().filter(|_| was_counted))
     };
     quotas.iter().zip(matching).map(charge).collect()
@@ -82,11 +87,11 @@ fn limits<'a>(quota: &'a Value, resource: GroupResource<'_>) -> Vec<&'a str> {
     hard.map(|(name, _)| name.as_str()).filter(|name| is_limited(resource, name)).collect()
 }
 
-/// Checks that the object has the amounts that the quota needs, and that the usage of the quota is known.
-fn check_quota(quota: &Value, limits: &[&str], request: &Request<'_>) -> Result<(), String> {
+/// Checks that the object has the `required` amounts, and that the usage of the quota is known.
+fn check_quota(quota: &Value, limits: &[&str], required: &[&str], request: &Request<'_>) -> Result<(), String> {
     let name = str_or_empty(quota, &["metadata", "name"]);
     if Rules::of(request.resource) == Rules::Pods
-        && let Some(missing) = missing_amounts(request.new, limits)
+        && let Some(missing) = missing_amounts(request.new, required)
     {
         return Err(format!("failed quota: {name}: must specify {missing}"));
     }
@@ -98,8 +103,7 @@ fn check_quota(quota: &Value, limits: &[&str], request: &Request<'_>) -> Result<
 }
 
 /// The limited amounts that containers do not have, as `cpu for: a,b; memory for: b`.
-fn missing_amounts(pod: &Value, limits: &[&str]) -> Option<String> {
-    let required: Vec<&str> = limits.iter().copied().filter(|limit| REQUIRED.contains(limit)).collect();
+fn missing_amounts(pod: &Value, required: &[&str]) -> Option<String> {
     if required.is_empty() || is_whole_pod_limited(pod) {
         return None;
     }
@@ -128,9 +132,10 @@ fn charge_one(
     let hard = read(quota, &["status", "hard"]);
     let before = |name: &str| old.and_then(|old| old.get(name)).copied().unwrap_or(Quantity::ZERO);
     // A request that uses less is not credited: the controller recomputes the usage after the write.
-    let requested: Amounts = new
-        .iter()
-        .filter(|(name, amount)| hard.contains_key(*name) && **amount > before(name))
+    let requested: Amounts = hard
+        .keys()
+        .filter_map(|name| new.get_key_value(name))
+        .filter(|(name, amount)| **amount > before(name))
         .map(|(name, amount)| (name.clone(), if old.is_some() { amount.minus(before(name)) } else { *amount }))
         .collect();
     if requested.is_empty() {

@@ -5,19 +5,36 @@ use crate::gvk::GroupResource;
 use crate::pod::quality;
 use crate::value::{get, i64_at, items_at, str_or_empty};
 use serde_json::Value;
-use std::cell::LazyCell;
+use std::cell::OnceCell;
+
+/// Results for the scopes that read long lists of one pod. Any number of quotas can repeat a scope any number of times.
+#[derive(Default)]
+pub(super) struct ScopeCache {
+    best_effort: OnceCell<bool>,
+    cross_namespace: OnceCell<bool>,
+}
 
 /// True if a quota with this spec counts the object. Quotas without scopes count all objects.
 pub fn is_in_scope(spec: &Value, resource: GroupResource<'_>, object: &Value) -> bool {
-    // These read long lists of a pod, and a quota can repeat a scope any number of times.
-    let best_effort = LazyCell::new(|| is_best_effort(object));
-    let cross_namespace = LazyCell::new(|| selects_other_namespaces(&object["spec"]["affinity"]));
+    is_in_scope_cached(spec, resource, object, &ScopeCache::default())
+}
+
+/// As [`is_in_scope`], with the results of earlier calls for the same object.
+pub(super) fn is_in_scope_cached(
+    spec: &Value,
+    resource: GroupResource<'_>,
+    object: &Value,
+    cache: &ScopeCache,
+) -> bool {
+    let best_effort = || *cache.best_effort.get_or_init(|| is_best_effort(object));
+    let cross_namespace =
+        || *cache.cross_namespace.get_or_init(|| selects_other_namespaces(&object["spec"]["affinity"]));
     let has = |scope: &str, operator: &str, values: &[Value]| match (Rules::of(resource), scope) {
         (Rules::Pods, "Terminating") => is_terminating(object),
         (Rules::Pods, "NotTerminating") => !is_terminating(object),
-        (Rules::Pods, "BestEffort") => *best_effort,
-        (Rules::Pods, "NotBestEffort") => !*best_effort,
-        (Rules::Pods, "CrossNamespacePodAffinity") => *cross_namespace,
+        (Rules::Pods, "BestEffort") => best_effort(),
+        (Rules::Pods, "NotBestEffort") => !best_effort(),
+        (Rules::Pods, "CrossNamespacePodAffinity") => cross_namespace(),
         (Rules::Pods, "PriorityClass") => {
             let class = str_or_empty(object, &["spec", "priorityClassName"]);
             selects(operator, values, if class.is_empty() { &[] } else { std::slice::from_ref(&class) })

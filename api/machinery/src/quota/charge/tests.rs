@@ -87,3 +87,19 @@ fn a_changed_scope_is_charged_in_full() {
     new["spec"]["activeDeadlineSeconds"] = json!(5);
     assert_eq!(outcome(&[long], "pods", None, &new, Some(&old)), "pods=2");
 }
+
+/// Takes minutes if the containers, the affinity terms or the usage of the pod are read for each quota.
+#[test]
+fn a_large_pod_is_charged_to_many_quotas_in_linear_time() {
+    const COUNT: usize = 20_000;
+    let container = |at: usize| json!({"resources": {"requests": {"cpu": "1m", format!("a.b/c{at}"): "1"}}});
+    let containers: Value = (0..COUNT).map(container).collect();
+    let mut terms = vec![json!({"topologyKey": "a"}); COUNT];
+    terms.push(json!({"namespaces": ["other"]}));
+    let new = json!({"spec": {"containers": containers,
+        "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}}});
+    let mut one = quota("a", json!({"cpu": "100"}), json!({"cpu": "0"}));
+    one["spec"]["scopes"] = json!(["CrossNamespacePodAffinity"]);
+    let quotas = vec![one; COUNT / 2];
+    assert_eq!(outcome(&quotas, "pods", None, &new, None).matches("cpu=20").count(), quotas.len());
+}
