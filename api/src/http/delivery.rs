@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// Minimum size of a watch event that is counted until it is written, if several watches share its bytes. This costs one
-/// allocation per event and watch, so smaller ones count only until the connection asks for the next event.
+/// allocation per event and watch, so smaller ones count only until the connection asks for the next event. This does not apply
+/// while the socket is full, because h2 would then queue hundreds of them for each watch.
 const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
 /// The body of a long-running response is not polled while this many [`Followed`] frames are unsent.
 const UNSENT_FRAMES_MAX: usize = 32;
@@ -69,7 +70,8 @@ impl Delivery {
         let is_long_running = self.response.unread.is_none();
         self.response.usage().hold(bytes.len());
         // Empty frames are followed, because flow control does not limit their number.
-        if is_long_running && (1..FOLLOWED_BYTES_MIN).contains(&bytes.len()) && !bytes.is_unique() {
+        let is_small = (1..FOLLOWED_BYTES_MIN).contains(&bytes.len());
+        if is_long_running && is_small && !bytes.is_unique() && self.response.usage().blocked().is_none() {
             self.latest_bytes = bytes.len();
             return bytes;
         }
@@ -177,6 +179,24 @@ mod tests {
         assert!(usage.held_bytes() > text.len());
         assert_eq!(headers["location"], text);
         drop(headers);
+        assert_eq!(usage.held_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn shared_events_are_counted_and_limited_while_the_socket_is_full() {
+        let (usage, event) = (Arc::new(Usage::default()), Bytes::from(vec![0; 200]));
+        let cx = Context::from_waker(std::task::Waker::noop());
+        let mut delivery = Delivery::new(usage.begin(), true, 0);
+        usage.set_blocked(true);
+        let mut unsent = Vec::new();
+        for _ in 0..UNSENT_FRAMES_MAX {
+            unsent.push(delivery.count(event.clone()));
+            delivery.proceed();
+        }
+        assert!(delivery.poll_ready(&cx).is_pending());
+        assert_eq!(usage.held_bytes(), unsent.len() * event.len());
+        drop(unsent);
+        assert!(delivery.poll_ready(&cx).is_ready());
         assert_eq!(usage.held_bytes(), 0);
     }
 }
