@@ -6,7 +6,7 @@
 //! Each entry of the HPACK table can keep the buffer of a whole header block (`daemon::frames`). Blocks above 16 KiB go on in
 //! CONTINUATION frames, which are counted. The first frame of a block has a separate limit, because every request has one.
 
-use crate::http::connection::HEADER_BYTES_MAX;
+use crate::http::connection::{FRAME_BYTES_MAX, HEADER_BYTES_MAX};
 use daemon::frames::{
     CONTINUATION, DATA, END_STREAM, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, TABLE_ENTRIES_MAX,
 };
@@ -29,6 +29,9 @@ pub(crate) struct FrameCounters {
     frames: Frames,
     newest_stream_with_data: u32,
     short_frames: usize,
+    /// DATA frames that are neither short nor full, and the most of them that can have been unread at the same time.
+    medium_frames: usize,
+    queued_medium_frames: usize,
     /// Bytes of CONTINUATION frames: in the current header block, in the largest block, and in all blocks.
     continued_bytes: usize,
     continued_bytes_max: usize,
@@ -52,18 +55,25 @@ impl FrameCounters {
         self.frames.trailer_bytes()
     }
 
+    /// Counts the medium frames that fit into `unread_bytes` of input. Ordinary clients can send many, but few of those wait at once.
+    pub(crate) fn count_queued_frames(&mut self, unread_bytes: usize) {
+        let queued = self.medium_frames.min(unread_bytes / LONG_FRAME_BYTES_MIN);
+        self.queued_medium_frames = queued.max(self.queued_medium_frames);
+    }
+
     /// See [`Frames::table_bytes`].
     pub(crate) fn table_bytes(&self) -> usize {
         self.frames.table_bytes()
     }
 
-    /// Memory that h2 may keep for the trailers, short frames and large header blocks so far, and for an incomplete block. Only the last
+    /// Memory that h2 may keep for the trailers, DATA frames and large header blocks so far, and for an incomplete block. Only the last
     /// part decreases, because the client decides when an entry leaves the HPACK table.
     pub(crate) fn retained_bytes(&self) -> usize {
         let block_bytes = self.continued_bytes_total.min(TABLE_ENTRIES_MAX * self.continued_bytes_max);
         let incomplete_bytes = self.incomplete_block_bytes.min(HEADERS_MAX) * HEADER_OVERHEAD_BYTES;
         let decoded_bytes = incomplete_bytes + self.frames.decoded_trailer_bytes();
-        self.short_frames * SLOT_BYTES + block_bytes * MEMORY_PER_INPUT_BYTE + decoded_bytes
+        let queue_bytes = (self.short_frames + self.queued_medium_frames) * SLOT_BYTES;
+        queue_bytes + block_bytes * MEMORY_PER_INPUT_BYTE + decoded_bytes
     }
 
     fn end_frame(&mut self) {
@@ -81,6 +91,8 @@ impl FrameCounters {
         if kind == DATA {
             let is_inner = stream <= self.newest_stream_with_data && flags & END_STREAM == 0;
             self.short_frames += usize::from(is_inner && (1..LONG_FRAME_BYTES_MIN).contains(&payload_bytes));
+            let is_medium = (LONG_FRAME_BYTES_MIN..FRAME_BYTES_MAX as usize).contains(&payload_bytes);
+            self.medium_frames += usize::from(is_inner && is_medium);
             self.newest_stream_with_data = stream.max(self.newest_stream_with_data);
         }
         if kind == CONTINUATION {

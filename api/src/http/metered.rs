@@ -30,6 +30,7 @@ impl<I> Metered<I> {
         if counters.read(input) > TRAILER_BYTES_MAX {
             return Err(io::Error::other("the client sent too many trailers"));
         }
+        counters.count_queued_frames(self.usage.bytes_since_unread_body());
         self.usage.set_retained_bytes(counters.retained_bytes());
         self.usage.set_table_bytes(counters.table_bytes());
         Ok(())
@@ -92,6 +93,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Metered<I> {
 mod tests {
     use super::*;
     use crate::auth::UserInfo;
+    use crate::http::usage::UnreadBody;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const DATA: u8 = 0;
@@ -198,5 +200,28 @@ mod tests {
         input.extend([0x95_u8; 0x0e00]);
         server.received(&input).expect("the input is within the limits");
         assert!(usage.memory_bytes() > 300_000);
+    }
+
+    #[test]
+    fn the_queue_for_unread_frames_counts_after_their_request_has_ended() {
+        const FRAMES: usize = 200;
+        let retained_bytes = |length: u16, is_unread: bool| {
+            let usage = Arc::new(Usage::default());
+            usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
+            let mut server = Metered::new((), Arc::clone(&usage), true);
+            let mut receive = |input: &[u8]| server.received(input).expect("the input is within the limits");
+            let [high, low] = length.to_be_bytes();
+            let frame = [vec![0, high, low, DATA, 0, 0, 0, 0, 1], vec![0; usize::from(length)]].concat();
+            receive(daemon::frames::PREFACE);
+            let body = is_unread.then(|| UnreadBody::new(Arc::clone(&usage)));
+            receive(&frame.repeat(FRAMES));
+            drop(body);
+            receive(&frame);
+            drop(usage.begin());
+            usage.memory_bytes()
+        };
+        assert!(retained_bytes(1024, true) >= FRAMES * 256);
+        assert_eq!(retained_bytes(1024, false), 0, "the frames were read as they arrived");
+        assert_eq!(retained_bytes(16 * 1024, true), 0, "flow control allows few full frames");
     }
 }

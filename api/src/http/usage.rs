@@ -197,7 +197,8 @@ impl Usage {
         kept.iter().filter_map(Weak::upgrade).map(|kept| kept.kept_bytes()).sum()
     }
 
-    fn bytes_since_unread_body(&self) -> usize {
+    /// Input that can contain frames of an [`UnreadBody`].
+    pub(crate) fn bytes_since_unread_body(&self) -> usize {
         let oldest = self.unread_bodies.lock().iter().copied().min();
         oldest.map_or(0, |since| self.received_bytes.load(Relaxed).saturating_sub(since))
     }
