@@ -87,7 +87,8 @@ pub(super) struct WatchBody {
 impl WatchBody {
     pub(super) fn new(watch: Watch, encoder: Option<Encoder>, closing: CancellationToken) -> Self {
         let (rest, closing) = (Vec::new().into_iter(), WhenWoken::new(closing.cancelled_owned()));
-        Self { watch, custom: None, encoder, tables: None, closing, rest, memory: Arc::default(), done: false }
+        let memory = Arc::new(WatchMemory::new(&watch));
+        Self { watch, custom: None, encoder, tables: None, closing, rest, memory, done: false }
     }
 
     pub(super) fn kept(&self) -> Weak<dyn Kept> {

@@ -22,6 +22,10 @@ struct Batch {
 }
 
 impl WatchMemory {
+    pub(super) fn new(watch: &Watch) -> Self {
+        Self(Mutex::new(Batch { unshared_bytes: watch.unshared_bytes(), large: Vec::new() }))
+    }
+
     /// Calls [`Watch::poll_batch`], and counts the result instead of the previous batch.
     pub(super) fn poll_batch(
         &self,

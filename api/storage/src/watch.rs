@@ -79,6 +79,13 @@ enum State {
     Ended,
 }
 
+impl State {
+    /// Memory of the initial objects, if they were read from the store.
+    fn list_bytes(&self) -> usize {
+        if let Self::Initial(initial) = self { initial.list_bytes() } else { 0 }
+    }
+}
+
 impl Watch {
     pub(crate) async fn open(
         hub: &Arc<Hub>,
@@ -102,6 +109,7 @@ impl Watch {
             }
             Err(error) => return Err(error),
         };
+        let unshared_bytes = state.list_bytes();
         Ok(Self {
             source,
             state,
@@ -109,7 +117,7 @@ impl Watch {
             ready,
             timer: Timer::new(options.bookmarks, options.timeout),
             bookmark_due: false,
-            unshared_bytes: 0,
+            unshared_bytes,
             turn_conditions: 0,
         })
     }
@@ -133,7 +141,7 @@ impl Watch {
             return Poll::Ready(true);
         }
         let before = items.len();
-        self.unshared_bytes = 0;
+        self.unshared_bytes = self.state.list_bytes();
         let due = self.timer.as_mut().map_or(Due::Nothing, |timer| timer.poll(context));
         match due {
             Due::Nothing => {}

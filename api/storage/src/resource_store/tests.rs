@@ -203,3 +203,16 @@ async fn namespaces_take_turns_for_costly_events_of_the_history() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_watch_without_a_cache_reports_its_initial_objects() {
+    let pods = pods_of_two_tenants(Resource::new("", "v1", "pods", "Pod", true).uncached()).await;
+    let mut watch = pods.watch(WatchOptions::default()).await.expect("a watch");
+    assert!(watch.unshared_bytes() > 360_000, "before the first poll");
+    watch.next().await.expect("an event");
+    assert!(watch.unshared_bytes() > 360_000);
+    watch.next().await.expect("an event");
+    assert!(futures::poll!(tokio::task::unconstrained(watch.next())).is_pending());
+    assert!(futures::poll!(tokio::task::unconstrained(watch.next())).is_pending());
+    assert_eq!(watch.unshared_bytes(), 0);
+}

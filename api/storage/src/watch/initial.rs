@@ -11,6 +11,8 @@ use store_types::KeyRange;
 
 pub(crate) struct Initial {
     objects: Objects,
+    /// Size of a list from the store. Delivered objects still count, because they can share a buffer with the others.
+    list_bytes: usize,
     revision: i64,
     ends_with_bookmark: bool,
     /// Subscription to the events that follow; `None` for resources without a cache.
@@ -49,11 +51,17 @@ impl Initial {
         ends_with_bookmark: bool,
     ) -> Self {
         let objects = Objects::Snapshot(snapshot, Some(scope.range.clone()));
-        Self { objects, revision, ends_with_bookmark, subscription: Some(subscription) }
+        Self { objects, list_bytes: 0, revision, ends_with_bookmark, subscription: Some(subscription) }
     }
 
     pub(crate) fn of_list(objects: Vec<Arc<Stored>>, revision: i64, ends_with_bookmark: bool) -> Self {
-        Self { objects: Objects::List(objects.into_iter()), revision, ends_with_bookmark, subscription: None }
+        let list_bytes = objects.iter().map(|object| object.envelope().len()).sum();
+        let objects = Objects::List(objects.into_iter());
+        Self { objects, list_bytes, revision, ends_with_bookmark, subscription: None }
+    }
+
+    pub(crate) fn list_bytes(&self) -> usize {
+        self.list_bytes
     }
 
     pub(crate) fn revision(&self) -> i64 {
