@@ -98,7 +98,8 @@ impl Certificates {
     pub(super) fn refresh(&mut self, exchange: Option<&Exchange>, running: &Running) -> Result<bool> {
         let refreshed = self.refresh_all(exchange, running);
         let authorities = self.refresh_authorities(running);
-        refreshed.and_then(|is_changed| authorities.map(|()| is_changed))
+        let front_proxy = self.refresh_front_proxy(&running.api);
+        refreshed.and_then(|is_changed| authorities.and(front_proxy).map(|()| is_changed))
     }
 
     fn refresh_all(&mut self, exchange: Option<&Exchange>, running: &Running) -> Result<bool> {
@@ -129,6 +130,15 @@ impl Certificates {
         let ca = self.pki.ca_certificate()?;
         if ca != *self.root_ca.borrow() {
             self.replace_in_api(&running.api, &self.used, &ca)?;
+        }
+        Ok(())
+    }
+
+    fn refresh_front_proxy(&mut self, api: &Handle) -> Result<()> {
+        let found = self.pki.front_proxy()?;
+        if found != self.used.front_proxy {
+            api.replace_front_proxy(found.clone())?;
+            self.used.front_proxy = found;
         }
         Ok(())
     }
@@ -329,6 +339,24 @@ mod tests {
             };
             assert_eq!(code, want);
             assert_eq!(*certificates.root_ca().borrow(), ca);
+        }
+        stages.shut_down(&api, &member).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_front_proxy_ca_is_replaced_although_another_certificate_is_broken() -> Result<()> {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let folder = tempfile::tempdir()?;
+        let config = config(&folder.path().join("data"));
+        let stages = Stages::default();
+        let ControlPlane { pki, mut certificates, member, api, .. } = start_control_plane(&config, &stages).await?;
+        let running = Running { api: api.clone(), members: Some(member.members()) };
+        for broken in ["default.apiserver", "ca"] {
+            std::fs::write(pki.certificate_file(broken), "no certificate")?;
+            std::fs::remove_file(pki.certificate_file("front-proxy-ca"))?;
+            certificates.refresh(None, &running).expect_err("a broken certificate");
+            assert!(pki.certificate_file("front-proxy-ca").is_file(), "{broken}");
+            assert!(certificates.used.front_proxy == pki.front_proxy()?, "{broken}");
         }
         stages.shut_down(&api, &member).await
     }
