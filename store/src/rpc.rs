@@ -34,4 +34,4 @@ mod proto {
 
 pub(crate) use listener::{addresses, bind, serve_clients, serve_metrics, serve_peers};
 pub(crate) use member_client::MemberClient;
-pub(crate) use tls::ServerTls;
+pub(crate) use tls::{ClientTls, ServerTls};

@@ -9,6 +9,7 @@ use http::Uri;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -20,7 +21,7 @@ use super::{CallError, MESSAGE_BYTES_MAX, Method, Target, Transport};
 use crate::config::Tls;
 use crate::error::describe;
 use crate::identity::Identity;
-use crate::rpc::MemberClient;
+use crate::rpc::{ClientTls, MemberClient};
 
 /// Kind of messages with a connection of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -44,7 +45,7 @@ struct Connection {
 /// Connections to the other members. A call opens a connection if there is none, or if the previous one has ended.
 pub(crate) struct GrpcTransport {
     identity: Identity,
-    tls: Option<Tls>,
+    tls: Option<Arc<ClientTls>>,
     /// Runs the connections, also those that are made while a client's request is handled.
     runtime: Handle,
     connections: Mutex<HashMap<(u64, Lane), Connection>>,
@@ -54,6 +55,7 @@ pub(crate) struct GrpcTransport {
 impl GrpcTransport {
     /// The connections run on the runtime that this is called in.
     pub(crate) fn new(identity: Identity, tls: Option<Tls>) -> Self {
+        let tls = tls.map(|files| Arc::new(ClientTls::new(&files)));
         Self { identity, tls, runtime: Handle::current(), connections: Mutex::default(), tasks: Mutex::default() }
     }
 
@@ -96,13 +98,13 @@ impl GrpcTransport {
 /// Connects to the first URL that works, reports the outcome, and runs the connection to its end.
 async fn run_connection(
     urls: Vec<String>,
-    tls: Option<Tls>,
+    tls: Option<Arc<ClientTls>>,
     outcome: oneshot::Sender<Result<MemberClient, CallError>>,
 ) {
     let mut failure = "no URL is known".to_owned();
     // Sending the outcome fails if the connection is no longer needed.
     for url in &urls {
-        match MemberClient::connect(url, tls.as_ref()).await.map_err(|error| describe(&*error)) {
+        match MemberClient::connect(url, tls.as_deref()).await.map_err(|error| describe(&*error)) {
             Ok((client, driver)) => {
                 let _ = outcome.send(Ok(client));
                 return driver.await;

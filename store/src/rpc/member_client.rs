@@ -22,9 +22,8 @@ use tonic::{Code, Status};
 
 use super::connection::BoxError;
 use super::http2::until_unresponsive;
-use super::tls::client_config;
+use super::tls::ClientTls;
 use super::unary::{PREFIX_BYTES, read};
-use crate::config::Tls;
 use crate::error::describe;
 use crate::peer::proto::{Envelope, Reply};
 use crate::peer::{CallError, MESSAGE_BYTES_MAX, PeerService};
@@ -59,7 +58,7 @@ pub(crate) struct MemberClient {
 
 impl MemberClient {
     /// Connects to a peer URL. Reads the certificate files if the URL begins with `https`.
-    pub(crate) async fn connect(url: &str, tls: Option<&Tls>) -> Result<(Self, Driver), BoxError> {
+    pub(crate) async fn connect(url: &str, tls: Option<&ClientTls>) -> Result<(Self, Driver), BoxError> {
         let mut parts = url.parse::<Uri>()?.into_parts();
         parts.path_and_query = Some(PathAndQuery::from_static(PeerService::PATH));
         let uri = Uri::from_parts(parts)?;
@@ -71,7 +70,7 @@ impl MemberClient {
         if uri.scheme_str() != Some("https") {
             return Self::start(socket, uri).await;
         }
-        let config = client_config(tls.ok_or("this member has no certificate for other members")?)?;
+        let config = tls.ok_or("this member has no certificate for other members")?.current()?;
         let name = ServerName::try_from(uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned())?;
         let secured = timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, socket)).await??;
         Self::start(secured, uri).await

@@ -1,8 +1,9 @@
 //! Mutual TLS from PEM files. Each side needs a certificate of an authority that the other trusts.
 //!
 //! The files are read again for every connection, so that certificates can be replaced while the member runs. If a new file
-//! is invalid, listeners keep using its old content.
+//! is invalid, its old content stays in use.
 
+mod outgoing;
 mod restrictions;
 
 use daemon::certificates::{ClientVerifier, usable_intermediates};
@@ -12,7 +13,6 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use store_client::RemoteTls;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -22,10 +22,11 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    self, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+    self, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::server::TlsStream;
 
+pub(crate) use self::outgoing::ClientTls;
 use self::restrictions::Restrictions;
 use crate::config::Tls;
 use crate::error::StartError;
@@ -65,7 +66,7 @@ impl ServerTls {
     pub(crate) fn new(files: &Tls) -> Result<Arc<Self>, StartError> {
         if files.outgoing_identity.is_some() {
             // Reports unusable files at the start, and not at the first call to another member.
-            client_config(files)?;
+            ClientTls::new(files).current()?;
         }
         let material = Material::read(files)?;
         let config = material.server_config(files)?;
@@ -115,25 +116,6 @@ impl ServerTls {
         }
         Ok(())
     }
-}
-
-/// For a connection to another member.
-pub(super) fn client_config(files: &Tls) -> Result<Arc<ClientConfig>, StartError> {
-    let (cert_file, key_file) =
-        files.outgoing_identity.clone().unwrap_or_else(|| (files.cert_file.clone(), files.key_file.clone()));
-    let files = Tls { cert_file, key_file, trusted_ca_file: files.trusted_ca_file.clone(), ..Tls::default() };
-    let material = Material::read(&files)?;
-    let (chain, key) = material.identity(&files)?;
-    let trust = RemoteTls { trusted_ca_pem: material.authority, identity_pem: None };
-    let verifier = trust.verifier().map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| {
-            builder.dangerous().with_custom_certificate_verifier(verifier).with_client_auth_cert(chain, key)
-        })
-        .map_err(|error| unusable(&files.key_file, &error.to_string()))?;
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(Arc::new(config))
 }
 
 /// The crypto provider of this process. Flags can restrict its cipher suites and TLS versions.
@@ -273,7 +255,9 @@ mod tests {
     use super::*;
     use daemon::certificates::INTERMEDIATES_MAX;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+    use store_client::RemoteTls;
     use tokio_rustls::TlsConnector;
+    use tokio_rustls::rustls::ClientConfig;
 
     #[test]
     fn a_key_that_others_can_read_is_rejected() {
@@ -462,7 +446,7 @@ mod tests {
         fs::write(&path, &content).unwrap();
         let files =
             Tls { outgoing_identity: Some((path.clone(), path.clone())), trusted_ca_file: path, ..Tls::default() };
-        let resolver = Arc::clone(&client_config(&files).unwrap().client_auth_cert_resolver);
+        let resolver = Arc::clone(&ClientTls::new(&files).current().unwrap().client_auth_cert_resolver);
         assert_eq!(resolver.resolve(&[], &[]).unwrap().cert, [leaf.der().clone()]);
     }
 

@@ -3,7 +3,6 @@ use crate::peer::{Handler, SharedHandler};
 use crate::rpc::{ServerTls, bind, serve_peers};
 use daemon::Supervisor;
 use std::os::unix::fs::PermissionsExt;
-use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -151,15 +150,19 @@ impl Handler for ThreadId {
     }
 }
 
-#[test]
-fn calls_run_on_the_threads_of_consensus_but_handshakes_do_not() {
-    let directory = tempfile::tempdir().unwrap();
-    let (cert_file, key_file) = (directory.path().join("cert"), directory.path().join("key"));
+fn self_signed(directory: &std::path::Path) -> (Tls, rcgen::Certificate) {
+    let (cert_file, key_file) = (directory.join("cert"), directory.join("key"));
     let signed = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
     std::fs::write(&cert_file, signed.cert.pem()).unwrap();
     std::fs::write(&key_file, signed.signing_key.serialize_pem()).unwrap();
     std::fs::set_permissions(&key_file, std::fs::Permissions::from_mode(0o600)).unwrap();
-    let files = Tls { trusted_ca_file: cert_file.clone(), cert_file, key_file, ..Tls::default() };
+    (Tls { trusted_ca_file: cert_file.clone(), cert_file, key_file, ..Tls::default() }, signed.cert)
+}
+
+#[test]
+fn calls_run_on_the_threads_of_consensus_but_handshakes_do_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let (files, certificate) = self_signed(directory.path());
 
     // Each of these runtimes runs only during its `block_on`.
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -172,7 +175,7 @@ fn calls_run_on_the_threads_of_consensus_but_handshakes_do_not() {
     serve_peers(listeners, Some(&tls), Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
 
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(signed.cert.der().clone()).unwrap();
+    roots.add(certificate.der().clone()).unwrap();
     let client = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let connector = TlsConnector::from(Arc::new(client.with_no_client_auth()));
@@ -195,4 +198,38 @@ fn calls_run_on_the_threads_of_consensus_but_handshakes_do_not() {
         assert_eq!(thread, thread_id());
         supervisor.shut_down();
     });
+}
+
+#[tokio::test]
+async fn new_connections_use_the_last_valid_content_of_each_tls_file() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let directory = tempfile::tempdir().unwrap();
+    let (files, certificate) = self_signed(directory.path());
+    let supervisor = Supervisor::new();
+    let listeners = bind(&["https://127.0.0.1:0".to_owned()]).await.unwrap();
+    let target = Target { id: 2, urls: vec![format!("https://{}", listeners[0].local_addr().unwrap())] };
+    let tls = ServerTls::new(&files).unwrap();
+    let handler: SharedHandler = Arc::new(Echo);
+    serve_peers(listeners, Some(&tls), Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
+
+    let path = |name: &str| directory.path().join(name);
+    for name in ["caller", "ca"] {
+        std::fs::write(path(name), certificate.pem()).unwrap();
+    }
+    let files = Tls { cert_file: path("caller"), trusted_ca_file: path("ca"), ..files };
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, Some(files));
+    let other = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap().cert;
+    for (step, name, content, want) in [
+        ("invalid certificate", "caller", "nonsense".to_owned(), true),
+        ("certificate of another key", "caller", other.pem(), true),
+        ("removed CA", "ca", other.pem(), false),
+        ("added CA", "ca", certificate.pem(), true),
+        ("invalid CA", "ca", "nonsense".to_owned(), true),
+    ] {
+        std::fs::write(path(name), content).unwrap();
+        transport.reconnect();
+        let outcome = transport.call(&target, Method::Describe, Bytes::new(), TIMEOUT).await;
+        assert_eq!(outcome.is_ok(), want, "{step}: {outcome:?}");
+    }
+    supervisor.shut_down();
 }
