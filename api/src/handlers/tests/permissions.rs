@@ -241,8 +241,8 @@ async fn a_terminating_namespace_allows_no_tokens_bindings_or_evictions() {
     }
 }
 
-#[tokio::test]
-async fn an_update_that_creates_an_object_is_authorized_with_its_api_version() {
+/// Sends requests as a user that only the returned webhook authorizes.
+async fn server_with_webhook_that_rejects_v1() -> (Server, crate::outbound::testing::Server) {
     let webhook = crate::outbound::testing::Server::start(
         |_, review| json!({"status": {"allowed": review["spec"]["resourceAttributes"]["version"] != "v1"}}),
     )
@@ -250,6 +250,12 @@ async fn an_update_that_creates_an_object_is_authorized_with_its_api_version() {
     let mut server = Server::start().await;
     crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
     server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    (server, webhook)
+}
+
+#[tokio::test]
+async fn an_update_that_creates_an_object_is_authorized_with_its_api_version() {
+    let (server, webhook) = server_with_webhook_that_rejects_v1().await;
     let path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/a";
     server.put(path, &json!({"metadata": {"name": "a"}})).await.expect(403);
     assert_eq!(webhook.take()[0].body["spec"]["resourceAttributes"]["verb"], "create");
@@ -257,13 +263,7 @@ async fn an_update_that_creates_an_object_is_authorized_with_its_api_version() {
 
 #[tokio::test]
 async fn the_parameters_of_a_policy_are_authorized_with_their_api_version() {
-    let webhook = crate::outbound::testing::Server::start(
-        |_, review| json!({"status": {"allowed": review["spec"]["resourceAttributes"]["version"] != "v1"}}),
-    )
-    .await;
-    let mut server = Server::start().await;
-    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
-    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    let (server, webhook) = server_with_webhook_that_rejects_v1().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]});
     let policy = json!({"metadata": {"name": "a"}, "spec": {"paramKind": {"apiVersion": "v1", "kind": "Secret"},
         "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}]}});
