@@ -1,8 +1,10 @@
 //! Requests to the store, in terms of etcd's API.
 
 use crate::encryption::Reader;
+use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::resource_store::Companion;
+use crate::store_lists::StoreList;
 use crate::stored::Stored;
 use bytes::Bytes;
 use std::ops::Bound;
@@ -17,6 +19,8 @@ use tracing::Instrument;
 
 /// Page size when a whole range is read.
 const PAGE_OBJECTS: i64 = 500;
+/// The list of a client yields after this many [`read_cost_bytes`].
+const TURN_BYTES: usize = 256 * 1024;
 
 /// A range read at `revision` (0: the current one) with a `limit` (0: none).
 pub(crate) fn range_request(range: KeyRange, limit: i64, revision: i64) -> pb::RangeRequest {
@@ -38,20 +42,36 @@ pub(crate) fn watch_request(range: KeyRange, start: i64, prev_kv: bool) -> pb::W
 }
 
 /// Reads all objects of a range at one revision, page by page. Returns the revision too.
+///
+/// A list for a client has `limits`: it takes turns for its pages, counts their memory and yields.
 pub(crate) async fn list_all(
-    store: &dyn Store,
+    store: &Arc<dyn Store>,
     reader: &Reader<'_>,
     range: &KeyRange,
+    mut limits: Option<StoreList<'_>>,
 ) -> Result<(Vec<Arc<Stored>>, i64), StorageError> {
     let mut objects = Vec::new();
     let mut next = range.clone();
-    let mut revision = 0;
+    let (mut revision, mut cost_bytes) = (0, 0);
     loop {
-        let page = store.range(range_request(next.clone(), PAGE_OBJECTS, revision)).await?;
+        let request = range_request(next.clone(), PAGE_OBJECTS, revision);
+        let page = match &mut limits {
+            Some(limits) => {
+                let page = limits.read(Arc::clone(store), request).await?;
+                limits.add(page.kvs.iter().map(|kv| kv.value.len()).sum())?;
+                page
+            }
+            None => store.range(request).await?,
+        };
         if revision == 0 {
             revision = header_revision(page.header.as_ref());
         }
         for kv in &page.kvs {
+            cost_bytes += read_cost_bytes(&kv.value);
+            if limits.is_some() && cost_bytes >= TURN_BYTES {
+                cost_bytes = 0;
+                tokio::task::yield_now().await;
+            }
             objects.push(reader.read(kv)?);
         }
         match page.kvs.last() {

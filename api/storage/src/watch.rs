@@ -366,7 +366,10 @@ impl Source {
             _ => {}
         }
         let reader = self.hub.encryption.reader(&self.resource);
-        let (objects, current) = crate::store_ops::list_all(&*self.hub.store, &reader, &self.scope.range).await?;
+        // Only this server reads resources without a cache.
+        let limits = self.resource.cached.then(|| self.hub.lists.begin(self.scope.owner(&self.resource)));
+        let (objects, current) =
+            crate::store_ops::list_all(&self.hub.store, &reader, &self.scope.range, limits).await?;
         match options.start {
             WatchStart::From(requested) if requested > current => {
                 Err(StorageError::TooLargeResourceVersion { requested, current })

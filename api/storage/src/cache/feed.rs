@@ -40,7 +40,7 @@ pub(crate) async fn run(cache: Arc<Cache>, store: Arc<dyn Store>, progress: Arc<
     let mut retry = RETRY_MIN;
     let mut filled = false;
     loop {
-        let followed = if filled { Ok(()) } else { fill(&cache, &*store).await };
+        let followed = if filled { Ok(()) } else { fill(&cache, &store).await };
         let followed = match followed {
             Ok(()) => {
                 filled = true;
@@ -82,9 +82,10 @@ pub(crate) async fn run(cache: Arc<Cache>, store: Arc<dyn Store>, progress: Arc<
     }
 }
 
-async fn fill(cache: &Cache, store: &dyn Store) -> Result<(), StorageError> {
+async fn fill(cache: &Cache, store: &Arc<dyn Store>) -> Result<(), StorageError> {
     let range = KeyRange::prefix(cache.resource.prefix());
-    let (objects, revision) = store_ops::list_all(store, &cache.encryption.reader(&cache.resource), &range).await?;
+    let (objects, revision) =
+        store_ops::list_all(store, &cache.encryption.reader(&cache.resource), &range, None).await?;
     cache.fill(objects, revision);
     Ok(())
 }
