@@ -69,11 +69,18 @@ impl Custom {
         Ok(turns)
     }
 
-    /// Converts objects to a version of the definition, and prunes them by its schema.
+    /// Converts objects to a version of the definition, and prunes them by its schema. A long response of the webhook waits for a
+    /// turn of `user`. Watches pass `None`, because they have turns of their own.
     ///
     /// # Errors
-    /// 500 if the definition lacks a version, or if its webhook fails.
-    pub async fn convert(&self, registry: &Registry, objects: &mut [Value], api_version: &str) -> Result<(), Status> {
+    /// 500 if the definition lacks a version, or if its webhook fails. 429 without memory for a response that waits.
+    pub async fn convert(
+        &self,
+        registry: &Registry,
+        user: Option<&UserInfo>,
+        objects: &mut [Value],
+        api_version: &str,
+    ) -> Result<(), Status> {
         let resource = &self.resource;
         let target = resource.version(api_version).ok_or_else(|| unknown_version("to", api_version))?;
         let mut others: Vec<&mut Value> =
@@ -81,8 +88,7 @@ impl Custom {
         if let (Some(webhook), Some(first)) = (&resource.webhook, others.first()) {
             let source = format!("conversion webhook for {}, Kind={}", meta::api_version(first), resource.kind);
             // Boxed, because the futures of all writes would otherwise have the size of an HTTP client's.
-            let converted = Box::pin(webhook.convert(registry, &mut others, api_version)).await;
-            converted.map_err(|error| failure(format!("{source} {error}")))?;
+            Box::pin(webhook.convert(registry, user, &mut others, api_version, &source)).await?;
         }
         if !others.is_empty() {
             target.prepare_schema(registry.lane()).await;
@@ -116,8 +122,8 @@ impl Registry {
             // A dry run returns the object as a later read would.
             Object::Unstored(object) => match kind.custom() {
                 Some(custom) if is_dry_run => {
-                    let mut object = self.storable(kind, Cow::Owned(object)).await?.into_owned();
-                    custom.convert(self, std::slice::from_mut(&mut object), &kind.api_version).await?;
+                    let mut object = self.storable(user, kind, Cow::Owned(object)).await?.into_owned();
+                    custom.convert(self, Some(user), std::slice::from_mut(&mut object), &kind.api_version).await?;
                     Ok(Object::Unstored(object))
                 }
                 _ => Ok(Object::Unstored(object)),
@@ -179,7 +185,7 @@ impl Registry {
         let bytes: usize = items.iter().map(|item| item.json_bytes_max()).sum();
         let takes_turns = caller == Caller::Request && bytes > BRIEF_OBJECT_BYTES_MAX;
         for (at, item) in items.iter_mut().enumerate() {
-            // Waits only between batches, so that it keeps no decoded objects. Another request may convert the object meanwhile.
+            // Waits before a batch, so that it keeps no decoded objects. Another request may convert the object meanwhile.
             if takes_turns && batch.items.is_empty() && custom.shown(item).is_none() {
                 Box::pin(self.wait_for_turn(user)).await;
             }
@@ -189,7 +195,8 @@ impl Registry {
             }
             let is_full = batch.bytes >= BATCH_BYTES || batch.decoded_bytes >= BATCH_DECODED_BYTES;
             if is_full || at + 1 == count && !batch.items.is_empty() {
-                self.show_batch(kind, custom, std::mem::take(&mut batch)).await?;
+                let waiting_user = (caller == Caller::Request).then_some(user);
+                self.show_batch(waiting_user, kind, custom, std::mem::take(&mut batch)).await?;
                 tokio::task::yield_now().await;
             }
         }
@@ -219,8 +226,14 @@ impl Registry {
         Ok(())
     }
 
-    async fn show_batch(&self, kind: &Kind, custom: &Custom, mut batch: Batch<'_>) -> Result<(), Status> {
-        custom.convert(self, &mut batch.objects, &kind.api_version).await?;
+    async fn show_batch(
+        &self,
+        user: Option<&UserInfo>,
+        kind: &Kind,
+        custom: &Custom,
+        mut batch: Batch<'_>,
+    ) -> Result<(), Status> {
+        custom.convert(self, user, &mut batch.objects, &kind.api_version).await?;
         for (stored, object) in batch.items.into_iter().zip(batch.objects) {
             let view = stored.add_view(custom.version.view_key, &object, &custom.version.fields(&object));
             *stored = view.map_err(|error| kind.status(&error, meta::name(&object)))?;
@@ -232,12 +245,17 @@ impl Registry {
     ///
     /// # Errors
     /// 500 if the conversion fails, 400 or 413 for an object that could not be read again.
-    pub(crate) async fn storable<'v>(&self, kind: &Kind, mut object: Cow<'v, Value>) -> Result<Cow<'v, Value>, Status> {
+    pub(crate) async fn storable<'v>(
+        &self,
+        user: &UserInfo,
+        kind: &Kind,
+        mut object: Cow<'v, Value>,
+    ) -> Result<Cow<'v, Value>, Status> {
         if let Some(custom) = kind.custom() {
             let storage = &custom.resource.storage;
             // `to_mut` copies the object. Most need neither a conversion nor defaults, so both are checked first.
             if meta::api_version(&object) != storage.api_version {
-                custom.convert(self, std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
+                custom.convert(self, Some(user), std::slice::from_mut(object.to_mut()), &storage.api_version).await?;
             }
             storage.prepare_schema(self.lane()).await;
             // Reads of this version set no defaults, such as that of a status which the create has dropped.
@@ -262,6 +280,6 @@ fn unknown_version(direction: &str, api_version: &str) -> Status {
     failure(format!("request to convert CR {direction} an invalid group/version: {api_version}"))
 }
 
-fn failure(message: String) -> Status {
+pub(super) fn failure(message: String) -> Status {
     Status::failure(500, "", message)
 }

@@ -1,10 +1,14 @@
 //! Calls a conversion webhook. [`api_machinery::conversion`] checks its response.
 
+use super::convert::failure;
+use crate::auth::UserInfo;
 use crate::outbound;
 use crate::registry::Registry;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::resources::apiextensions::REVIEW_VERSIONS;
 use crate::resources::value::texts;
 use api_machinery::conversion::Review;
+use api_machinery::status::Status;
 use serde_json::Value;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -35,13 +39,15 @@ impl Webhook {
         })
     }
 
-    /// Converts objects in place. An error continues the sentence "conversion webhook for KIND".
+    /// Converts objects in place. The message of a failed call begins with `source`.
     pub(super) async fn convert(
         &self,
         registry: &Registry,
+        user: Option<&UserInfo>,
         objects: &mut [&mut Value],
         desired: &str,
-    ) -> Result<(), String> {
+        source: &str,
+    ) -> Result<(), Status> {
         let uid = uuid::Uuid::new_v4().to_string();
         let review = Review { api_version: &self.api_version, uid: &uid, desired };
         let request = review.request(objects);
@@ -49,7 +55,14 @@ impl Webhook {
         let response = client
             .post(registry, None, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX + ESCAPE_BYTES_MAX * request.len())
             .await
-            .map_err(|error| format!("failed: {error}"))?;
-        review.accept(&request, &response, objects)
+            .map_err(|error| failure(format!("{source} failed: {error}")))?;
+        if let Some(user) = user
+            && response.len() > BRIEF_OBJECT_BYTES_MAX
+        {
+            // The limit of concurrent calls does not bound the responses that wait.
+            let _waiting = registry.memory().reserve(user.owner(), request.len() + response.len())?;
+            registry.wait_for_turn(user).await;
+        }
+        review.accept(&request, &response, objects).map_err(|error| failure(format!("{source} {error}")))
     }
 }

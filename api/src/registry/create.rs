@@ -201,7 +201,7 @@ impl Registry {
     ) -> Result<Written, Failure> {
         let store = kind.store()?;
         let (scope, name) = (kind.scope(cx.namespace), &meta::name(object).to_owned());
-        let storable = self.storable(kind, Cow::Borrowed(object)).await?;
+        let storable = self.storable(cx.user, kind, Cow::Borrowed(object)).await?;
         if cx.dry_run {
             admission::charge(self, kind, cx, object, None).await?;
             return match store.get(scope, name, ReadRevision::Consistent).await {

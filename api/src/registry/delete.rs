@@ -68,9 +68,9 @@ impl Registry {
                 Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Unstored(value))),
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
                 Decision::AlreadyPending if cx.dry_run => return Ok(Deleted::Pending(Object::Stored(stored))),
-                Decision::Delete(Some(value)) if must_mark => (self.change_to(kind, value).await?, None),
+                Decision::Delete(Some(value)) if must_mark => (self.change_to(kind, cx, value).await?, None),
                 Decision::Delete(last) => (Change::Delete, last),
-                Decision::Mark(value) => (self.change_to(kind, value).await?, None),
+                Decision::Mark(value) => (self.change_to(kind, cx, value).await?, None),
                 Decision::AlreadyPending => (Change::Nothing, None),
             };
             // A new state is encoded before the write begins to wait.

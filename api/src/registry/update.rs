@@ -122,7 +122,7 @@ impl Registry {
             }
             // Only conversion can fail here, and updates of custom kinds have no claims.
             let (change, released) =
-                if delete { (Change::Delete, Some(value)) } else { (self.change_to(kind, value).await?, None) };
+                if delete { (Change::Delete, Some(value)) } else { (self.change_to(kind, cx, value).await?, None) };
             // A new state is encoded before the write begins to wait.
             let _memory = released.as_ref().map(|_| (memory, defaults));
             let written = edit.write_with(change, kind.ttl(), charges.companions()).await;
@@ -154,8 +154,8 @@ impl Registry {
     }
 
     /// The change that stores an object.
-    pub(super) async fn change_to(&self, kind: &Kind, object: Value) -> Result<Change, Status> {
-        let value = self.storable(kind, Cow::Owned(object)).await?.into_owned();
+    pub(super) async fn change_to(&self, kind: &Kind, cx: &Cx<'_>, object: Value) -> Result<Change, Status> {
+        let value = self.storable(cx.user, kind, Cow::Owned(object)).await?.into_owned();
         Ok(Change::Write { fields: kind.strategy.fields(&value), value })
     }
 

@@ -122,7 +122,8 @@ impl<'a> View<'a> {
             form.store(&mut object, own);
             own.strategy.default(&mut object);
         } else if let Some(custom) = own.custom() {
-            custom.convert(self.request.registry, std::slice::from_mut(&mut object), &own.api_version).await?;
+            let objects = std::slice::from_mut(&mut object);
+            custom.convert(self.request.registry, Some(self.request.cx.user), objects, &own.api_version).await?;
         }
         Ok(object)
     }
@@ -143,7 +144,8 @@ async fn show<'a>(request: &Request<'_>, kind: &Kind, object: &'a Value) -> Resu
     } else if let Some(form) = kind.strategy.form() {
         form.show(shown.to_mut(), kind);
     } else if let Some(custom) = kind.custom().filter(|_| kind.api_version != request.kind.api_version) {
-        custom.convert(request.registry, std::slice::from_mut(shown.to_mut()), &kind.api_version).await?;
+        let objects = std::slice::from_mut(shown.to_mut());
+        custom.convert(request.registry, Some(request.cx.user), objects, &kind.api_version).await?;
     }
     Ok(shown)
 }

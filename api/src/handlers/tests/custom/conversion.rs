@@ -145,3 +145,43 @@ async fn an_object_that_a_webhook_escapes_does_not_break_lists() {
     server.post(HATS, &hat("a", json!({"open": {"text": "<".repeat(1_100_000)}}))).await.expect(201);
     server.get(HATS_V2).await.expect(200);
 }
+
+fn convert_with_padding(path: &str, review: &Value) -> Value {
+    let mut response = convert(path, review);
+    if review["request"]["objects"][0]["metadata"]["name"] != "short" {
+        response["padding"] = "x".repeat(300_000).into();
+    }
+    response
+}
+
+/// Checks that a request waits for a turn of its user, with reserved memory.
+async fn after_a_turn(server: &Server, request: impl Future<Output = Reply>) -> Reply {
+    let registry = server.handlers.registry();
+    // Keeps the turn until it is polled again.
+    let mut turn = Box::pin(tokio::task::unconstrained(registry.wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    let mut request = Box::pin(request);
+    while registry.memory().reserve("other", 128 << 20).is_ok() {
+        assert!(futures::poll!(&mut request).is_pending(), "the response was decoded without a turn");
+        tokio::task::yield_now().await;
+    }
+    drop(turn);
+    request.await
+}
+
+#[tokio::test]
+async fn a_long_response_of_a_conversion_waits_for_a_turn_and_counts_as_memory() {
+    let webhook = testing::Server::start(convert_with_padding).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    server.post(HATS, &hat("b", json!({"color": "red"}))).await.expect(201);
+    after_a_turn(&server, server.get(HATS_V2)).await.expect(200);
+    after_a_turn(&server, server.post(HATS_V2, &hat("c", json!({"colour": "red"})))).await.expect(201);
+
+    // Short responses and watches do not wait.
+    let mut turn = Box::pin(tokio::task::unconstrained(server.handlers.registry().wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    server.post(HATS_V2, &hat("short", json!({"colour": "red"}))).await.expect(201);
+    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
+    let mut events = Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await;
+    events.expect("ADDED", "a").await;
+}
