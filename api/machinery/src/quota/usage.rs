@@ -172,7 +172,11 @@ fn add_claim(claim: &Value, used: &mut Amounts) {
         let allocated = storage(&["status", "allocatedResources"]).unwrap_or(Quantity::ZERO);
         amounts.push((CLAIM_LIMITS[1], if allocated > requested { allocated } else { requested }));
     }
-    let class = storage_class(claim);
+    let class = match storage_class(claim) {
+        // An update may add an empty annotation to a claim that already has a volume of the class in its spec.
+        "" => str_or_empty(claim, &["spec", "storageClassName"]),
+        class => class,
+    };
     for (name, amount) in amounts {
         used.insert(name.to_owned(), amount);
         if !class.is_empty() {

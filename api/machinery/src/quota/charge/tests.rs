@@ -88,6 +88,20 @@ fn a_changed_scope_is_charged_in_full() {
     assert_eq!(outcome(&[long], "pods", None, &new, Some(&old)), "pods=2");
 }
 
+#[test]
+fn an_empty_annotation_does_not_hide_the_class_of_a_claim() {
+    const LIMIT: &str = "gold.storageclass.storage.k8s.io/persistentvolumeclaims";
+    let quotas = [quota("q", json!({LIMIT: "1"}), json!({LIMIT: "0"}))];
+    for (annotation, field, is_charged) in
+        [("", "gold", true), ("gold", "tin", true), ("tin", "gold", false), ("", "", false)]
+    {
+        let claim = json!({"metadata": {"annotations": {"volume.beta.kubernetes.io/storage-class": annotation}},
+            "spec": {"storageClassName": field}});
+        let want = if is_charged { format!("{LIMIT}=1") } else { "-".to_owned() };
+        assert_eq!(outcome(&quotas, "persistentvolumeclaims", None, &claim, None), want, "{claim}");
+    }
+}
+
 /// Takes minutes if the containers, the affinity terms or the usage of the pod are read for each quota.
 #[test]
 fn a_large_pod_is_charged_to_many_quotas_in_linear_time() {
