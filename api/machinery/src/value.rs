@@ -12,6 +12,12 @@ pub(crate) use key::Key;
 /// Larger maps are searched by their tree instead of a scan.
 const SCANNED_FIELDS_MAX: usize = 24;
 
+#[cfg(test)]
+thread_local! {
+    /// Number of calls of [`get`], with which tests measure work.
+    pub(crate) static LOOKUPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// The name of a value's type in the messages of Go's JSON decoder.
 pub fn type_of(value: &Value) -> &'static str {
     match value {
@@ -48,6 +54,8 @@ pub fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 
 /// The value at a path of field names; `None` if absent or null.
 pub fn get<'a>(object: &'a Value, path: &[&str]) -> Option<&'a Value> {
+    #[cfg(test)]
+    LOOKUPS.set(LOOKUPS.get() + 1);
     let mut at = object;
     for name in path {
         at = find(at.as_object()?, name)?;

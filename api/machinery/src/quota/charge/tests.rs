@@ -1,4 +1,5 @@
 use super::*;
+use crate::value::LOOKUPS;
 use serde_json::json;
 
 fn quota(name: &str, hard: Value, used: Value) -> Value {
@@ -102,18 +103,26 @@ fn an_empty_annotation_does_not_hide_the_class_of_a_claim() {
     }
 }
 
-/// Takes minutes if the containers, the affinity terms or the usage of the pod are read for each quota.
 #[test]
 fn a_large_pod_is_charged_to_many_quotas_in_linear_time() {
-    const COUNT: usize = 20_000;
+    let (single, double) = (lookups_to_charge(200, "cpu=200m"), lookups_to_charge(400, "cpu=400m"));
+    assert!(double < single * 5 / 2, "twice the input needs {double} lookups instead of {single}");
+    // A pass over the usage of the pod for each quota needs no lookups. It only makes this call slow.
+    lookups_to_charge(20_000, "cpu=20");
+}
+
+/// Charges a pod with `count` containers and affinity terms to half as many quotas. Returns the number of fields that were read.
+fn lookups_to_charge(count: usize, used: &str) -> usize {
     let container = |at: usize| json!({"resources": {"requests": {"cpu": "1m", format!("a.b/c{at}"): "1"}}});
-    let containers: Value = (0..COUNT).map(container).collect();
-    let mut terms = vec![json!({"topologyKey": "a"}); COUNT];
+    let containers: Value = (0..count).map(container).collect();
+    let mut terms = vec![json!({"topologyKey": "a"}); count];
     terms.push(json!({"namespaces": ["other"]}));
     let new = json!({"spec": {"containers": containers,
         "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}}});
     let mut one = quota("a", json!({"cpu": "100"}), json!({"cpu": "0"}));
     one["spec"]["scopes"] = json!(["CrossNamespacePodAffinity"]);
-    let quotas = vec![one; COUNT / 2];
-    assert_eq!(outcome(&quotas, "pods", None, &new, None).matches("cpu=20").count(), quotas.len());
+    let quotas = vec![one; count / 2];
+    LOOKUPS.set(0);
+    assert_eq!(outcome(&quotas, "pods", None, &new, None).matches(used).count(), quotas.len());
+    LOOKUPS.get()
 }
