@@ -215,3 +215,26 @@ async fn a_list_waits_for_its_turn_before_it_decodes_a_batch() {
         list.await.expect(200);
     }
 }
+
+#[tokio::test]
+async fn a_stored_definition_with_too_long_list_keys_can_be_updated_and_deleted() {
+    let server = Server::start().await;
+    let valid = definition("example.com", "hats");
+    let mut stored = server.post(&format!("{DEFINITIONS}?dryRun=All"), &valid).await.expect(201);
+    let item = json!({"type": "object", "properties": {"key": {"type": "string", "default": "a".repeat(600)}}});
+    stored["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["list"] =
+        json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["key"], "items": item});
+    let kind = server.handlers.registry().kinds().stored("apiextensions.k8s.io", "customresourcedefinitions").unwrap();
+    let object = api_storage::NewObject { value: &stored, fields: Default::default() };
+    kind.store().unwrap().create(None, "hats.example.com", object, None).await.unwrap();
+    server.sync_definitions().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+
+    server.redefine("/metadata/labels", json!({"a": "b"})).await.expect(200);
+    // Only a schema that changes is checked again.
+    server.redefine("/spec/versions/1/schema/openAPIV3Schema/description", json!("a")).await.expect(200);
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/description", json!("a")).await.expect(422);
+    server.delete(DEFINITION).await.expect(200);
+    server.sync_definitions().await;
+    server.get(DEFINITION).await.expect(404);
+}
