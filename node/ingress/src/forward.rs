@@ -30,6 +30,10 @@ const REQUESTS_MAX: usize = 8192;
 const REQUESTS_PER_CLIENT_MAX: usize = 1024;
 /// Fewer than the connections of a port, so that a Service that hangs leaves some of these to the others, too.
 const REQUESTS_PER_SERVICE_MAX: usize = 3072;
+/// The last slots of a Service and of the server. Busy clients do not get them, so that a few cannot lock out all others.
+const RESERVED_REQUESTS: usize = 512;
+/// Number of requests in progress at which a client counts as busy.
+const BUSY_CLIENT_REQUESTS: usize = 16;
 /// Time in which the machine of an endpoint must acknowledge a connection or a repeatable request.
 const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(2);
 /// Time until the headers of the response, including the upload of the request.
@@ -79,6 +83,10 @@ impl Forwarder {
     }
 
     pub(crate) fn admit(&self, client: IpAddr, service: &Key) -> Option<Slots> {
+        let is_busy = self.clients.held(client) >= BUSY_CLIENT_REQUESTS;
+        if is_busy && self.services.available(service.clone()) <= RESERVED_REQUESTS {
+            return None;
+        }
         Some((self.clients.take(client)?, self.services.take(service.clone())?))
     }
 

@@ -220,6 +220,21 @@ async fn neither_a_service_nor_an_ipv6_network_takes_all_slots() {
 }
 
 #[tokio::test]
+async fn a_few_busy_clients_leave_slots_for_others() {
+    // The first case reaches the limit of a Service, the second that of the server.
+    for services in [1, 10] {
+        let forwarder = Forwarder::new(informers(), &Supervisor::new());
+        let admit =
+            |host: u8| forwarder.admit([192, 0, 2, host].into(), &Key::new("n", format!("s{}", host % services)));
+        let mut slow = Vec::new();
+        for host in 0..30 {
+            slow.extend(std::iter::from_fn(|| admit(host)));
+        }
+        assert!(admit(100).is_some(), "{} requests to {services} Services", slow.len());
+    }
+}
+
+#[tokio::test]
 async fn an_endpoint_is_not_read_while_many_of_its_chunks_are_unsent() {
     let chunks = "1\r\na\r\n".repeat(100);
     let (_forwarder, response) = forwarded(&format!("Transfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n")).await;

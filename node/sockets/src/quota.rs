@@ -65,6 +65,17 @@ impl<K: Clone + Eq + Hash> Quota<K> {
         self.take_slot(client, true, evicted)
     }
 
+    /// Number of slots that the client holds.
+    pub fn held(&self, client: K) -> usize {
+        self.used.lock().by_client.get(&(self.group)(client)).map_or(0, BTreeMap::len)
+    }
+
+    /// Number of further slots that the client could take.
+    pub fn available(&self, client: K) -> usize {
+        let own = self.per_client_max - self.held(client);
+        own.min(self.total_max - self.used.lock().total)
+    }
+
     fn take_slot(&self, client: K, may_evict: bool, evicted: CancellationToken) -> Option<Slot<K>> {
         let group = (self.group)(client.clone());
         let mut used = self.used.lock();
