@@ -211,3 +211,23 @@ async fn proxy_options(config: &Config, servers: &[SocketAddr]) -> node_proxy::O
         local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_firewall_that_cannot_list_its_policies_does_not_block_the_start() {
+        let (server, supervisor) = (api_client::testing::Server::default(), Supervisor::new());
+        server.fail_requests(Some(500));
+        let api = Api::<k8s_openapi::api::core::v1::ConfigMap>::namespaced(server.client(), isolation::NAMESPACE);
+        let resolved = Informer::start(api, WatchParams::default(), &supervisor);
+        let (_sender, sandboxes) = watch::channel(SandboxAddresses::default());
+        let starting =
+            firewall::start(&resolved, "n".to_owned(), sandboxes, Recorder::disconnected("test"), &supervisor);
+        let started = tokio::time::timeout(Duration::from_secs(60), starting).await;
+        // New pods wait, and the task of the firewall still runs.
+        assert!(started.is_ok_and(|is_current| is_current.has_changed().is_ok() && !*is_current.borrow()));
+    }
+}

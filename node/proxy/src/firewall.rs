@@ -26,20 +26,25 @@ const TABLE: &str = "inet raftsman-policy";
 const SLOW_UPDATE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
-/// is synced. Returns when the first update has succeeded, has failed or is slow.
+/// is synced. Returns when that is slow, or when the first update has succeeded, has failed or is slow.
 ///
 /// The returned channel holds false from a failed or slow update until the next successful one. New pods would not be isolated then.
 pub async fn start(
-    resolved: &Informer<ConfigMap>,
+    resolved: &Arc<Informer<ConfigMap>>,
     node: String,
     mut sandboxes: watch::Receiver<SandboxAddresses>,
     recorder: Recorder,
     supervisor: &Supervisor,
 ) -> watch::Receiver<bool> {
-    resolved.synced().await;
-    let mut policies = follow(resolved, node.clone());
+    let resolved = Arc::clone(resolved);
     let (is_current, mut receiver) = watch::channel(false);
     node_sockets::spawn(supervisor, "firewall", async move {
+        if timeout(SLOW_UPDATE_THRESHOLD, resolved.synced()).await.is_err() {
+            tracing::warn!("the ConfigMaps of NetworkPolicies are not listed yet: new pods wait");
+            is_current.send_replace(false);
+            resolved.synced().await;
+        }
+        let mut policies = follow(&resolved, node.clone());
         loop {
             let selecting: Vec<_> = policies.borrow_and_update().values().cloned().collect();
             let is_unused = selecting.is_empty();
