@@ -8,14 +8,17 @@ use daemon::Supervisor;
 use kube::api::WatchParams;
 use kube::{Api, Client};
 use node_proxy::{firewall, host};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 use tokio::sync::watch;
 
 const CLUSTER_DOMAIN: &str = "cluster.local";
 const DNS_PORT: u16 = 53;
 const SSH_PORT: u16 = 22;
 const DHCP_CLIENT_PORT: u16 = 68;
+const LOCK_RETRIES_MAX: usize = 50;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(100);
 const NO_FIREWALL: &str = "failed to enforce NetworkPolicies (--disable network-policy runs pods without them)";
 const NO_BRIDGE_FILTER: &str = "failed to enable br_netfilter";
 
@@ -42,7 +45,7 @@ pub(crate) async fn start(
     let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
     let mut firewall = None;
     let sandboxes = watch::Sender::new(SandboxAddresses::default());
-    let started = match host::lock() {
+    let started = match retry_lock(host::lock).await {
         Ok(lock) => {
             if has_policies {
                 let started = start_firewall(client.clone(), config, sandboxes.subscribe(), supervisor).await;
@@ -123,6 +126,19 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     let etcd_urls = config.etcd.iter().flat_map(|etcd| &etcd.urls);
     let of_etcd = etcd_urls.filter_map(|url| url.parse::<http::Uri>().ok()?.port_u16());
     own.into_iter().chain(fixed).chain(of_etcd).collect()
+}
+
+/// Waits for a process that holds the lock briefly, such as `deploy/down` or a node that is ending. Without a limit, this node would
+/// take the lock during a restart of its owner, and replace the rules that isolate the owner's pods.
+async fn retry_lock<T>(mut lock: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..LOCK_RETRIES_MAX {
+        match lock() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(LOCK_RETRY_DELAY).await;
+    }
+    lock()
 }
 
 async fn start_firewall(
@@ -215,7 +231,19 @@ async fn proxy_options(config: &Config, servers: &[SocketAddr]) -> node_proxy::O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_network_lock_is_retried_for_a_limited_time() {
+        for (kind, failures, wanted) in [
+            (ErrorKind::WouldBlock, LOCK_RETRIES_MAX, Ok(())),
+            (ErrorKind::WouldBlock, LOCK_RETRIES_MAX + 1, Err(ErrorKind::WouldBlock)),
+            (ErrorKind::Other, 1, Err(ErrorKind::Other)),
+        ] {
+            let mut errors = std::iter::repeat_n(kind, failures).map(io::Error::from);
+            let outcome = retry_lock(|| errors.next().map_or(Ok(()), Err)).await;
+            assert_eq!(outcome.map_err(|error| error.kind()), wanted);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_firewall_that_cannot_list_its_policies_does_not_block_the_start() {
