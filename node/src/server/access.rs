@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const ACCEPTED_TTL: Duration = Duration::from_secs(120);
 const REJECTED_TTL: Duration = Duration::from_secs(10);
 /// Results that are kept of each kind of review. When full, negative and expired ones are dropped.
 const RESULTS_MAX: usize = 1024;
-/// Concurrent reviews of each kind; further ones wait.
+/// Concurrent reviews of each kind; further ones wait. Each client address has one at a time, because a stranger can send
+/// tokens whose review takes a second.
 const REVIEWS_MAX: usize = 4;
 /// Time limit of a review, including the wait.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
@@ -88,6 +90,7 @@ impl Access {
             path,
             verdict,
             running: Semaphore::new(REVIEWS_MAX),
+            queues: Mutex::default(),
             results: Mutex::default(),
         };
         Self {
@@ -124,7 +127,7 @@ impl Access {
             let spec = json!({"user": name, "uid": user["uid"], "groups": user["groups"], "extra": user["extra"],
                 "resourceAttributes": {"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource,
                     "name": self.node_name}});
-            match self.subjects.ask(&spec).await {
+            match self.subjects.ask(client_address(head), &spec).await {
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => {}
                 Err(Unavailable) => {
@@ -140,8 +143,12 @@ impl Access {
         if self.restrictions.rejects_tokens || !scheme.eq_ignore_ascii_case("bearer") || token.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        self.tokens.ask(&json!({"token": token})).await.ok()??.get("user").cloned()
+        self.tokens.ask(client_address(head), &json!({"token": token})).await.ok()??.get("user").cloned()
     }
+}
+
+fn client_address(head: &Parts) -> Option<IpAddr> {
+    head.extensions.get::<Arc<Caller>>()?.address
 }
 
 /// The verb of a request, and the subresources of which one must be allowed.
@@ -177,6 +184,8 @@ struct Reviews {
     /// The field of the status that is true in a positive result.
     verdict: &'static str,
     running: Semaphore,
+    /// By the whole address, because the pods of a node share an IPv6 network. The limit of connections bounds their number.
+    queues: Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>,
     /// By the hash of the request.
     results: Mutex<HashMap<[u8; 32], Outcome>>,
 }
@@ -188,13 +197,13 @@ struct Outcome {
 
 impl Reviews {
     /// The status of the review if it is positive.
-    async fn ask(&self, spec: &Value) -> Result<Option<Value>, Unavailable> {
+    async fn ask(&self, address: Option<IpAddr>, spec: &Value) -> Result<Option<Value>, Unavailable> {
         let body = json!({"spec": spec}).to_string().into_bytes();
         let key: [u8; 32] = Sha256::digest(&body).into();
         if let Some(known) = self.results.lock().get(&key).filter(|known| known.expires > Instant::now()) {
             return Ok(known.accepted.clone());
         }
-        let review = tokio::time::timeout(REVIEW_TIMEOUT, self.post(body)).await.map_err(|_| Unavailable)?;
+        let review = tokio::time::timeout(REVIEW_TIMEOUT, self.post(address, body)).await.map_err(|_| Unavailable)?;
         let review = review.map_err(|error| {
             tracing::debug!(%error, path = self.path, "failed to review a request");
             Unavailable
@@ -211,7 +220,14 @@ impl Reviews {
         Ok(accepted)
     }
 
-    async fn post(&self, body: Vec<u8>) -> kube::Result<Value> {
+    fn queue(&self, address: Option<IpAddr>) -> Arc<Semaphore> {
+        let mut queues = self.queues.lock();
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        Arc::clone(queues.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))))
+    }
+
+    async fn post(&self, address: Option<IpAddr>, body: Vec<u8>) -> kube::Result<Value> {
+        let _turn = self.queue(address).acquire_owned().await;
         let _running = self.running.acquire().await;
         let request = Request::post(self.path).header(header::CONTENT_TYPE, "application/json").body(body);
         self.client.request(request.map_err(kube::Error::HttpError)?).await
@@ -282,5 +298,22 @@ mod tests {
         assert_eq!(ask(Some(("server", "system:raftsman:kubelet-clients")), "", "/exec/a/b/c").await, (200, 0));
         tokio::time::advance(ACCEPTED_TTL).await;
         assert_eq!(ask(None, "good", "/pods").await, (200, 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn guessed_tokens_do_not_keep_out_a_client_at_another_address() {
+        let access = Access::new(&api_server(Arc::default()), "n", Restrictions::default());
+        let head = |host: u8, token: &str| {
+            let caller = Arc::new(Caller { address: Some([192, 0, 2, host].into()), ..Caller::default() });
+            let request = Request::get("/pods").header(header::AUTHORIZATION, format!("Bearer {token}"));
+            request.extension(caller).body(()).unwrap().into_parts().0
+        };
+        let (guessed, valid) = (head(1, "bad"), head(2, "good"));
+        // They are polled only once, so their reviews do not end.
+        let mut guesses: Vec<_> = (0..2 * REVIEWS_MAX).map(|_| Box::pin(access.check(None, &guessed))).collect();
+        for guess in &mut guesses {
+            assert!(futures::FutureExt::now_or_never(guess).is_none());
+        }
+        assert_eq!(access.check(None, &valid).await, Ok(()));
     }
 }
