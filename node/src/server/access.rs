@@ -40,10 +40,13 @@ const TOKEN_BYTES_MAX: usize = 16 * 1024;
 type Failure = (StatusCode, String);
 
 /// The subject of a client certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     pub name: String,
+    pub uid: Option<String>,
     pub groups: Vec<String>,
+    /// Names the certificate by its hash, so that an authorization webhook can deny a leaked one.
+    pub credential_id: String,
 }
 
 impl Subject {
@@ -115,7 +118,8 @@ impl Access {
     async fn authorize(&self, subject: Option<&Subject>, head: &Parts) -> Result<(), Failure> {
         let user = match subject {
             Some(subject) if subject.is_administrator() => return Ok(()),
-            Some(subject) => json!({"username": subject.name, "groups": subject.groups}),
+            Some(subject) => json!({"username": subject.name, "uid": subject.uid, "groups": subject.groups,
+                "extra": {"authentication.kubernetes.io/credential-id": [subject.credential_id]}}),
             None => {
                 self.user_of_token(head).await.ok_or_else(|| (StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()))?
             }
@@ -265,7 +269,7 @@ mod tests {
             let outcome = access.check(subject, &request.into_parts().0).await;
             outcome.map_or_else(|(code, _)| code.as_u16(), |()| 200)
         };
-        let admin = Subject { name: "admin".into(), groups: vec![ADMINISTRATORS.into()] };
+        let admin = Subject { name: "admin".into(), groups: vec![ADMINISTRATORS.into()], ..Subject::default() };
         let (no_tokens, no_debugging) =
             ("authentication: {webhook: {enabled: false}}", "enableDebuggingHandlers: false");
         assert_eq!(ask(no_tokens, None, "/pods").await, 401);
@@ -282,7 +286,11 @@ mod tests {
         let reviews = Arc::new(AtomicUsize::new(0));
         let access = Access::new(&api_server(Arc::clone(&reviews)), "n", Restrictions::default());
         let ask = async |subject: Option<(&str, &str)>, token: &str, path: &str| {
-            let subject = subject.map(|(name, group)| Subject { name: name.into(), groups: vec![group.into()] });
+            let subject = subject.map(|(name, group)| Subject {
+                name: name.into(),
+                groups: vec![group.into()],
+                ..Subject::default()
+            });
             let request = Request::get(path).header(header::AUTHORIZATION, format!("Bearer {token}")).body(()).unwrap();
             let outcome = access.check(subject.as_ref(), &request.into_parts().0).await;
             (outcome.map_or_else(|(code, _)| code.as_u16(), |()| 200), reviews.swap(0, Ordering::Relaxed))
@@ -315,5 +323,40 @@ mod tests {
             assert!(futures::FutureExt::now_or_never(guess).is_none());
         }
         assert_eq!(access.check(None, &valid).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn an_access_review_has_the_uid_and_fingerprint_of_a_certificate() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), "u1");
+        let leaf = params.self_signed(&key).unwrap();
+        let certificates = crate::options::Certificates {
+            certificate_pem: leaf.pem().into_bytes(),
+            key_pem: key.serialize_pem().into_bytes(),
+            client_ca_pem: leaf.pem().into_bytes(),
+        };
+        let source = crate::options::CertificateSource::new(move || Ok(certificates.clone()));
+        let acceptor = crate::server::tls::Reloading::new(source).unwrap().acceptor();
+        let subject = acceptor.subject(std::slice::from_ref(leaf.der())).unwrap();
+
+        let seen = Arc::new(Mutex::new(Value::Null));
+        let record = Arc::clone(&seen);
+        let respond = move |request: Request<kube::client::Body>| {
+            let record = Arc::clone(&record);
+            async move {
+                let body = request.into_body().collect_bytes().await?;
+                *record.lock() = serde_json::from_slice(&body).unwrap();
+                Ok::<_, kube::Error>(Response::new("{}".to_owned()))
+            }
+        };
+        let access = Access::new(&Client::new(tower::service_fn(respond), "default"), "n", Restrictions::default());
+        let head = Request::get("/metrics").body(()).unwrap().into_parts().0;
+        assert_eq!(access.check(Some(&subject), &head).await.unwrap_err().0, StatusCode::FORBIDDEN);
+
+        let spec = seen.lock()["spec"].take();
+        let hash: String = Sha256::digest(leaf.der()).iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(spec["uid"], "u1");
+        assert_eq!(spec["extra"]["authentication.kubernetes.io/credential-id"][0], format!("X509SHA256={hash}"));
     }
 }

@@ -8,6 +8,7 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use sha2::{Digest, Sha256};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+/// The subject attribute with the uid of the user, as in the kubelet.
+const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 /// Interval at which the certificate of an open connection is verified again.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -194,7 +197,14 @@ impl Acceptor {
         if name != "system:anonymous" && !groups.contains(&"system:unauthenticated") {
             groups.push("system:authenticated");
         }
-        Ok(Subject { name: name.to_owned(), groups: groups.into_iter().map(str::to_owned).collect() })
+        let uid = subject.iter_attributes().find(|attribute| attribute.attr_type().to_id_string() == UID_ATTRIBUTE);
+        let fingerprint: String = Sha256::digest(first).iter().map(|byte| format!("{byte:02x}")).collect();
+        Ok(Subject {
+            name: name.to_owned(),
+            uid: uid.and_then(|uid| uid.as_str().ok()).map(str::to_owned),
+            groups: groups.into_iter().map(str::to_owned).collect(),
+            credential_id: format!("X509SHA256={fingerprint}"),
+        })
     }
 }
 
