@@ -122,6 +122,8 @@ async fn unsafe_issuers_are_rejected() {
         ("/issuer/url", json!("http://a"), "must be https"),
         ("/issuer/url", json!("https://own"), "service account tokens"),
         ("/issuer/audiences", json!([]), "audiences"),
+        ("/issuer/certificateAuthority", json!("/etc/ca.crt"), "certificateAuthority"),
+        ("/claimValidationRules/0", json!({"expression": "has(claims.a)", "requiredValue": "b"}), "requiredValue"),
         ("/claimMappings/username", json!({"claim": "sub"}), "prefix"),
         ("/claimMappings/username", json!({"expression": "claims.email"}), "email_verified"),
         ("/claimMappings/extra/0/key", json!("authentication.kubernetes.io/node-name"), "extra key"),

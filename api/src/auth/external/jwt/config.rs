@@ -2,9 +2,13 @@
 
 use super::keys::Keys;
 use super::{Expression, Issuer, Mapping};
+use crate::outbound::ca_bundle_error;
 use api_machinery::cel::Type;
 use api_machinery::names::is_dns1123_subdomain;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
+use serde_json::json;
 use std::collections::HashSet;
 
 #[derive(Default, Deserialize)]
@@ -115,6 +119,10 @@ impl Config {
                 issuer.discovery_url.iter().chain([&issuer.url]).all(is_url),
                 "URLs must be https, without user, query or fragment",
             ),
+            (
+                ca_bundle_error(&json!({"caBundle": STANDARD.encode(&issuer.certificate_authority)})).is_none(),
+                "certificateAuthority must contain certificates in PEM",
+            ),
             (!issuer.audiences.is_empty() && !issuer.audiences.contains(&String::new()), "audiences must not be empty"),
             (
                 matches!((&*issuer.audience_match_policy, issuer.audiences.len()), ("MatchAny", _) | ("", 1)),
@@ -128,6 +136,10 @@ impl Config {
             (
                 rules.iter().all(|rule| rule.claim.is_empty() != rule.expression.is_empty()),
                 "a rule needs either a claim or an expression",
+            ),
+            (
+                rules.iter().all(|rule| rule.expression.is_empty() || rule.required_value.is_empty()),
+                "a rule with an expression cannot have a requiredValue",
             ),
             (
                 extra.iter().all(|one| is_extra_key(&one.key)),
