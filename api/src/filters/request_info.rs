@@ -84,6 +84,9 @@ pub enum BadPath {
 /// Longer paths are rejected. Those of real resources are much shorter.
 pub const PATH_BYTES_MAX: usize = 8192;
 
+/// Longer selectors can take milliseconds to parse. They are not parsed for unauthenticated clients.
+pub(crate) const BRIEF_SELECTORS_BYTES_MAX: usize = 1024;
+
 /// The target of a request. The parts borrow from the decoded path.
 #[derive(Clone, Debug)]
 pub struct RequestInfo {
@@ -271,6 +274,16 @@ impl RequestInfo {
     pub fn authorized_name(&self) -> &str {
         let selected = self.selected_name.get_or_init(|| selected_name(&self.query));
         selected.as_deref().unwrap_or_else(|| self.name())
+    }
+
+    pub(crate) fn has_long_selectors(&self) -> bool {
+        let bytes = self.query.text("labelSelector").len() + self.query.text("fieldSelector").len();
+        self.is_resource && bytes > BRIEF_SELECTORS_BYTES_MAX
+    }
+
+    /// Keeps [`Self::authorized_name`] from parsing the selectors. Only for requests that are already rejected.
+    pub(crate) fn ignore_selected_name(&self) {
+        self.selected_name.get_or_init(|| None);
     }
 
     /// Number of path segments after the namespace: resource, name, subresource and any others.

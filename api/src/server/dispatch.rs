@@ -185,6 +185,9 @@ impl App {
             Caller::Local(user) => Ok(Arc::clone(user)),
             Caller::Peer(peer) => self.authenticator.authenticate(peer, &info, request.headers_mut()).await,
         };
+        if user.is_err() && info.has_long_selectors() {
+            info.ignore_selected_name();
+        }
         let audit = self.audit.as_ref().and_then(|audit| {
             let arrival = Arrival { id, uri: &uri, info: &info, headers: request.headers(), address: caller.address() };
             audit.begin(&arrival, user.as_ref().ok())
@@ -509,6 +512,9 @@ fn not_found() -> Response<Body> {
 fn is_ambiguous(headers: &HeaderMap) -> bool {
     headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
 }
+
+#[cfg(test)]
+mod selector_tests;
 
 #[cfg(test)]
 mod tests {
