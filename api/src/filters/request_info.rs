@@ -84,7 +84,7 @@ pub enum BadPath {
 /// Longer paths are rejected. Those of real resources are much shorter.
 pub const PATH_BYTES_MAX: usize = 8192;
 
-/// Longer selectors can take milliseconds to parse. They are not parsed for unauthenticated clients.
+/// Longer selectors can take milliseconds to parse. They wait for a turn of their user, and are not parsed for unauthenticated clients.
 pub(crate) const BRIEF_SELECTORS_BYTES_MAX: usize = 1024;
 
 /// The target of a request. The parts borrow from the decoded path.

@@ -3,6 +3,7 @@
 use super::Call;
 use crate::auth::authz::review;
 use crate::auth::tokens::TokenError;
+use crate::filters::request_info::BRIEF_SELECTORS_BYTES_MAX;
 use crate::http::{Body, RequestBody};
 use crate::registry::Object;
 use crate::registry::create::set_scope;
@@ -46,6 +47,10 @@ impl Call<'_> {
     async fn evaluate(&self, object: &Value) -> Result<Value, Status> {
         let none = Value::Null;
         let spec = object.get("spec").unwrap_or(&none);
+        let raw_bytes = |name: &str| spec["resourceAttributes"][name]["rawSelector"].as_str().map_or(0, str::len);
+        if raw_bytes("labelSelector") + raw_bytes("fieldSelector") > BRIEF_SELECTORS_BYTES_MAX {
+            self.registry().wait_for_turn(&self.cx.user).await;
+        }
         let authorizer = self.registry().authorizer();
         match self.kind.info.kind.as_str() {
             "TokenReview" => self.review_token(spec).await,

@@ -174,7 +174,7 @@ impl App {
             return Err(Status::bad_request("Content-Length and Transfer-Encoding in one request"));
         }
         // Removed, so that handlers cannot parse the URL differently from authorization.
-        let uri = std::mem::take(request.uri_mut());
+        let mut uri = std::mem::take(request.uri_mut());
         let info = match RequestInfo::new(request.method(), &uri) {
             Ok(info) => info,
             Err(error @ BadPath::SpecialVerbAlone) => return Ok(unreadable(uri.path(), &error)),
@@ -185,8 +185,14 @@ impl App {
             Caller::Local(user) => Ok(Arc::clone(user)),
             Caller::Peer(peer) => self.authenticator.authenticate(peer, &info, request.headers_mut()).await,
         };
-        if user.is_err() && info.has_long_selectors() {
-            info.ignore_selected_name();
+        if info.has_long_selectors() {
+            if let Ok(user) = &user {
+                // Unlike the original, a copy keeps no input buffer while the request waits.
+                uri = Uri::try_from(uri.to_string()).unwrap_or(uri);
+                Box::pin(self.registry.wait_for_turn(user)).await;
+            } else {
+                info.ignore_selected_name();
+            }
         }
         let audit = self.audit.as_ref().and_then(|audit| {
             let arrival = Arrival { id, uri: &uri, info: &info, headers: request.headers(), address: caller.address() };

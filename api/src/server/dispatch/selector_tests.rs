@@ -3,7 +3,9 @@
 use super::*;
 use crate::audit::{self, Mode};
 use daemon::Supervisor;
-use serde_json::Value;
+use futures::FutureExt;
+use serde_json::{Value, json};
+use tokio::task::unconstrained;
 
 fn get(url: &str) -> Request<RequestBody> {
     Request::get(url).body(RequestBody::default()).unwrap()
@@ -29,4 +31,30 @@ async fn the_audit_log_does_not_parse_long_selectors_of_unauthenticated_clients(
     let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let names: Vec<_> = events.iter().map(|event| event["objectRef"]["name"].as_str()).collect();
     assert_eq!(names, [Some("n"), None]);
+}
+
+#[tokio::test]
+async fn long_selectors_wait_for_a_turn_of_their_user() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    let (app, user) = (server.app(), Arc::new(UserInfo::new("jane", ["system:authenticated"])));
+    let list = |conditions: usize| Box::pin(Arc::clone(app).serve_local(Arc::clone(&user), list_by_name(conditions)));
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    let cx = RequestContext::new(RequestInfo::from_parts(&Method::POST, path, "").unwrap(), Arc::clone(&user));
+    let review = |conditions: usize| {
+        let labels = vec!["a"; conditions].join(",");
+        let object = json!({"spec": {"resourceAttributes": {"labelSelector": {"rawSelector": labels}}}});
+        let body = RequestBody::boxed(Body::full(object.to_string()));
+        Box::pin(app.handlers.serve(&cx, Request::post(path).body(body).unwrap()))
+    };
+
+    let mut turn = Box::pin(unconstrained(app.registry.wait_for_turn(&user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    assert_eq!(list(1).await.status(), StatusCode::FORBIDDEN);
+    assert_eq!(review(1).await.status(), StatusCode::CREATED);
+    assert!(unconstrained(list(1_000)).now_or_never().is_none());
+    assert!(unconstrained(review(1_000)).now_or_never().is_none());
+    drop(turn);
+    assert_eq!(list(1_000).await.status(), StatusCode::FORBIDDEN);
+    assert_eq!(review(1_000).await.status(), StatusCode::CREATED);
 }
