@@ -70,10 +70,11 @@ impl Call<'_> {
         let is_wire = custom.is_none() && output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
         let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
         let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
+        let occupied_bytes = selector_bytes + watch.key_bytes();
         let body = WatchBody::new(watch, encoder, self.handlers.closing.clone()).of_custom(custom).of_tables(tables);
         let kept = Some(body.kept());
         let mut response =
-            respond::with_body(StatusCode::OK, Body::boxed(body).occupying(selector_bytes).keeping(kept));
+            respond::with_body(StatusCode::OK, Body::boxed(body).occupying(occupied_bytes).keeping(kept));
         if self.wants_websocket() {
             return self.watch_over_websocket(response.into_body(), output.encoding);
         }

@@ -6,6 +6,9 @@ use crate::predicate::Predicate;
 use crate::resource::Resource;
 use store_types::KeyRange;
 
+/// Shorter keys and topics are part of the fixed memory of a watch, which the limit of requests bounds.
+const COUNTED_BYTES_MIN: usize = 512;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Scope {
     /// Range that contains all keys of the scope.
@@ -44,6 +47,17 @@ impl Scope {
         }
         let topic = namespace.map_or(TopicKey::All, |namespace| TopicKey::Namespace(namespace.into()));
         Ok(Self { range, topic, predicate })
+    }
+
+    /// Approximate memory that a watch needs for a long range or topic.
+    pub(crate) fn key_bytes(&self) -> usize {
+        let topic_bytes = match &self.topic {
+            TopicKey::Namespace(text) | TopicKey::Field(_, text) => text.len(),
+            TopicKey::All | TopicKey::Name(_) => 0,
+        };
+        let bytes = self.range.start().len() + topic_bytes;
+        // The cache has two more copies of the topic. The end of the range and the predicate repeat the namespace.
+        if bytes < COUNTED_BYTES_MIN { 0 } else { 3 * bytes }
     }
 
     /// The name under which the scope waits in shared queues: its namespace, or else the key prefix of the resource.

@@ -128,6 +128,11 @@ impl Watch {
         self.revision
     }
 
+    /// Estimated memory for the copies of a long namespace, name or indexed value. It is 0 for ordinary ones.
+    pub fn key_bytes(&self) -> usize {
+        self.source.scope.key_bytes()
+    }
+
     /// Estimated memory that the watch and its latest items keep until the next poll, and share with no other watch.
     pub fn unshared_bytes(&self) -> usize {
         self.unshared_bytes

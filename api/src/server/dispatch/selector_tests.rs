@@ -58,3 +58,19 @@ async fn long_selectors_wait_for_a_turn_of_their_user() {
     assert_eq!(list(1_000).await.status(), StatusCode::FORBIDDEN);
     assert_eq!(review(1_000).await.status(), StatusCode::CREATED);
 }
+
+#[tokio::test]
+async fn the_copies_of_long_names_in_a_watch_count_as_memory() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    let (user, long) = (Arc::new(UserInfo::new("admin", ["system:masters"])), "x".repeat(8_000));
+    for (url, copies) in [
+        (format!("/api/v1/namespaces/default/pods?watch=1&fieldSelector=spec.nodeName%3D{long}"), 4),
+        (format!("/api/v1/namespaces/default/pods?watch=1&fieldSelector=metadata.name%3D{long}"), 2),
+        (format!("/api/v1/namespaces/{long}/pods?watch=1"), 5),
+    ] {
+        let response = Arc::clone(server.app()).serve_local(Arc::clone(&user), get(&url)).await;
+        assert_eq!(response.status(), StatusCode::OK);
+        assert!(response.body().occupied_bytes() >= copies * long.len(), "{copies} copies");
+    }
+}
