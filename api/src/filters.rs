@@ -2,6 +2,7 @@
 //!
 //! Each file is one filter. `server::dispatch` calls them in kube-apiserver's order.
 
+pub mod accept_limit;
 pub mod audit_id;
 pub mod authenticate;
 pub mod authorize;

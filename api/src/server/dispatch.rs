@@ -10,7 +10,9 @@ use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::Blocked;
 use crate::filters::capacity::{Capacity, Claim, Rejected};
 use crate::filters::request_info::{BadPath, RequestInfo};
-use crate::filters::{audit_id, authorize, body_limit, compress, contain, deadline, impersonate, warnings};
+use crate::filters::{
+    accept_limit, audit_id, authorize, body_limit, compress, contain, deadline, impersonate, warnings,
+};
 use crate::handlers::{self, Handlers, negotiate};
 use crate::health::Health;
 use crate::http::connection::{Service, UNREAD_BYTES_MAX};
@@ -173,6 +175,7 @@ impl App {
         if is_ambiguous(request.headers()) {
             return Err(Status::bad_request("Content-Length and Transfer-Encoding in one request"));
         }
+        accept_limit::check(request.headers())?;
         // Removed, so that handlers cannot parse the URL differently from authorization.
         let mut uri = std::mem::take(request.uri_mut());
         let info = match RequestInfo::new(request.method(), &uri) {
@@ -519,6 +522,8 @@ fn is_ambiguous(headers: &HeaderMap) -> bool {
     headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
 }
 
+#[cfg(test)]
+mod header_tests;
 #[cfg(test)]
 mod selector_tests;
 

@@ -1,0 +1,27 @@
+//! Work for the long headers of clients without credentials.
+
+use super::*;
+use crate::audit::{self, Mode};
+use daemon::Supervisor;
+
+/// Requests `/version` with copies of a header.
+async fn send(app: &Arc<App>, name: &'static str, value: &str, copies: usize) -> Response<Body> {
+    let mut request = Request::get("/version").body(RequestBody::default()).unwrap();
+    for _ in 0..copies {
+        request.headers_mut().append(name, HeaderValue::from_str(value).unwrap());
+    }
+    let peer = Arc::new(Peer::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), Vec::new()));
+    Arc::clone(app).respond(Caller::Peer(peer), Box::new(request)).await
+}
+
+#[tokio::test]
+async fn long_accept_headers_are_rejected() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    for name in ["accept", "accept-encoding"] {
+        for (items, copies, code) in [(250, 1, 200), (250, 100, 431), (25_000, 1, 431), (0, 2_500, 431)] {
+            let response = send(server.app(), name, &"*/*,".repeat(items), copies).await;
+            assert_eq!(response.status().as_u16(), code, "{name}: {copies} copies of {items} items");
+        }
+    }
+}
