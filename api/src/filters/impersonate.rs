@@ -26,6 +26,8 @@ const EXTRA: &str = "impersonate-extra-";
 /// Impersonation headers of one request. Each costs an authorization decision, so more get 400.
 /// A user of Active Directory can have about 1,000 groups.
 const PARTS_MAX: usize = 1_100;
+/// The error about a missing name does not quote longer headers. With HPACK, a request of 50 bytes could cause 500 KB of escapes.
+const QUOTED_BYTES_MAX: usize = 2 * 1024;
 /// API group of the virtual resources `uids` and `userextras`, which only impersonation rules name.
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
@@ -84,7 +86,7 @@ impl Identity {
         // If a header for a single value is repeated, the first one counts.
         let first = |name| headers.get(name).map(text).transpose().map(Option::unwrap_or_default);
         let mut wanted = Self { name: first(USER)?, uid: first(UID)?, ..Self::default() };
-        let mut parts = 0;
+        let (mut parts, mut bytes) = (0, 0);
         for (name, value) in &*headers {
             let name = name.as_str();
             if !name.starts_with("impersonate-") {
@@ -92,6 +94,7 @@ impl Identity {
             }
             let text = text(value)?;
             parts += 1;
+            bytes += name.len() + value.len();
             if name == GROUP.as_str() {
                 wanted.groups.push(text);
             } else if let Some(key) = name.strip_prefix(EXTRA) {
@@ -109,6 +112,9 @@ impl Identity {
         }
         let has_other_parts = !wanted.uid.is_empty() || !wanted.groups.is_empty() || !wanted.extra.is_empty();
         if wanted.name.is_empty() && has_other_parts {
+            if bytes > QUOTED_BYTES_MAX {
+                return Err(Status::bad_request("requested an identity without impersonating a user name"));
+            }
             return Err(Status::bad_request(wanted.missing_name()));
         }
         Ok(wanted)

@@ -25,3 +25,14 @@ async fn long_accept_headers_are_rejected() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_error_does_not_quote_long_impersonation_headers() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    for name in ["impersonate-group", "impersonate-extra-a"] {
+        let response = send(server.app(), name, &"x".repeat(1_000), 100).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        assert!(response.body().whole().unwrap().len() < 1_000, "{name}");
+    }
+}
