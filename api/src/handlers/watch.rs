@@ -19,6 +19,9 @@ use std::time::Duration;
 /// reconnect at once.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1800);
 
+/// A watch that resumes before more cached changes waits for a turn of its user. The scan of a full window takes milliseconds.
+const BRIEF_CHANGES_MAX: usize = 256;
+
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 impl Call<'_> {
@@ -35,6 +38,11 @@ impl Call<'_> {
             Some(0) => WatchStart::Any,
             Some(revision) => WatchStart::From(revision),
         };
+        if let WatchStart::From(revision) = start
+            && self.kind.store()?.cached_changes_after(revision) > BRIEF_CHANGES_MAX
+        {
+            Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
+        }
         let has_revision = matches!(start, WatchStart::From(_));
         let options = WatchOptions {
             namespace: self.scope().map(str::to_owned),

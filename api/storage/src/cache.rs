@@ -236,6 +236,10 @@ impl Cache {
         Some(Subscription { epoch: inner.epoch, cursor })
     }
 
+    pub(crate) fn changes_after(&self, revision: i64) -> usize {
+        self.inner.lock().window.changes_after(revision)
+    }
+
     /// Ends a subscription.
     pub(crate) fn unsubscribe(&self, subscription: &Subscription) {
         let mut inner = self.inner.lock();

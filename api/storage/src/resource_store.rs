@@ -59,6 +59,11 @@ impl ResourceStore {
         self.running_cache().map(|cache| cache.average_bytes() as u64)
     }
 
+    /// Number of changes that a watch from `revision` may scan at its start, under the lock of the cache.
+    pub fn cached_changes_after(&self, revision: i64) -> usize {
+        self.running_cache().map_or(0, |cache| cache.changes_after(revision))
+    }
+
     /// True if the configuration of the encryption has a rule for this resource.
     pub fn is_encrypted(&self) -> bool {
         self.hub.encryption.of(&self.resource).is_configured()

@@ -491,3 +491,26 @@ async fn a_replaced_object_counts_as_memory_while_its_event_waits() {
         assert_eq!(kept.kept_bytes(), 0);
     }
 }
+
+#[tokio::test]
+async fn a_watch_that_resumes_before_many_changes_waits_for_a_turn() {
+    let server = Server::start().await;
+    // Starts the cache.
+    server.get(MAPS).await.expect(200);
+    let mut paths = Vec::new();
+    for number in 0..300 {
+        let created = server.post(MAPS, &json!({"metadata": {"name": format!("m{number}")}})).await.expect(201);
+        let revision = created["metadata"]["resourceVersion"].as_str().unwrap();
+        paths.push(format!("{MAPS}?watch=1&resourceVersion={revision}&fieldSelector=metadata.name%3Dother"));
+    }
+    // Waits until the cache has all changes.
+    server.get(MAPS).await.expect(200);
+
+    let mut turn = Box::pin(tokio::task::unconstrained(server.handlers.registry().wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    Events::open(&server, &paths[290], "*/*").await;
+    let mut old = Box::pin(tokio::task::unconstrained(Events::open(&server, &paths[0], "*/*")));
+    assert!(futures::poll!(&mut old).is_pending());
+    drop(turn);
+    old.await;
+}

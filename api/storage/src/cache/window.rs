@@ -82,6 +82,10 @@ impl Window {
         self.changes.len()
     }
 
+    pub(crate) fn changes_after(&self, revision: i64) -> usize {
+        self.changes.len() - self.changes.partition_point(|change| change.revision() <= revision)
+    }
+
     pub(crate) fn watchers(&self) -> usize {
         self.topics.watchers()
     }
