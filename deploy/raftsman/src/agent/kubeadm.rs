@@ -7,12 +7,13 @@ use crate::join::{hash, unhex};
 use crate::pki::Facts;
 use anyhow::{Context, Result, ensure};
 use api::auth::authority::pem as to_pem;
+use api_machinery::codec::{self, Format};
+use api_machinery::value::items_at;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Uri};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::client::Body;
-use kube::config::Kubeconfig;
 use kube::{Api, Client};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -93,8 +94,11 @@ async fn cluster_info(server: &Uri, authorities: Vec<Vec<u8>>) -> Result<ConfigM
 /// Other CAs of the ConfigMap are left out, since an attacker could have added them. So its signature needs no check.
 fn pinned(cluster_info: &ConfigMap, hashes: &[KeyHash]) -> Result<String> {
     let text = cluster_info.data.as_ref().and_then(|data| data.get("kubeconfig"));
-    let clusters = Kubeconfig::from_yaml(text.context("cluster-info has no kubeconfig")?)?.clusters;
-    let encoded = clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
+    let text = text.context("cluster-info has no kubeconfig")?;
+    // With kube's parser, a short text of an attacker can take a gigabyte.
+    let kubeconfig = codec::decode(Format::Yaml, text.as_bytes()).context("cluster-info has an invalid kubeconfig")?;
+    let clusters = items_at(&kubeconfig.value, &["clusters"]);
+    let encoded = clusters.iter().find_map(|named| named["cluster"]["certificate-authority-data"].as_str());
     let published = String::from_utf8(STANDARD.decode(encoded.context("cluster-info has no CA")?)?)?;
     let trusted: String =
         authorities(&published).iter().filter(|ca| is_pinned(ca, hashes)).map(|ca| to_pem(ca)).collect();

@@ -3,6 +3,7 @@ use crate::agent::certificates::CA_FILE;
 use crate::agent::join::first_contact;
 use crate::agent::settings::Cluster;
 use crate::join::hex;
+use api_machinery::codec::DecodeError;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use rcgen::{CertifiedKey, KeyPair, PublicKeyData};
@@ -99,4 +100,13 @@ async fn the_saved_ca_is_that_of_the_verified_response() {
         found = discover_ca(&server, &hashes) => assert_eq!(authorities(&found.unwrap()), [real.cert.der().to_vec()]),
         () = serve(listener, &real, vec![forged.pem(), real.cert.pem()]) => panic!("a handshake has failed"),
     }
+}
+
+#[test]
+fn the_yaml_of_an_unverified_server_has_the_limits_of_a_request() {
+    // The parser would copy the list once for each merge key around it.
+    let text = format!("{}{{a: [{}0]}}{}", "{<<: ".repeat(10), "0, ".repeat(30_000), "}".repeat(10));
+    let cluster_info = ConfigMap { data: Some([("kubeconfig".to_owned(), text)].into()), ..ConfigMap::default() };
+    let error = pinned(&cluster_info, &[]).unwrap_err();
+    assert_eq!(error.downcast_ref::<DecodeError>(), Some(&DecodeError::TooLarge), "{error:#}");
 }
