@@ -197,7 +197,8 @@ impl Controller {
                     Some(claim) => Some(claim),
                     // The volume may be deleted with its data, so that the server decides if the claim is gone.
                     None => {
-                        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
+                        let api: Api<PersistentVolumeClaim> =
+                            Api::namespaced(self.client.clone(), &escape(&key.namespace));
                         api.get_opt(&escape(&key.name)).await?.map(Arc::new)
                     }
                 }

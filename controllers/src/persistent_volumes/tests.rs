@@ -237,6 +237,17 @@ async fn the_name_of_a_volume_cannot_start_a_watch() {
     assert_eq!(outcome.unwrap(), Next::Wait);
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_namespace_of_a_claim_reference_cannot_start_a_watch() {
+    let forged = json!({"claimRef": {"namespace": "a/pods?watch=1&", "name": "data", "uid": "u"}});
+    let server = Server::with([(VOLUME, volume(json!({}), forged))]);
+    let context = testing::context(&server.client());
+    context.informers.volumes.apply(testing::typed(server.get(VOLUME).unwrap()));
+    let outcome = Controller::new(&context).reconcile(Key::new("", "disk")).await;
+    assert_eq!(server.requests()[0], "GET /api/v1/namespaces/a%2Fpods%3Fwatch%3D1%26/persistentvolumeclaims/data");
+    assert_eq!(outcome.unwrap(), Next::Wait);
+}
+
 #[test]
 fn a_new_claim_of_a_partly_expanded_volume_has_the_size_of_the_file_system() {
     for (before, expected) in [("1Gi", "1Gi"), ("large", "2Gi")] {
