@@ -10,6 +10,7 @@ use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::{in_volumes, tokens};
+use api_client::key::escape;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use kube::Api;
@@ -120,8 +121,9 @@ impl Csi {
         let Some(SecretReference { name: Some(name), namespace: Some(namespace) }) = reference else {
             return Ok(Map::new());
         };
-        let secret =
-            request("get the secret", Api::<Secret>::namespaced(self.client.clone(), namespace).get(name)).await?;
+        // As in Kubernetes, the API does not validate `nodeStageSecretRef`.
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), &escape(namespace));
+        let secret = request("get the secret", secrets.get(&escape(name))).await?;
         Ok(secret
             .data
             .into_iter()

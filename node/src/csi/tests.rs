@@ -4,7 +4,7 @@ use super::messages::*;
 use super::*;
 use crate::testing::api::FakeApi;
 use axum::extract::{Request, State};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, SecretReference};
 use prost::Message;
 use serde_json::{Value, from_value, json};
 use std::path::Path;
@@ -190,4 +190,15 @@ async fn the_records_of_other_pods_are_read_only_for_the_last_release_of_a_persi
     node.csi.tear_down("b").await.unwrap();
     assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
     assert!(node.csi.in_use().borrow().is_empty());
+}
+
+#[tokio::test]
+async fn a_secret_reference_cannot_change_the_request() {
+    let root = tempfile::tempdir().unwrap();
+    let api = FakeApi::new([("secrets", json!({"metadata": {"name": "s"}}))]);
+    let csi = Csi::new(api.client(), root.path().to_owned(), "n1".into());
+    for (namespace, name, is_found) in [("a", "s", true), ("a/secrets/s?", "x", false), ("a", "s?x", false)] {
+        let reference: SecretReference = from_value(json!({"namespace": namespace, "name": name})).unwrap();
+        assert_eq!(csi.secrets(Some(&reference)).await.is_ok(), is_found, "{namespace} {name}");
+    }
 }
