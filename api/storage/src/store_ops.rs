@@ -106,7 +106,7 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
 pub(crate) enum Conditional {
     /// The write succeeded at this revision.
     Done(i64),
-    /// A key did not have the expected revision. Contains the current value of the first one, if any.
+    /// A key did not have the expected revision. Contains the current value of the first one, if any; for a create, only its key.
     Lost(Option<KeyValue>),
 }
 
@@ -150,14 +150,15 @@ async fn conditional(
     let mut transaction = pb::TxnRequest {
         compare: vec![has_revision(key, expected)],
         success: vec![pb::RequestOp { request: Some(write) }],
-        failure: vec![read(key)],
+        // All members run this read while they apply the log, and one entry can have hundreds of short creates for a large object.
+        failure: vec![read(key, expected == 0)],
     };
     for companion in companions.iter() {
         let key = companion.key();
         transaction.compare.push(has_revision(key, companion.revision()));
         let put = pb::PutRequest { key: key.clone(), value: companion.value(), ..Default::default() };
         transaction.success.push(pb::RequestOp { request: Some(Request::RequestPut(put)) });
-        transaction.failure.push(read(key));
+        transaction.failure.push(read(key, false));
     }
     let response = store.txn(transaction).instrument(tracing::debug_span!("store_call")).await?;
     if response.succeeded {
@@ -184,8 +185,8 @@ fn has_revision(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-fn read(key: &Bytes) -> pb::RequestOp {
-    let read = range_request(KeyRange::One(key.clone()), 0, 0);
+fn read(key: &Bytes, keys_only: bool) -> pb::RequestOp {
+    let read = pb::RangeRequest { keys_only, ..range_request(KeyRange::One(key.clone()), 0, 0) };
     pb::RequestOp { request: Some(Request::RequestRange(read)) }
 }
 
@@ -199,5 +200,23 @@ pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
         KeyRange::One(key) => (Bound::Included(key), Bound::Included(key)),
         KeyRange::HalfOpen { start, end } => (Bound::Included(start), Bound::Excluded(end)),
         KeyRange::From(start) => (Bound::Included(start), Bound::Unbounded),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn a_failed_create_does_not_read_the_existing_value() {
+        let (store, key) = (MemoryStore::new(), Bytes::from_static(b"key"));
+        let created = put_if(&store, &key, 0, "old".into(), 0, &mut []).await.unwrap();
+        let Conditional::Done(revision) = created else { panic!("the key is new") };
+        for (expected, value) in [(0, ""), (revision + 1, "old")] {
+            let put = put_if(&store, &key, expected, "new".into(), 0, &mut []).await.unwrap();
+            let Conditional::Lost(Some(found)) = put else { panic!("the key has another revision") };
+            assert_eq!(found.value, value);
+        }
     }
 }
