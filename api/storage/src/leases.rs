@@ -15,6 +15,9 @@ use tokio::time::Instant;
 const REUSE_SECONDS: u64 = 60;
 /// Maximum number of objects that share a lease.
 const OBJECTS_MAX: u32 = 1_000;
+/// Once the objects of a lease have this length, further ones get a new lease. They expire in one revision, and each watch of the
+/// store's history reads its own copy of all objects that a revision has deleted.
+const BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct Leases {
     store: Arc<dyn Store>,
@@ -27,6 +30,7 @@ struct Lease {
     id: Arc<OnceCell<i64>>,
     until: Instant,
     objects: u32,
+    bytes: usize,
 }
 
 impl Leases {
@@ -34,14 +38,14 @@ impl Leases {
         Self { store, current: Mutex::new(HashMap::new()) }
     }
 
-    /// A lease that lives for at least `ttl`.
-    pub(crate) async fn lease_for(&self, ttl: Duration) -> Result<i64, StorageError> {
+    /// A lease that lives for at least `ttl`, for an object of this length.
+    pub(crate) async fn lease_for(&self, ttl: Duration, bytes: usize) -> Result<i64, StorageError> {
         let ttl_seconds = ttl.as_secs().max(1);
         let lease_seconds = i64::try_from(ttl_seconds.saturating_add(REUSE_SECONDS)).unwrap_or(i64::MAX);
         let grant = || async {
             Ok(self.store.lease_grant(LeaseGrantRequest { ttl: lease_seconds, ..Default::default() }).await?.id)
         };
-        self.join(ttl_seconds).get_or_try_init(grant).await.copied()
+        self.join(ttl_seconds, bytes).get_or_try_init(grant).await.copied()
     }
 
     /// Stops using a lease that no longer exists, for example because an administrator revoked it.
@@ -50,12 +54,14 @@ impl Leases {
     }
 
     /// Counts an object for the current lease of this TTL, or for a new one.
-    fn join(&self, ttl_seconds: u64) -> Arc<OnceCell<i64>> {
+    fn join(&self, ttl_seconds: u64, bytes: usize) -> Arc<OnceCell<i64>> {
         let (mut current, now) = (self.current.lock(), Instant::now());
-        current.retain(|_, lease| lease.objects < OBJECTS_MAX && now < lease.until);
-        let new = || Lease { id: Arc::default(), until: now + Duration::from_secs(REUSE_SECONDS), objects: 0 };
+        current.retain(|_, lease| lease.objects < OBJECTS_MAX && lease.bytes < BYTES_MAX && now < lease.until);
+        let new =
+            || Lease { id: Arc::default(), until: now + Duration::from_secs(REUSE_SECONDS), objects: 0, bytes: 0 };
         let lease = current.entry(ttl_seconds).or_insert_with(new);
         lease.objects += 1;
+        lease.bytes += bytes;
         Arc::clone(&lease.id)
     }
 }

@@ -175,11 +175,11 @@ impl ResourceStore {
         let Some(ttl) = ttl else {
             return put_if(&*self.hub.store, key, expected, value, 0, companions).await;
         };
-        let lease = self.hub.leases.lease_for(ttl).await?;
+        let lease = self.hub.leases.lease_for(ttl, value.len()).await?;
         match put_if(&*self.hub.store, key, expected, value.clone(), lease, companions).await {
             Err(StorageError::Store(error)) if error == store_client::Error::LEASE_NOT_FOUND => {
                 self.hub.leases.forget(lease);
-                let lease = self.hub.leases.lease_for(ttl).await?;
+                let lease = self.hub.leases.lease_for(ttl, value.len()).await?;
                 put_if(&*self.hub.store, key, expected, value, lease, companions).await
             }
             result => result,

@@ -243,6 +243,19 @@ async fn a_lease_is_shared_for_a_minute_by_at_most_a_thousand_objects() {
     assert_eq!(leases().await, 3);
 }
 
+#[tokio::test(start_paused = true)]
+async fn few_large_objects_share_a_lease() {
+    use store_client::Store;
+    let fixture = Fixture::direct();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        let mut value = pod(NAMESPACE, name, "", json!({}));
+        value["message"] = json!("x".repeat(1 << 20));
+        let object = NewObject { value: &value, fields: fields(&value) };
+        fixture.pods.create(Some(NAMESPACE), name, object, Some(Duration::from_secs(3600))).await.unwrap();
+    }
+    assert_eq!(fixture.flaky.lease_leases(Default::default()).await.unwrap().leases.len(), 2);
+}
+
 #[tokio::test]
 async fn extreme_limits_and_revisions_are_handled() {
     for fixture in Fixture::both() {
