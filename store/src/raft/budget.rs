@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::proposer::QUEUE_COMMANDS_MAX;
+
 /// Bytes that may wait together. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Budget {
@@ -23,10 +25,13 @@ impl Budget {
 
     /// Takes a share of `bytes`; `None` if the budget is used up. A share larger than the whole budget is accepted when nothing
     /// else waits.
+    ///
+    /// Short commands, such as the renewal of a Lease object, are always accepted. A full channel of them needs one more budget.
     pub(crate) fn take(&self, bytes: usize) -> Option<Share> {
         let share = Share { used: Arc::clone(&self.used), bytes };
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);
-        (before == 0 || before + bytes <= self.bytes_max).then_some(share)
+        let is_short = bytes <= self.bytes_max / QUEUE_COMMANDS_MAX;
+        (is_short || before == 0 || before + bytes <= self.bytes_max).then_some(share)
     }
 }
 
@@ -56,5 +61,14 @@ mod tests {
         assert!(budget.take(6).is_some());
         drop(second);
         assert!(budget.take(11).is_some(), "alone, any share fits");
+    }
+
+    #[test]
+    fn a_full_queue_accepts_short_commands() {
+        use crate::raft::proposer::QUEUE_BYTES_MAX;
+        let budget = Budget::new(QUEUE_BYTES_MAX);
+        let _all = budget.take(QUEUE_BYTES_MAX).expect("the budget is unused");
+        assert!(budget.take(4_096).is_some());
+        assert!(budget.take(4_097).is_none());
     }
 }

@@ -30,7 +30,7 @@ use crate::state::State;
 
 /// Commands that wait to be proposed. Further ones fail with "too many requests".
 pub(crate) const QUEUE_COMMANDS_MAX: usize = 16_384;
-/// Bytes of these commands. Further ones fail in the same way.
+/// Bytes of these commands. Further ones fail in the same way, unless they have at most 4 KiB.
 pub(crate) const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Commands of one entry; the rest goes into the next.
 const ENTRY_COMMANDS_MAX: usize = 1_024;
