@@ -19,6 +19,7 @@ pub(crate) mod memory;
 pub mod metadata;
 pub mod options;
 mod ownership;
+mod stored_bytes;
 pub mod strategy;
 pub mod subresource;
 mod typed_size;
@@ -64,6 +65,7 @@ pub struct Registry {
     addresses: Addresses,
     node_ports: NodePorts,
     quotas: Quotas,
+    stored_bytes: stored_bytes::Limit,
     dynamic_admission: Dynamic,
     plugins: Arc<Plugins>,
     /// Connections of agents, which lead to their nodes and pods.
@@ -101,6 +103,7 @@ impl Registry {
             node_ports: NodePorts::new(storage, settings.node_ports.clone()),
             tunnels: Arc::default(),
             quotas: Quotas::default(),
+            stored_bytes: stored_bytes::Limit::new(storage),
             dynamic_admission: Dynamic::default(),
             plugins: Arc::default(),
             name_generator: metadata::generate_name,

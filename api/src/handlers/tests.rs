@@ -27,6 +27,7 @@ mod reads;
 mod security;
 mod services;
 mod storage;
+mod stored_bytes;
 mod subresources;
 mod typed_size;
 mod views;
@@ -106,7 +107,10 @@ impl Server {
 
     /// A server on a store that others can use, too.
     async fn on(store: Arc<MemoryStore>, change: impl FnOnce(Registry) -> Registry) -> Self {
-        let storage = Storage::new(store, ContinueKey::new(b"test"));
+        Self::on_storage(Storage::new(store, ContinueKey::new(b"test")), change).await
+    }
+
+    async fn on_storage(storage: Storage, change: impl FnOnce(Registry) -> Registry) -> Self {
         let authorizer = Arc::new(Authorizer::default());
         let settings = Settings { service_cidr: "10.96.0.0/24".parse().expect("a range"), node_ports: 30_000..=30_099 };
         let registry = Arc::new(change(Registry::new(resources::TABLE, &storage, authorizer, &settings)));

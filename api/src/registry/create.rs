@@ -201,6 +201,11 @@ impl Registry {
     ) -> Result<Written, Failure> {
         let store = kind.store()?;
         let (scope, name) = (kind.scope(cx.namespace), &meta::name(object).to_owned());
+        if let Err(full) = self.stored_bytes.check_create(kind, cx, name) {
+            // Many programs create their objects at each start, and accept only AlreadyExists as an error.
+            let is_taken = store.get(scope, name, ReadRevision::Any).await.is_ok();
+            return Err(Failure::from(if is_taken { exists(kind, object) } else { full }));
+        }
         let storable = self.storable(cx.user, kind, Cow::Borrowed(object)).await?;
         if cx.dry_run {
             admission::charge(self, kind, cx, object, None).await?;

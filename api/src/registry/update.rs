@@ -274,6 +274,9 @@ impl Registry {
         if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
             request.validate(new).await?;
         }
+        if !is_released(kind, new, old) {
+            self.stored_bytes.check_update(kind, cx, part, new, old)?;
+        }
         if part == Part::Exact {
             return Ok((Vec::new(), Charges::default()));
         }

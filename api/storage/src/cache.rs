@@ -15,6 +15,7 @@ pub(crate) mod change;
 mod dropped;
 pub(crate) mod feed;
 pub(crate) mod objects;
+pub(crate) mod share;
 pub(crate) mod snapshots;
 pub(crate) mod topics;
 pub(crate) mod window;
@@ -28,6 +29,7 @@ use change::ObjectChange;
 use imbl::OrdMap;
 use objects::{Members, Objects};
 use parking_lot::Mutex;
+use share::Share;
 use snapshots::{HeldSnapshot, Snapshots};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -70,6 +72,8 @@ struct Inner {
     /// Revision of the last change. The objects are the same at all revisions from this one to `revision`.
     last_change: i64,
     objects: Objects,
+    /// Size of `objects` in the total of all caches. A suspended cache keeps its share, because its objects will return.
+    share: Share,
     window: Window,
     /// Snapshots for the initial events of open watches.
     snapshots: Snapshots,
@@ -108,13 +112,14 @@ pub(crate) struct Subscription {
 }
 
 impl Cache {
-    pub(crate) fn new(resource: Arc<Resource>, encryption: Arc<Encryption>) -> Arc<Self> {
+    pub(crate) fn new(resource: Arc<Resource>, encryption: Arc<Encryption>, share: Share) -> Arc<Self> {
         let fields = resource.indexed_fields;
         let inner = Inner {
             epoch: 0,
             revision: 0,
             last_change: 0,
             objects: Objects::new(fields),
+            share,
             window: Window::new(0, fields),
             snapshots: Snapshots::new(),
         };
@@ -273,6 +278,7 @@ impl Cache {
             for object in objects {
                 inner.objects.put(object);
             }
+            inner.update_share();
         }
         self.is_blocked.store(false, Relaxed);
         self.metrics.initializations.inc();
@@ -291,6 +297,7 @@ impl Cache {
     /// As [`Self::suspend`], after the feed has read an object that it cannot decrypt or decode.
     pub(crate) fn block(&self) {
         self.is_blocked.store(true, Relaxed);
+        self.inner.lock().share.set(0);
         self.suspend();
     }
 
@@ -329,6 +336,7 @@ impl Cache {
             }
             inner.revision = inner.revision.max(inner.last_change);
             inner.window.trim(now);
+            inner.update_share();
             let cached_bytes = inner.objects.bytes();
             (inner.revision, inner.snapshots.release_slow(now, cached_bytes))
         };
@@ -401,6 +409,10 @@ impl Decoded {
 }
 
 impl Inner {
+    fn update_share(&mut self) {
+        self.share.set(self.objects.counted_bytes());
+    }
+
     /// Empties everything, at `revision`, and invalidates all cursors.
     fn restart(&mut self, revision: i64, indexed_fields: &'static [&'static str], wakers: &mut Vec<Waker>) {
         self.window.take_all_wakers(wakers);

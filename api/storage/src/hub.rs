@@ -1,5 +1,6 @@
 //! State that all resources of one store share: the store itself, and one watch cache per resource.
 
+use crate::cache::share::Share;
 use crate::cache::{Cache, feed};
 use crate::confirm::Confirmer;
 use crate::continue_token::ContinueKey;
@@ -12,6 +13,7 @@ use crate::turns::FairSemaphore;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use store_client::Store;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -26,6 +28,7 @@ pub(crate) struct Hub {
     /// The queue of watches that have a costly event from the store's history.
     pub(crate) history_turns: Arc<FairSemaphore>,
     pub(crate) encryption: Arc<Encryption>,
+    pub(crate) cached_bytes: Arc<AtomicU64>,
     registry: Mutex<Registry>,
     feeds: Mutex<JoinSet<()>>,
     /// The runtime of the feeds. The request that starts one can run on a thread that must stay free, such as that of leader elections.
@@ -49,6 +52,7 @@ impl Hub {
             lists: StoreLists::default(),
             history_turns: Arc::new(FairSemaphore::new(1)),
             encryption,
+            cached_bytes: Arc::default(),
             registry: Mutex::default(),
             feeds: Mutex::new(JoinSet::new()),
             runtime: Handle::try_current().ok(),
@@ -81,7 +85,7 @@ impl Hub {
 
     /// Creates a cache, and adds the task that feeds it to `feeds`.
     pub(crate) fn start_cache(&self, resource: &Arc<Resource>, feeds: &mut JoinSet<()>) -> Arc<Cache> {
-        let cache = Cache::new(Arc::clone(resource), Arc::clone(&self.encryption));
+        let cache = Cache::new(Arc::clone(resource), Arc::clone(&self.encryption), Share::of(&self.cached_bytes));
         let feed = feed::run(Arc::clone(&cache), Arc::clone(&self.store), Arc::clone(&self.progress));
         feeds.spawn_on(feed, &self.runtime.clone().unwrap_or_else(Handle::current));
         cache

@@ -49,6 +49,11 @@ impl ResourceStore {
         &self.resource
     }
 
+    /// Starts the cache if the resource has one, and does not wait until it is filled.
+    pub fn ensure_cache(&self) {
+        self.cache();
+    }
+
     /// Number of objects in all namespaces; `None` if the cache is not filled.
     pub fn cached_objects(&self) -> Option<u64> {
         self.running_cache().map(|cache| cache.len() as u64)

@@ -7,6 +7,7 @@ use crate::hub::Hub;
 use crate::resource::Resource;
 use crate::resource_store::ResourceStore;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use store_client::Store;
 
 /// Access to all resources of one store. Cheap to clone. The watch caches stop when the last clone and the last
@@ -14,6 +15,7 @@ use store_client::Store;
 #[derive(Clone)]
 pub struct Storage {
     hub: Arc<Hub>,
+    cached_bytes_max: u64,
 }
 
 impl Storage {
@@ -24,7 +26,21 @@ impl Storage {
 
     /// As [`Self::new`], with encryption at rest. All servers of a cluster need the same keys.
     pub fn encrypted(store: Arc<dyn Store>, continue_key: ContinueKey, encryption: Arc<Encryption>) -> Self {
-        Self { hub: Arc::new(Hub::new(store, continue_key, encryption)) }
+        Self { hub: Arc::new(Hub::new(store, continue_key, encryption)), cached_bytes_max: 0 }
+    }
+
+    /// Sets the limit of [`Self::cached_bytes`]; 0, the default, for none. The API server enforces it, because it knows the users.
+    pub fn with_cached_bytes_max(self, cached_bytes_max: u64) -> Self {
+        Self { cached_bytes_max, ..self }
+    }
+
+    pub fn cached_bytes_max(&self) -> u64 {
+        self.cached_bytes_max
+    }
+
+    /// Total size of the objects in all watch caches: their JSON, and a fixed amount for each.
+    pub fn cached_bytes(&self) -> u64 {
+        self.hub.cached_bytes.load(Relaxed)
     }
 
     /// Storage of one resource. All calls for the same resource share one watch cache. It is started by the first list or

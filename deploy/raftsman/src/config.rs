@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod dual_stack;
 mod etcd;
+mod memory;
 mod pods;
 mod settings;
 
@@ -77,6 +78,8 @@ pub(crate) struct Config {
     pub(crate) service_cidr: Networks,
     pub(crate) node_ports: RangeInclusive<u16>,
     pub(crate) priority_and_fairness: bool,
+    /// 0 for no limit.
+    pub(crate) stored_bytes_max: u64,
     pub(crate) runtime_config: api::runtime_config::RuntimeConfig,
     pub(crate) encryption: EncryptionSettings,
     pub(crate) access: AccessSettings,
@@ -206,6 +209,7 @@ impl Settings {
             service_cidr: self.service_cidr.unwrap_or_else(|| "10.96.0.0/16".parse().expect("a literal network")),
             node_ports: parse_ports(self.service_node_port_range.as_deref().unwrap_or("30000-32767"))?,
             priority_and_fairness: self.enable_priority_and_fairness.unwrap_or(true),
+            stored_bytes_max: self.max_stored_bytes.unwrap_or_else(memory::default_stored_bytes_max),
             runtime_config: api::runtime_config::RuntimeConfig::parse(&self.runtime_config)
                 .context("--runtime-config")?,
             access,

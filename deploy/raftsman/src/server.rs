@@ -234,7 +234,8 @@ fn api_config(
         front_proxy: Some(pki.front_proxy()?),
         hostname: config.hostname.clone(),
         advertise: Some(SocketAddr::new(config.advertise_address, config.secure_port)),
-        storage: api_storage::Storage::encrypted(store, continue_key, encryption),
+        storage: api_storage::Storage::encrypted(store, continue_key, encryption)
+            .with_cached_bytes_max(config.stored_bytes_max),
         priority_and_fairness: config.priority_and_fairness,
         runtime_config: config.runtime_config.clone(),
         access: config.access.read()?,

@@ -158,13 +158,15 @@ fn apply_ready(cache: &Cache, handle: &mut WatchHandle, first: WatchEvent) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cache::share::Share;
     use crate::cache::topics::TopicKey;
     use crate::resource::Resource;
     use store_client::MemoryStore;
 
     #[tokio::test(start_paused = true)]
     async fn progress_marks_do_not_postpone_the_release_of_snapshots() {
-        let cache = Cache::new(Arc::new(Resource::new("", "v1", "pods", "Pod", true)), Arc::default());
+        let cache =
+            Cache::new(Arc::new(Resource::new("", "v1", "pods", "Pod", true)), Arc::default(), Share::default());
         let mut feed = Box::pin(run(Arc::clone(&cache), Arc::new(MemoryStore::new()), Arc::default()));
         let second = Duration::from_secs(1);
         assert!(timeout(second, &mut feed).await.is_err());

@@ -6,6 +6,9 @@ use imbl::OrdMap;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+/// Approximate memory that a server needs for an object besides its JSON: in indexes, in the store and in controllers.
+const OBJECT_OVERHEAD_BYTES: usize = 4096;
+
 type Map = OrdMap<Bytes, Arc<Stored>>;
 
 /// Objects in persistent maps, which are cheap to clone as snapshots.
@@ -44,6 +47,11 @@ impl Objects {
     /// Total length of the objects as JSON.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Size of the objects in the total of all caches.
+    pub(crate) fn counted_bytes(&self) -> usize {
+        self.bytes + self.all.len() * OBJECT_OVERHEAD_BYTES
     }
 
     /// Average length of an object as JSON; 0 if there are none.

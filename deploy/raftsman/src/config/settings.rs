@@ -75,6 +75,9 @@ pub(crate) struct Settings {
     /// Share the API server's capacity by priority levels and flow schemas [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) enable_priority_and_fairness: Option<bool>,
+    /// Total size of objects above which writes that add data are rejected; 0 for no limit [default: a quarter of the memory]
+    #[arg(long, value_name = "BYTES")]
+    pub(crate) max_stored_bytes: Option<u64>,
     /// Built-in APIs to switch on or off, comma-separated: GROUP/VERSION[/RESOURCE]=BOOL, api/beta=BOOL, api/all=BOOL
     #[arg(long, value_name = "KEY=BOOL", value_delimiter = ',')]
     pub(crate) runtime_config: Vec<String>,
@@ -273,6 +276,7 @@ impl Settings {
             service_cidr: self.service_cidr.or(other.service_cidr),
             service_node_port_range: self.service_node_port_range.or(other.service_node_port_range),
             enable_priority_and_fairness: self.enable_priority_and_fairness.or(other.enable_priority_and_fairness),
+            max_stored_bytes: self.max_stored_bytes.or(other.max_stored_bytes),
             runtime_config: if self.runtime_config.is_empty() { other.runtime_config } else { self.runtime_config },
             encryption_provider_config: self.encryption_provider_config.or(other.encryption_provider_config),
             encryption_provider_config_automatic_reload: self.encryption_provider_config_automatic_reload

@@ -1,0 +1,150 @@
+//! The limit on the total size of stored objects.
+
+use super::*;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use std::time::Duration;
+
+/// The built-in roles and bindings count as about 1 MB, so one large object exceeds this limit.
+const LIMIT_BYTES: u64 = 1_500_000;
+const LARGE_BYTES: usize = 1_000_000;
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+
+fn lease() -> Value {
+    json!({"kind": "Lease", "apiVersion": "coordination.k8s.io/v1", "metadata": {"name": "a"}})
+}
+
+fn limited(store: Arc<MemoryStore>) -> Storage {
+    Storage::new(store, ContinueKey::new(b"test")).with_cached_bytes_max(LIMIT_BYTES)
+}
+
+fn large_deployment() -> Value {
+    let mut large = deployment("large");
+    large["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["x".repeat(LARGE_BYTES)]);
+    large
+}
+
+/// Waits without a list, which would start a cache.
+async fn wait_until_full(storage: &Storage) {
+    let full = async {
+        while storage.cached_bytes() <= storage.cached_bytes_max() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), full).await.expect("a cache counts the large object");
+}
+
+/// A server that the config map `large` keeps above its limit. Its user is a tenant.
+async fn full_server() -> Server {
+    let storage = limited(Arc::new(MemoryStore::new()));
+    let mut server = Server::on_storage(storage, |registry| registry).await;
+    let mut large = map("large");
+    large["data"]["k"] = "x".repeat(LARGE_BYTES).into();
+    server.post(MAPS, &large).await.expect(201);
+    // A list waits for the cache.
+    server.get(MAPS).await.expect(200);
+    let account = json!({"kind": "ServiceAccount", "apiVersion": "v1", "metadata": {"name": "default"}});
+    server.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    let mut held = map("a");
+    held["metadata"]["finalizers"] = json!(["example.com/a"]);
+    let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": "a"}});
+    server.post("/api/v1/nodes", &node).await.expect(201);
+    for (path, object) in [(MAPS, held), (PODS, pod("a")), (LEASES, lease()), (DEPLOYMENTS, deployment("a"))] {
+        server.post(path, &object).await.expect(201);
+    }
+    server.user = Arc::new(UserInfo::new("tenant", ["tenants"]));
+    server
+}
+
+#[tokio::test]
+async fn a_full_server_rejects_more_data_until_objects_are_deleted() {
+    let (server, path) = (full_server().await, format!("{MAPS}/a"));
+    let (code, _, message) = server.post(MAPS, &map("b")).await.rejection();
+    assert!(code == 403 && message.contains("--max-stored-bytes"), "{message}");
+    server.post(MAPS, &map("a")).await.expect(409);
+    server.patch(&path, "merge-patch", &json!({"data": {"more": "v"}})).await.expect(403);
+    server.patch(&path, "merge-patch", &json!({"data": null})).await.expect(200);
+    server.delete(&path).await.expect(200);
+    server.patch(&path, "merge-patch", &json!({"metadata": {"finalizers": null}})).await.expect(200);
+    server.delete(&format!("{MAPS}/large")).await.expect(200);
+    server.get(MAPS).await.expect(200);
+    server.post(MAPS, &map("b")).await.expect(201);
+}
+
+#[tokio::test]
+async fn a_full_server_accepts_routine_updates_within_an_allowance() {
+    let server = full_server().await;
+    for (bytes, code) in [(40_000, 200), (80_000, 403)] {
+        let status = json!({"status": {"message": "x".repeat(bytes)}});
+        server.patch(&format!("{PODS}/a/status"), "merge-patch", &status).await.expect(code);
+    }
+    server.patch(&format!("{LEASES}/a"), "merge-patch", &json!({"spec": {"holderIdentity": "b"}})).await.expect(200);
+    let eviction = json!({"kind": "Eviction", "apiVersion": "policy/v1", "metadata": {"name": "a"}});
+    server.post(&format!("{PODS}/a/eviction"), &eviction).await.expect(201);
+}
+
+#[tokio::test]
+async fn controllers_of_a_full_server_create_only_system_objects() {
+    let mut server = full_server().await;
+    server.user = Arc::new(UserInfo::service_account("kube-system", "replicaset-controller", "1"));
+    server.post(PODS, &pod("b")).await.expect(403);
+    server.post(&LEASES.replace("default", "kube-system"), &lease()).await.expect(201);
+}
+
+#[tokio::test]
+async fn the_write_of_a_tenant_starts_the_cache() {
+    let storage = limited(Arc::new(MemoryStore::new()));
+    let mut server = Server::on_storage(storage.clone(), |registry| registry).await;
+    server.user = Arc::new(UserInfo::new("tenant", ["tenants"]));
+    server.post(DEPLOYMENTS, &large_deployment()).await.expect(201);
+    wait_until_full(&storage).await;
+    server.post(MAPS, &map("a")).await.expect(403);
+}
+
+#[tokio::test]
+async fn a_new_server_on_a_full_store_starts_and_enforces_the_limit() {
+    let store = Arc::new(MemoryStore::new());
+    let first = Server::on(Arc::clone(&store), |registry| registry).await;
+    first.post(DEPLOYMENTS, &large_deployment()).await.expect(201);
+    let mut server = Server::on_storage(limited(store), |registry| registry).await;
+    server.user = Arc::new(UserInfo::new("tenant", ["tenants"]));
+    server.get(DEPLOYMENTS).await.expect(200);
+    server.post(MAPS, &map("a")).await.expect(403);
+}
+
+#[tokio::test]
+async fn machines_can_request_certificates_from_a_full_server() {
+    let mut server = full_server().await;
+    let key = rcgen::KeyPair::generate().unwrap();
+    let pem = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+    let request = json!({"kind": "CertificateSigningRequest", "apiVersion": "certificates.k8s.io/v1",
+        "metadata": {"generateName": "a-"},
+        "spec": {"request": STANDARD.encode(pem), "signerName": "example.com/a", "usages": ["client auth"]}});
+    for (group, code) in [("system:bootstrappers", 201), ("tenants", 403)] {
+        server.user = Arc::new(UserInfo::new("a", [group]));
+        server.post("/apis/certificates.k8s.io/v1/certificatesigningrequests", &request).await.expect(code);
+    }
+}
+
+#[tokio::test]
+async fn a_full_server_allows_scaling_down_and_cordoning() {
+    let server = full_server().await;
+    let scale = format!("{DEPLOYMENTS}/a/scale?fieldManager=kubectl");
+    server.patch(&scale, "merge-patch", &json!({"spec": {"replicas": 1}})).await.expect(200);
+    server.patch("/api/v1/nodes/a", "merge-patch", &json!({"spec": {"unschedulable": true}})).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_small_object_counts_as_more_than_its_json() {
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let server = Server::on_storage(storage.clone(), |registry| registry).await;
+    let mut totals = Vec::new();
+    for name in ["a", "b"] {
+        server.post(MAPS, &map(name)).await.expect(201);
+        server.get(MAPS).await.expect(200);
+        totals.push(storage.cached_bytes());
+    }
+    assert!(totals[1] > totals[0] + 4096, "{totals:?}");
+}
