@@ -19,7 +19,7 @@ use std::time::Duration;
 /// reconnect at once.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1800);
 
-/// A watch that resumes before more cached changes waits for a turn of its user. The scan of a full window takes milliseconds.
+/// A watch that starts more than this many changes behind the cache waits for a turn of its user. Scanning them can take milliseconds.
 const BRIEF_CHANGES_MAX: usize = 256;
 
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";

@@ -66,7 +66,7 @@ impl Limit {
         Err(rejection(kind, meta::name(old)))
     }
 
-    /// True if the limit is exceeded and the request is not exempt.
+    /// True if the limit is exceeded and the request is not exempt. Also starts the cache of the kind, and logs the warning.
     fn applies(&self, kind: &Kind, cx: &Cx<'_>) -> bool {
         let bytes_max = self.storage.cached_bytes_max();
         if bytes_max == 0 || cx.user.in_group(MASTERS) {

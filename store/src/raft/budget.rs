@@ -26,7 +26,8 @@ impl Budget {
     /// Takes a share of `bytes`; `None` if the budget is used up. A share larger than the whole budget is accepted when nothing
     /// else waits.
     ///
-    /// Short commands, such as the renewal of a Lease object, are always accepted. A full channel of them needs one more budget.
+    /// Short commands, such as the renewal of a Lease object, are always accepted. Their number is limited, so they add at most
+    /// `bytes_max`.
     pub(crate) fn take(&self, bytes: usize) -> Option<Share> {
         let share = Share { used: Arc::clone(&self.used), bytes };
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);

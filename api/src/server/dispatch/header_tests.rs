@@ -1,4 +1,4 @@
-//! Work for the long headers of clients without credentials.
+//! Limits on long headers from clients without credentials.
 
 use super::*;
 use crate::audit::{self, Mode};

@@ -129,7 +129,7 @@ impl Roots {
 /// it has found. Without such limits, this is one call of `webpki`.
 ///
 /// Further calls search shorter paths, so a limited root takes no more steps than an unlimited one: with four issuers, the path
-/// lengths 0 to 3 allow 1, 8, 30 and 64 steps instead of 65. Only a bundle with all five kinds of roots causes all 16 calls.
+/// lengths 0 to 3 allow 1, 8, 30 and 64 steps instead of 65. A bundle with all these limits and an unlimited root causes 16 calls.
 fn find_path(
     roots: &[(&TrustAnchor<'static>, &Restrictions)],
     issuers: &[CertificateDer<'_>],
