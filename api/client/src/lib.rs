@@ -4,6 +4,7 @@
 //! Controllers follow the pattern of client-go: watch events put keys into a queue, and a reconciler reads only its key and
 //! the state of the informers.
 
+pub mod budget;
 pub mod cached;
 pub mod devices;
 pub mod events;
@@ -24,6 +25,7 @@ pub mod testing;
 pub mod volumes;
 pub mod worker;
 
+pub use budget::Budget;
 pub use cached::Cached;
 pub use events::Recorder;
 pub use index::Index;

@@ -4,7 +4,6 @@
 //! `nftables`, `iptables`, `ipvs` or `sockets`. The rules in the kernel outlast the process, as its containers do.
 
 mod affinity;
-mod budget;
 mod command;
 mod conntrack;
 pub mod firewall;

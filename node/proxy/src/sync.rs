@@ -1,13 +1,12 @@
 //! The loop of the proxy: collects changed Services and applies their routes. Changes that arrive meanwhile form the next batch.
 
-use crate::budget::Budget;
 use crate::command::Error;
 use crate::kernel::Kernel;
 use crate::plan::{Plan, plan};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
 use crate::{Mode, Options, affinity, metrics};
-use api_client::{Informer, Key, slices};
+use api_client::{Budget, Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
