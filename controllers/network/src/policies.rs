@@ -9,11 +9,12 @@ use crate::{Context, NAME};
 use api_client::events::Level;
 use api_client::isolation::{DATA_KEY, LABEL, NAMESPACE, Policy};
 use api_client::worker::{self, Next};
-use api_client::{Informer, Key, Queue, Recorder};
+use api_client::{Budget, Informer, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::{DeleteParams, Patch, PatchParams, WatchParams};
 use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
 use plan::Cluster;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -23,6 +24,9 @@ use std::time::Duration;
 const WORKERS: usize = 2;
 /// Time in which changes of pods are collected for one write.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Limit for the resolved policies of one namespace. Every node keeps them in memory, and `--max-stored-bytes` does not stop this
+/// controller. A policy that does not fit isolates its pods and allows no connections.
+const NAMESPACE_BYTES_MAX: usize = 32_000_000;
 
 struct Controller {
     api: Api<ConfigMap>,
@@ -31,6 +35,8 @@ struct Controller {
     pods: Arc<Informer<Pod>>,
     namespaces: Arc<Informer<Namespace>>,
     resolved: Arc<Informer<ConfigMap>>,
+    queue: Queue<Key>,
+    bytes: Mutex<Budget<NAMESPACE_BYTES_MAX>>,
 }
 
 pub fn start(Context { client, informers, recorder, term }: &Context) {
@@ -42,15 +48,17 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
         namespaces: informers.informer(term),
         resolved: Informer::start(api.clone(), WatchParams::default().labels(LABEL), term),
         api,
+        queue: Queue::fair("network-policy"),
+        bytes: Mutex::default(),
     });
-    let queue = Queue::fair("network-policy");
-    controller.follow(&queue);
+    controller.follow();
+    let queue = controller.queue.clone();
     worker::start(&queue, WORKERS, term, move |key| Arc::clone(&controller).reconcile(key));
 }
 
 impl Controller {
-    fn follow(&self, queue: &Queue<Key>) {
-        let [for_policies, for_resolved, for_pods, for_namespaces] = [(); 4].map(|()| queue.clone());
+    fn follow(&self) {
+        let [for_policies, for_resolved, for_pods, for_namespaces] = [(); 4].map(|()| self.queue.clone());
         self.policies.on_change(move |delta| for_policies.add(Key::of(&**delta.object())));
         self.resolved.on_change(move |delta| {
             if let Some((namespace, name)) = delta.object().annotations().get(LABEL).and_then(|key| key.split_once('/'))
@@ -87,31 +95,51 @@ impl Controller {
         {
             return Ok(Next::After(BATCH_DELAY));
         }
-        // Namespace and name together can be too long for a name.
-        let name = format!("network-policy-{:.32x}", Sha256::digest(key.to_string()));
+        let name = config_map_name(&key);
         let existing = self.resolved.index().get(&Key::new(NAMESPACE, &name));
         let Some(policy) = self.policies.index().get(&key) else {
             if existing.is_some() {
                 self.api.delete(&name, &DeleteParams::default()).await?;
             }
+            self.reserve(&key, 0);
             return Ok(Next::Wait);
         };
         // A policy at the limit can take seconds. Each worker occupies at most one thread.
         let (own, object) = (Arc::clone(&self), Arc::clone(&policy));
         let resolve = move || Cluster { pods: own.pods.index(), namespaces: own.namespaces.index() }.resolve(&object);
         let resolved = tokio::task::spawn_blocking(resolve).await;
-        let (wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
+        let (mut wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
+        let mut text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
+        let mut warning =
+            is_cut.then_some("The policy has too many rules, peers or named ports; the last ones allow no connections");
+        if !self.reserve(&key, text.len()) {
+            wanted.ingress.iter_mut().chain(&mut wanted.egress).for_each(Vec::clear);
+            text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
+            warning =
+                Some("The policies of the namespace have too many rules and peers; this one allows no connections");
+        }
         if existing.is_some_and(|existing| Policy::read(&existing).is_ok_and(|existing| existing == wanted)) {
             return Ok(Next::Wait);
         }
-        if is_cut {
-            let message = "The policy has too many rules, peers or named ports; the last ones allow no connections";
+        if let Some(message) = warning {
             self.recorder.event(&*policy, Level::Warning, "PolicyTooLarge", message);
         }
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": name, "labels": {LABEL: ""}, "annotations": {LABEL: key.to_string()}},
-            "data": {DATA_KEY: serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?}});
+            "data": {DATA_KEY: text}});
         self.api.patch(&name, &PatchParams::apply(NAME).force(), &Patch::Apply(object)).await?;
         Ok(Next::Wait)
     }
+
+    /// Sets the size of a policy, and returns true if it fits into its namespace. Queues the waiting policies that now fit.
+    fn reserve(&self, policy: &Key, bytes: usize) -> bool {
+        let (is_granted, admitted) = self.bytes.lock().request(policy, bytes);
+        admitted.into_iter().for_each(|other| self.queue.add(other));
+        is_granted
+    }
+}
+
+/// A hash, because namespace and name together can be too long for a name.
+fn config_map_name(policy: &Key) -> String {
+    format!("network-policy-{:.32x}", Sha256::digest(policy.to_string()))
 }

@@ -1,10 +1,11 @@
-use super::Controller;
 use super::plan::{Cluster, may_depend_on};
+use super::{Controller, config_map_name};
 use api_client::isolation::Policy;
 use api_client::testing::Server;
-use api_client::{Informer, Key, Recorder};
+use api_client::{Informer, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule};
+use parking_lot::Mutex;
 use serde_json::{Value, from_value, json};
 use std::sync::Arc;
 
@@ -33,6 +34,19 @@ fn resolve(mut spec: Value) -> (Policy, bool) {
     pods.index().list().iter().filter(|pod| !may_depend_on(&policy, pod)).for_each(|pod| pods.delete(&Key::of(&**pod)));
     assert_eq!(cluster.resolve(&policy), resolved);
     resolved
+}
+
+fn controller(server: &Server) -> Arc<Controller> {
+    Arc::new(Controller {
+        api: kube::Api::default_namespaced(server.client()),
+        recorder: Recorder::disconnected("test"),
+        policies: Informer::detached(),
+        pods: Informer::detached(),
+        namespaces: Informer::detached(),
+        resolved: Informer::detached(),
+        queue: Queue::fair("test"),
+        bytes: Mutex::default(),
+    })
 }
 
 #[track_caller]
@@ -151,14 +165,7 @@ fn policies_are_resolved_on_a_thread_for_blocking_work() {
     builder.enable_all().on_thread_start(move || started.send_modify(|value| *value = true));
     let (runtime, server) = (builder.build().unwrap(), Server::default());
     runtime.block_on(async {
-        let controller = Arc::new(Controller {
-            api: kube::Api::default_namespaced(server.client()),
-            recorder: Recorder::disconnected("test"),
-            policies: Informer::detached(),
-            pods: Informer::detached(),
-            namespaces: Informer::detached(),
-            resolved: Informer::detached(),
-        });
+        let controller = controller(&server);
         let policy = json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": {"podSelector": {}}});
         controller.policies.apply(from_value(policy).unwrap());
         // The write fails, because this server does not create objects by a patch.
@@ -166,6 +173,42 @@ fn policies_are_resolved_on_a_thread_for_blocking_work() {
     });
     assert_eq!(server.requests().len(), 1);
     assert!(*has_started.borrow());
+}
+
+#[tokio::test]
+async fn the_resolved_policies_of_a_namespace_are_limited() {
+    let server = Server::default();
+    let controller = controller(&server);
+    for host in 0..25 {
+        let pod = json!({"metadata": {"namespace": "a", "name": format!("p{host}")}, "spec": {"containers": []},
+            "status": {"podIPs": [{"ip": format!("fd00:1111:2222:3333:4444:5555:6666:10{host:02}")}]}});
+        controller.pods.apply(from_value(pod).unwrap());
+    }
+    controller.namespaces.apply(from_value(json!({"metadata": {"name": "a"}})).unwrap());
+    // About 970 KB when resolved.
+    let rules = vec![json!({"from": [{"namespaceSelector": {}}]}); 445];
+    let write = async |key: Key| {
+        let policy = json!({"metadata": {"namespace": key.namespace, "name": key.name},
+            "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules}});
+        controller.policies.apply(from_value(policy).unwrap());
+        // This server does not create objects by a patch.
+        let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
+        server.put(&path, json!({"metadata": {}}));
+        Arc::clone(&controller).reconcile(key).await.unwrap();
+        let policy = Policy::read(&from_value(server.get(&path).unwrap()).unwrap()).unwrap();
+        (policy.pods.len(), policy.ingress.unwrap().len())
+    };
+    for number in 0..32 {
+        assert_eq!(write(Key::new("a", number.to_string())).await, (1, 445), "{number}");
+    }
+    let last = Key::new("a", "last");
+    assert_eq!(write(last.clone()).await, (1, 0));
+    assert_eq!(write(Key::new("b", "other")).await, (0, 445));
+
+    controller.policies.delete(&Key::new("a", "0"));
+    Arc::clone(&controller).reconcile(Key::new("a", "0")).await.unwrap();
+    assert_eq!(controller.queue.len(), 1);
+    assert_eq!(write(last).await, (1, 445));
 }
 
 #[test]
