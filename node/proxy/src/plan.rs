@@ -26,6 +26,10 @@ const COST_MAX: usize = 200_000;
 const SET_COST: usize = 50;
 /// Number of ports and endpoints of slices that are searched in the time that an element costs.
 const SEARCHES_PER_COST: usize = 100;
+/// Limit for the [`Plan::memory_bytes`] of one namespace, enough for 125,000 frontends. A Service that does not fit is not served.
+pub(crate) const NAMESPACE_BYTES_MAX: usize = 80_000_000;
+/// Approximate memory of a frontend in the table of routes, without its lists.
+const FRONTEND_BYTES: usize = 640;
 
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -37,6 +41,15 @@ impl Plan {
     /// True if routes are left out because of [`COST_MAX`].
     pub(crate) fn is_cut(&self) -> bool {
         self.cost > COST_MAX
+    }
+
+    /// Approximate memory that the table needs for the routes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let bytes = |route: &Route| {
+            let source_bytes = route.sources.as_deref().map_or(0, size_of_val);
+            FRONTEND_BYTES + route.all_backends().count() * size_of::<Backend>() + source_bytes
+        };
+        self.routes.values().map(bytes).sum()
     }
 
     pub(crate) fn remove_backends_in(&mut self, networks: &BTreeSet<IpNet>) {
@@ -70,6 +83,11 @@ pub(crate) fn plan(service: &Service, slices: &[Arc<EndpointSlice>], options: &O
         }
     }
     plan
+}
+
+/// True for the Service through which pods reach the API server.
+pub(crate) fn is_api(service: &Key) -> bool {
+    service.namespace == "default" && service.name == "kubernetes"
 }
 
 struct Planner<'a> {
@@ -144,7 +162,7 @@ impl Planner<'_> {
     /// The backend of the Service `kubernetes` for [`Options::local_api`]. A loopback address gets a relay, which only this
     /// node and its pods may use.
     fn local_api(&self, cluster_ip: IpAddr, plan: &mut Plan) -> Option<Backend> {
-        let api = self.options.local_api.filter(|_| Key::of(self.service) == Key::new("default", "kubernetes"))?;
+        let api = self.options.local_api.filter(|_| is_api(&Key::of(self.service)))?;
         let ip = host::local_address(cluster_ip);
         if !api.ip().is_unspecified() {
             let sources = Family::of(ip).select(&self.options.pod_cidrs).map(|pods| vec![pods, ip.into()]);

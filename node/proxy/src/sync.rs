@@ -2,7 +2,8 @@
 
 use crate::command::Error;
 use crate::kernel::Kernel;
-use crate::plan::{Plan, plan};
+use crate::plan::{NAMESPACE_BYTES_MAX, Plan, is_api, plan};
+use crate::route::{Frontend, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
 use crate::{Mode, Options, affinity, metrics};
@@ -55,6 +56,7 @@ pub(crate) struct Proxy {
     networks: BTreeSet<IpNet>,
     pending: Arc<Pending>,
     pub(crate) table: Table,
+    memory: Budget<NAMESPACE_BYTES_MAX>,
     affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
     listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
@@ -72,6 +74,15 @@ impl Pending {
         self.services.lock().extend(services);
         self.changed.notify_one();
     }
+
+    /// Requests units for a Service, and returns true if it gets them. Adds the waiting Services that now get theirs.
+    fn reserve<const MAX: usize>(&self, budget: &mut Budget<MAX>, service: &Key, units: usize) -> bool {
+        let (is_granted, admitted) = budget.request(service, units);
+        if !admitted.is_empty() {
+            self.add(admitted);
+        }
+        is_granted
+    }
 }
 
 impl Proxy {
@@ -84,16 +95,16 @@ impl Proxy {
         informers.nodes.on_change(move |_| for_node.add([]));
         let (sockets, kernel) = (Sockets::new(&options, supervisor), Kernel::open(&options).await);
         tracing::info!(mode = ?kernel.mode, "the service proxy has started");
-        let (table, affinity, listeners) = (Table::default(), Budget::default(), Budget::default());
         Self {
             informers,
             options,
             zone: None,
             networks: BTreeSet::new(),
             pending,
-            table,
-            affinity,
-            listeners,
+            table: Table::default(),
+            memory: Budget::default(),
+            affinity: Budget::default(),
+            listeners: Budget::default(),
             sockets,
             kernel,
         }
@@ -132,9 +143,8 @@ impl Proxy {
             tokio::task::consume_budget().await;
         }
         let changes = self.table.take_changes();
-        let is_userspace = self.kernel.mode == Mode::Userspace;
         for change in &changes {
-            if let Some(change) = change.only(|route| is_userspace || route.needs_socket(change.frontend)) {
+            if let Some(change) = change.only(|route| has_socket(self.kernel.mode, change.frontend, route)) {
                 self.sockets.apply(change);
             }
         }
@@ -182,31 +192,33 @@ impl Proxy {
         if plan.is_cut() {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints: some ports are not served");
         }
-        let sets = plan.routes.values().map(|route| affinity::sets(route, self.kernel.mode)).sum();
-        let (is_granted, admitted) = self.affinity.request(key, sets);
-        if !is_granted {
-            tracing::warn!(service = %key, "too many endpoints with session affinity in the namespace: this Service has none");
-            plan.routes.values_mut().for_each(|route| route.affinity_seconds = None);
-        }
-        if !admitted.is_empty() {
-            self.pending.add(admitted);
+        // Other Services of its namespace must not cut all pods off from the API server.
+        if !is_api(key) {
+            self.limit(key, &mut plan);
         }
         if self.kernel.mode == Mode::Userspace {
-            self.limit_listeners(key, &mut plan);
             // The proxy would connect to itself again and again, until this machine has no slots left as a client.
             plan.remove_backends_in(&self.networks);
         }
         self.table.set(key, plan.routes);
     }
 
-    fn limit_listeners(&mut self, key: &Key, plan: &mut Plan) {
-        let (is_granted, admitted) = self.listeners.request(key, plan.routes.len());
-        if !is_granted {
-            tracing::warn!(service = %key, "too many addresses and ports in the namespace: this Service is not served");
+    /// Removes the parts of a plan that exceed the limits of its namespace.
+    fn limit(&mut self, key: &Key, plan: &mut Plan) {
+        let mode = self.kernel.mode;
+        if !self.pending.reserve(&mut self.memory, key, plan.memory_bytes()) {
+            tracing::warn!(service = %key, "too many addresses, ports and endpoints in the namespace: this Service is not served");
             plan.routes.clear();
         }
-        if !admitted.is_empty() {
-            self.pending.add(admitted);
+        let sets = plan.routes.values().map(|route| affinity::sets(route, mode)).sum();
+        if !self.pending.reserve(&mut self.affinity, key, sets) {
+            tracing::warn!(service = %key, "too many endpoints with session affinity in the namespace: this Service has none");
+            plan.routes.values_mut().for_each(|route| route.affinity_seconds = None);
+        }
+        let sockets = plan.routes.iter().filter(|(frontend, route)| has_socket(mode, **frontend, route)).count();
+        if !self.pending.reserve(&mut self.listeners, key, sockets) {
+            tracing::warn!(service = %key, "too many sockets in the namespace: the ports of this Service that need one are not served");
+            plan.routes.retain(|frontend, route| !has_socket(mode, *frontend, route));
         }
     }
 
@@ -215,4 +227,8 @@ impl Proxy {
         let networks = objects.iter().filter_map(|object| object.spec.as_ref()?.cidrs.as_ref()).flatten();
         networks.filter_map(|network| network.parse().ok()).collect()
     }
+}
+
+fn has_socket(mode: Mode, frontend: Frontend, route: &Route) -> bool {
+    mode == Mode::Userspace || route.needs_socket(frontend)
 }

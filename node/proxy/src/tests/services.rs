@@ -38,13 +38,47 @@ fn one_namespace_cannot_take_all_sockets() {
     let mut node = Node::new(&lab, Mode::Userspace);
     let ports: Vec<_> = (1..=5000).map(|port| json!({"port": port})).collect();
     for (number, namespace, served) in [(1, "a", 5000), (2, "a", 0), (3, "b", 5000)] {
-        let name = format!("web-{number}");
         let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
-        let service = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
-        node.informers.services.apply(from_value(service).unwrap());
-        node.proxy.replan(&Key::new(namespace, &name));
-        assert_eq!(node.proxy.table.take_changes().len(), served, "{name}");
+        assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), json!({"spec": spec})), served, "{number}");
     }
+}
+
+#[test]
+fn load_balancers_on_a_loopback_address_count_as_sockets_of_their_namespace() {
+    let Some(lab) = Lab::new("loopback-listeners") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let ports: Vec<_> = (1..=5000).map(|port| json!({"port": port})).collect();
+    // The cluster IP needs no socket.
+    for (number, namespace, served) in [(1, "a", 10_000), (2, "a", 5000), (3, "b", 10_000)] {
+        let spec = json!({"type": "LoadBalancer", "clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
+        let status = json!({"loadBalancer": {"ingress": [{"ip": format!("127.0.0.{number}")}]}});
+        let service = json!({"spec": spec, "status": status});
+        assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), service), served, "{number}");
+    }
+}
+
+#[test]
+fn the_routes_of_a_namespace_are_limited() {
+    let Some(lab) = Lab::new("routes") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let ports: Vec<_> = (1..=350).map(|port| json!({"port": port})).collect();
+    for (number, namespace, served) in [(1, "a", 70_000), (2, "a", 0), (3, "b", 70_000)] {
+        let addresses: Vec<_> = (1..200).map(|host| format!("198.18.{number}.{host}")).collect();
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});
+        assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), json!({"spec": spec})), served, "{number}");
+    }
+}
+
+#[test]
+fn the_service_of_the_api_is_served_in_a_namespace_without_free_sockets() {
+    let Some(lab) = Lab::new("api-listeners") else { return };
+    let mut node = Node::new(&lab, Mode::Userspace);
+    assert_eq!(node.changed_routes("default", "kubernetes", json!({})), 2);
+    let ports: Vec<_> = (1..=8000).map(|port| json!({"port": port})).collect();
+    let large = json!({"spec": {"clusterIPs": ["10.96.1.1"], "ports": ports}});
+    assert_eq!(node.changed_routes("default", "a", large), 8000);
+    let api = json!({"spec": {"clusterIPs": ["10.96.0.1"], "ports": [{"port": 443}]}});
+    assert_eq!(node.changed_routes("default", "kubernetes", api), 2);
 }
 
 #[test]
@@ -217,6 +251,14 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
+    /// Plans a new version of a Service, without applying it to the kernel.
+    fn changed_routes(&mut self, namespace: &str, name: &str, mut service: Value) -> usize {
+        service["metadata"] = json!({"namespace": namespace, "name": name});
+        self.informers.services.apply(from_value(service).unwrap());
+        self.proxy.replan(&Key::new(namespace, name));
+        self.proxy.table.take_changes().len()
+    }
+
     pub(super) fn new(lab: &'a Lab, mode: Mode) -> Self {
         let informers = Informers {
             services: Informer::detached(),
