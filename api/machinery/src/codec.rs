@@ -29,7 +29,7 @@ pub use budget::{DECODED_BYTES_MAX, memory_bytes};
 pub(crate) use build::append_name;
 pub use order::in_document_order;
 pub use rename::rename_into;
-pub use splice::{encode_into, encode_with_splice_point, splice, splice_into, splice_item_into};
+pub use splice::{SPLICED_BYTES_MAX, encode_into, encode_with_splice_point, splice, splice_into, splice_item_into};
 pub use yaml_list::YamlList;
 
 /// Deepest nesting of lists and maps; deeper bodies are rejected. The deepest built-in kind needs about 30 levels.

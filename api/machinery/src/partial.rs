@@ -1,5 +1,6 @@
 //! `PartialObjectMetadata`: the metadata of an object without the rest.
 
+use crate::codec;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -33,18 +34,20 @@ pub fn from_value(version: MetaVersion, object: &Value) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata})
 }
 
-/// The metadata of a stored object, copied from its encoded form without parsing, and the new splice point.
-///
-/// `point` is the splice point from [`crate::codec::encode_with_splice_point`].
-pub fn from_encoded(version: MetaVersion, object: &[u8], point: usize) -> (Bytes, usize) {
+/// Length of the fields of `metadata` and their closing brace. `json` begins at the splice point of an object, which
+/// [`codec::encode_with_splice_point`] returns.
+pub fn fields_bytes(json: &[u8]) -> usize {
+    end_of_map(json).unwrap_or(json.len())
+}
+
+/// The metadata of a stored object, copied without parsing. `fields` are the bytes that [`fields_bytes`] counts.
+pub fn from_fields(version: MetaVersion, fields: &[u8], resource_version: i64) -> Bytes {
     let head = version.head();
-    let metadata = &object[point..];
-    let length = end_of_map(metadata).unwrap_or(metadata.len());
-    let mut out = Vec::with_capacity(head.len() + length + 1);
+    let mut out = Vec::with_capacity(head.len() + codec::SPLICED_BYTES_MAX + fields.len() + 1);
     out.extend_from_slice(head);
-    out.extend_from_slice(&metadata[..length]);
+    codec::splice_into(fields, 0, resource_version, &mut out);
     out.push(b'}');
-    (Bytes::from(out), head.len())
+    Bytes::from(out)
 }
 
 /// Returns the index after the brace that closes a map. `bytes` begins inside the map.
@@ -83,24 +86,25 @@ pub(crate) fn end_of_string(bytes: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::{encode_with_splice_point, splice};
+
+    fn cut_out(version: MetaVersion, object: &Value, resource_version: i64) -> Bytes {
+        let (bytes, point) = codec::encode_with_splice_point(object);
+        from_fields(version, &bytes[point..][..fields_bytes(&bytes[point..])], resource_version)
+    }
 
     // proves: AM-30
     #[test]
     fn metadata_is_cut_out_without_parsing() {
         let object = json!({"kind": "Pod", "apiVersion": "v1", "spec": {"x": "}"},
             "metadata": {"name": "a", "annotations": {"q": "{\"a\":\"}\\\\\"}", "e": "\\"}, "finalizers": ["x]"]}});
-        let (bytes, point) = encode_with_splice_point(&object);
         for version in [MetaVersion::V1, MetaVersion::V1Beta1] {
-            let (partial, at) = from_encoded(version, &bytes, point);
-            let spliced = splice(&partial, at, 9);
+            let spliced = cut_out(version, &object, 9);
             let mut want = from_value(version, &object);
             assert_eq!(want["apiVersion"], version.api_version());
             want["metadata"]["resourceVersion"] = "9".into();
             assert_eq!(serde_json::from_slice::<Value>(&spliced).unwrap(), want);
         }
-        let (bytes, point) = encode_with_splice_point(&json!({"kind": "Pod"}));
-        let (partial, at) = from_encoded(MetaVersion::V1, &bytes, point);
-        assert_eq!(&splice(&partial, at, 1)[at..], br#""resourceVersion":"1"}}"#);
+        let empty = cut_out(MetaVersion::V1, &json!({"kind": "Pod"}), 1);
+        assert_eq!(&empty[MetaVersion::V1.head().len()..], br#""resourceVersion":"1"}}"#);
     }
 }

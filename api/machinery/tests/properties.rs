@@ -90,8 +90,8 @@ proptest! {
         let (bytes, point) = codec::encode_with_splice_point(&object);
         meta::set_resource_version(&mut object, &version.to_string());
         prop_assert_eq!(&codec::decode_json(&codec::splice(&bytes, point, version)).unwrap(), &object);
-        let (cut, at) = partial::from_encoded(MetaVersion::V1, &bytes, point);
-        prop_assert_eq!(codec::decode_json(&codec::splice(&cut, at, version)).unwrap(), partial::from_value(MetaVersion::V1, &object));
+        let fields = &bytes[point..][..partial::fields_bytes(&bytes[point..])];
+        prop_assert_eq!(codec::decode_json(&partial::from_fields(MetaVersion::V1, fields, version)).unwrap(), partial::from_value(MetaVersion::V1, &object));
     }
 
     #[test]

@@ -5,23 +5,14 @@ use super::pace::Pace;
 use crate::registry::Object;
 use api_machinery::partial::{self, MetaVersion};
 use api_machinery::{codec, list};
-use api_storage::{EncodingKey, ListPage, Stored};
+use api_storage::{EncodingKey, ListPage};
 use bytes::{BufMut, Bytes, BytesMut};
-
-const METADATA: &[u8] = b"\"metadata\":{";
-
-/// Cache key of the encoding that is kept with an object or an event.
-pub(super) const fn key(version: MetaVersion) -> EncodingKey {
-    match version {
-        MetaVersion::V1 => EncodingKey("PartialObjectMetadata"),
-        MetaVersion::V1Beta1 => EncodingKey("PartialObjectMetadata.v1beta1"),
-    }
-}
 
 /// Cache key of an event with the metadata of its object.
 pub(super) const fn event_key(version: MetaVersion, is_protobuf: bool) -> EncodingKey {
     match (version, is_protobuf) {
-        (version, false) => key(version),
+        (MetaVersion::V1, false) => EncodingKey("PartialObjectMetadata"),
+        (MetaVersion::V1Beta1, false) => EncodingKey("PartialObjectMetadata.v1beta1"),
         (MetaVersion::V1, true) => EncodingKey("protobuf.PartialObjectMetadata"),
         (MetaVersion::V1Beta1, true) => EncodingKey("protobuf.PartialObjectMetadata.v1beta1"),
     }
@@ -30,19 +21,9 @@ pub(super) const fn event_key(version: MetaVersion, is_protobuf: bool) -> Encodi
 /// The metadata of one object.
 pub(super) fn object(version: MetaVersion, object: &Object) -> Bytes {
     match object {
-        Object::Stored(object) => stored(version, object),
+        Object::Stored(object) => object.to_partial_json(version),
         Object::Unstored(object) => codec::encode(&partial::from_value(version, object)),
     }
-}
-
-/// The metadata of a stored object, encoded once per version of the object.
-pub(super) fn stored(version: MetaVersion, stored: &Stored) -> Bytes {
-    stored.encoded(key(version), |stored| {
-        let json = stored.to_json();
-        // Stored objects begin with kind, apiVersion and metadata, so the first match is the right one.
-        let point = memchr::memmem::find(&json, METADATA).map_or(json.len(), |at| at + METADATA.len());
-        partial::from_encoded(version, &json, point).0
-    })
 }
 
 /// A list of metadata. Yields to other tasks between items.
@@ -59,8 +40,26 @@ pub(super) async fn list(version: MetaVersion, page: &ListPage, pace: &mut Pace)
             out.put_u8(b',');
         }
         pace.before(item, out.len()).await;
-        out.put_slice(&stored(version, item));
+        out.put_slice(&item.to_partial_json(version));
     }
     list::write_tail(&mut out);
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::{ContinueKey, NewObject, Resource, Storage};
+    use std::sync::Arc;
+    use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn a_read_of_metadata_keeps_no_copy() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let store = storage.resource(Resource::new("", "v1", "nodes", "Node", false));
+        let value = serde_json::json!({"metadata": {"name": "a"}});
+        let stored = store.create(None, "a", NewObject { value: &value, fields: Vec::new().into() }, None).await;
+        let stored = Object::Stored(stored.unwrap());
+        assert!(object(MetaVersion::V1, &stored).is_unique());
+    }
 }

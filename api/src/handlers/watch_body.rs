@@ -213,9 +213,7 @@ impl Encoder {
             return false;
         }
         match (self.view, item.object()) {
-            (EncodedView::Partial(version), Some(object)) => {
-                partial::stored(version, object).len() > BRIEF_OBJECT_BYTES_MAX
-            }
+            (EncodedView::Partial(_), Some(object)) => object.metadata_bytes() > BRIEF_OBJECT_BYTES_MAX,
             _ => is_unshared,
         }
     }
@@ -255,7 +253,7 @@ impl Encoder {
             }),
             EncodedView::Partial(version) => item.encoded(partial::event_key(*version, is_protobuf), |item| {
                 let object = match item.object() {
-                    Some(object) => partial::stored(*version, object),
+                    Some(object) => object.to_partial_json(*version),
                     None => table::bookmark(version.api_version(), "PartialObjectMetadata", item),
                 };
                 frame(encoding, item, &object)

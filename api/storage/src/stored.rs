@@ -5,15 +5,13 @@ use crate::envelope::{self, EnvelopeError, Layout};
 use crate::error::StorageError;
 use crate::options::Fields;
 use crate::resource::Resource;
-use api_machinery::codec;
+use api_machinery::codec::{self, SPLICED_BYTES_MAX};
+use api_machinery::partial::{self, MetaVersion};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-
-/// Maximum number of bytes that the resourceVersion adds to the stored JSON.
-const SPLICED_BYTES_MAX: usize = "\"resourceVersion\":\"\",".len() + 20;
 
 /// An object with more labels gets an index of them on the first lookup: selectors look up labels for every watch.
 const LABELS_SCANNED_MAX: usize = 16;
@@ -41,6 +39,7 @@ pub struct Stored {
     /// Converted forms of the object, by the keys of [`Self::add_view`]; the oldest first.
     views: Mutex<Vec<(u64, Arc<Stored>)>>,
     label_index: OnceLock<Box<[u32]>>,
+    metadata_bytes: OnceLock<u32>,
     /// True while the watch cache has this version.
     is_cached: AtomicBool,
 }
@@ -73,6 +72,7 @@ impl Stored {
             encodings: Encodings::default(),
             views: Mutex::default(),
             label_index: OnceLock::new(),
+            metadata_bytes: OnceLock::new(),
             is_cached: AtomicBool::new(false),
         }))
     }
@@ -91,6 +91,7 @@ impl Stored {
             encodings: Encodings::default(),
             views: Mutex::default(),
             label_index: OnceLock::new(),
+            metadata_bytes: OnceLock::new(),
             is_cached: AtomicBool::new(false),
         })
     }
@@ -189,6 +190,18 @@ impl Stored {
         let mut out = BytesMut::new();
         self.write_json(&mut out);
         out.freeze()
+    }
+
+    /// Length of the metadata in the stored JSON. Only the first call searches its end.
+    pub fn metadata_bytes(&self) -> usize {
+        let search = || partial::fields_bytes(&self.envelope[self.layout.splice()..]) as u32;
+        *self.metadata_bytes.get_or_init(search) as usize
+    }
+
+    /// The object as PartialObjectMetadata, in a new buffer. It is not cached, because metadata can be most of an object.
+    pub fn to_partial_json(&self, version: MetaVersion) -> Bytes {
+        let fields = &self.envelope[self.layout.splice()..][..self.metadata_bytes()];
+        partial::from_fields(version, fields, self.resource_version)
     }
 
     /// Parses the object and sets its resourceVersion. Only writes need this.

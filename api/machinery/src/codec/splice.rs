@@ -7,6 +7,9 @@ use super::write;
 use bytes::{BufMut, Bytes};
 use serde_json::{Map, Value};
 
+/// Maximum number of bytes that the resourceVersion adds to the stored JSON.
+pub const SPLICED_BYTES_MAX: usize = "\"resourceVersion\":\"\",".len() + 20;
+
 const RESOURCE_VERSION: &str = "resourceVersion";
 const OWNERS: &str = "managedFields";
 
@@ -80,9 +83,7 @@ pub fn splice_item_into(object: &[u8], point: usize, resource_version: i64, out:
 
 /// Returns the object with its resourceVersion.
 pub fn splice(object: &[u8], point: usize, resource_version: i64) -> Bytes {
-    // Field name, quotes, colon, comma and 20 digits.
-    const ADDED_BYTES_MAX: usize = 42;
-    let mut out = Vec::with_capacity(object.len() + ADDED_BYTES_MAX);
+    let mut out = Vec::with_capacity(object.len() + SPLICED_BYTES_MAX);
     splice_into(object, point, resource_version, &mut out);
     Bytes::from(out)
 }

@@ -148,3 +148,19 @@ async fn a_small_object_counts_as_more_than_its_json() {
     }
     assert!(totals[1] > totals[0] + 4096, "{totals:?}");
 }
+
+#[tokio::test]
+async fn the_labels_in_the_header_of_an_object_count() {
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let server = Server::on_storage(storage.clone(), |registry| registry).await;
+    server.get(MAPS).await.expect(200);
+    let before = storage.cached_bytes();
+    let mut labeled = map("a");
+    labeled["metadata"]["labels"] = (0..1000).map(|number| (format!("k{number:062}"), "v".repeat(63))).collect();
+    let json_bytes = server.post(MAPS, &labeled).await.expect(201).to_string().len() as u64;
+    server.get(MAPS).await.expect(200);
+    assert!(storage.cached_bytes() - before > json_bytes + 126_000);
+    server.delete(&format!("{MAPS}/a")).await.expect(200);
+    server.get(MAPS).await.expect(200);
+    assert_eq!(storage.cached_bytes(), before);
+}

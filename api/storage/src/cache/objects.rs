@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Approximate memory that a server needs for an object besides its JSON: in indexes, in the store and in controllers.
+/// Approximate memory that a server needs for an object besides its envelope: in indexes, in the store and in controllers.
 const OBJECT_OVERHEAD_BYTES: usize = 4096;
 
 type Map = OrdMap<Bytes, Arc<Stored>>;
@@ -16,6 +16,8 @@ pub(crate) struct Objects {
     all: Map,
     /// Total length of the objects as JSON.
     bytes: usize,
+    /// Total length of their envelopes, whose headers repeat labels and selectable fields.
+    envelope_bytes: usize,
     indexed_fields: &'static [&'static str],
     by_field: Vec<HashMap<Box<str>, Members>>,
     /// Number of times that an object joined or left the members of any value.
@@ -34,6 +36,7 @@ impl Objects {
         Self {
             all: Map::new(),
             bytes: 0,
+            envelope_bytes: 0,
             indexed_fields,
             by_field: indexed_fields.iter().map(|_| HashMap::new()).collect(),
             changes: 0,
@@ -51,7 +54,7 @@ impl Objects {
 
     /// Size of the objects in the total of all caches.
     pub(crate) fn counted_bytes(&self) -> usize {
-        self.bytes + self.all.len() * OBJECT_OVERHEAD_BYTES
+        self.envelope_bytes + self.all.len() * OBJECT_OVERHEAD_BYTES
     }
 
     /// Average length of an object as JSON; 0 if there are none.
@@ -76,6 +79,8 @@ impl Objects {
         previous.iter().for_each(|previous| previous.set_cached(false));
         self.bytes += object.json_bytes_max();
         self.bytes -= previous.as_deref().map_or(0, Stored::json_bytes_max);
+        self.envelope_bytes += object.envelope().len();
+        self.envelope_bytes -= previous.as_deref().map_or(0, |previous| previous.envelope().len());
         let is_new = previous.as_deref().is_none_or(|previous| previous.uid() != object.uid());
         for (field, values) in self.indexed_fields.iter().zip(&mut self.by_field) {
             let value = object.field(field).unwrap_or_default();
@@ -101,6 +106,7 @@ impl Objects {
         let previous = self.all.remove(key)?;
         previous.set_cached(false);
         self.bytes -= previous.json_bytes_max();
+        self.envelope_bytes -= previous.envelope().len();
         for (field, values) in self.indexed_fields.iter().zip(&mut self.by_field) {
             self.changes += 1;
             take_out(values, previous.field(field).unwrap_or_default(), key, self.changes);
