@@ -155,7 +155,7 @@ impl Recorder {
 }
 
 /// Truncates a long message and appends dots, as client-go does.
-fn cut(mut message: String, bytes_max: usize) -> String {
+pub fn cut(mut message: String, bytes_max: usize) -> String {
     const DOTS: &str = " ...";
     if message.len() > bytes_max {
         message.truncate(message.floor_char_boundary(bytes_max - DOTS.len()));

@@ -1,5 +1,6 @@
 //! Collects the status of an autoscaler during a sync, and posts its events.
 
+use crate::objects::condition_message;
 use api_client::Recorder;
 use api_client::events::Level;
 use jiff::Timestamp;
@@ -29,7 +30,7 @@ impl Report<'_> {
             type_: type_.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
-            message: Some(message.to_owned()),
+            message: Some(condition_message(message.to_owned())),
             last_transition_time: since.or(Some(Time(self.now))),
             observed_generation: self.autoscaler.metadata.generation,
         };

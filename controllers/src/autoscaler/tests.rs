@@ -1,6 +1,7 @@
 use super::behavior::ScalingHistory;
 use super::controller::Controller;
 use super::replicas::{Sample, Workload};
+use super::report::{ACTIVE, Report};
 use crate::Context;
 use crate::discover::Kind;
 use crate::testing::{context, context_with_events, posted_events, typed};
@@ -287,4 +288,12 @@ async fn the_metrics_of_pods_are_read_in_pieces() {
     let pods = "/apis/metrics.k8s.io/v1beta1/namespaces/a/pods";
     let outcome = crate::testing::assert_reads_in_pieces(&server, pods, reader.measure(&metric)).await;
     assert!(outcome.is_err_and(|error| error.contains("no pods returned by selector")));
+}
+
+#[test]
+fn a_long_selector_is_truncated_in_a_condition() {
+    let (autoscaler, recorder) = (Default::default(), api_client::Recorder::disconnected("test"));
+    let mut report = Report { autoscaler: &autoscaler, recorder: &recorder, status: Default::default(), now: at(0) };
+    report.set(ACTIVE, false, ("AmbiguousSelector", &"x".repeat(64_000)));
+    assert_eq!(report.status.conditions.unwrap()[0].message.as_ref().unwrap().len(), 4096);
 }

@@ -1,6 +1,6 @@
 //! Computes the status of a PodDisruptionBudget from its pods. Pure.
 
-use crate::objects::{controller_of, is_finished, is_terminating, name, ready_condition, share_of};
+use crate::objects::{condition_message, controller_of, is_finished, is_terminating, name, ready_condition, share_of};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
@@ -111,6 +111,7 @@ pub(super) fn outcome(
 pub(super) fn failed(budget: &PodDisruptionBudget, message: String, now: Timestamp) -> PodDisruptionBudgetStatus {
     let mut status = budget.status.clone().unwrap_or_default();
     status.disruptions_allowed = Some(0);
+    let message = condition_message(message);
     let failed =
         Condition { reason: "SyncFailed".to_owned(), message, ..condition(0, status.observed_generation, now) };
     status.conditions = Some(with_condition(status.conditions, failed));

@@ -79,6 +79,12 @@ fn an_evicted_pod_counts_again_if_it_is_not_deleted() {
 }
 
 #[test]
+fn a_long_error_is_truncated_in_the_condition() {
+    let failed = plan::failed(&budget(json!({}), json!({})), "x".repeat(30_000), now());
+    assert_eq!(failed.conditions.unwrap()[0].message.len(), 4096);
+}
+
+#[test]
 fn a_percentage_needs_the_number_of_replicas() {
     let half = budget(json!({"maxUnavailable": "50%"}), json!({"disruptionsAllowed": 3}));
     let error = plan::outcome(&half, &pods(&[pod("p", Some("unknown"))]), &scale, now()).unwrap_err();

@@ -1,7 +1,7 @@
 //! Decides which pods to create or delete for a ReplicaSet, and computes its status. Pure.
 
 use super::rank;
-use crate::objects::{is_active, is_available, is_finished, is_terminating, ready_condition};
+use crate::objects::{condition_message, is_active, is_available, is_finished, is_terminating, ready_condition};
 use crate::pods::BURST_PODS_MAX;
 use api_client::selector::matches_labels;
 use jiff::Timestamp;
@@ -93,7 +93,7 @@ fn conditions(set: &ReplicaSet, failure: Option<(&str, String)>, now: Timestamp)
             type_: Some("ReplicaFailure".into()),
             status: Some("True".into()),
             reason: Some(reason.into()),
-            message: Some(message),
+            message: Some(condition_message(message)),
             last_transition_time: Some(Time(now)),
         }),
     }

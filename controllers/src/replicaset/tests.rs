@@ -145,3 +145,9 @@ fn restarts_of_sidecars_decide_between_otherwise_equal_pods() {
     let pods = [restarted("p1", "init"), restarted("p2", "sidecar"), pod("p3 restarts=1")];
     assert_eq!(describe(&plan::plan(&set(1), &pods, Vec::new, now())), "delete p3 p2");
 }
+
+#[test]
+fn a_long_failure_is_truncated_in_the_condition() {
+    let status = plan::status(&Default::default(), &[], Some(("FailedCreate", "x".repeat(30_000))), now());
+    assert_eq!(status.conditions.unwrap()[0].message.as_ref().unwrap().len(), 4096);
+}
