@@ -25,6 +25,7 @@ use tokio_rustls::rustls::{
     self, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::server::TlsStream;
+use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::outgoing::ClientTls;
 use self::restrictions::Restrictions;
@@ -76,8 +77,9 @@ impl ServerTls {
 
     /// Performs the handshake with the current content of the files.
     pub(crate) async fn accept(self: Arc<Self>, connection: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let current = tokio::task::spawn_blocking(move || self.current()).await.map_err(io::Error::other)?;
-        TlsAcceptor::from(current).accept(connection).await
+        // Otherwise the reads of closed connections would still run, and a flood of them would delay the handshakes of members.
+        let read = AbortOnDropHandle::new(tokio::task::spawn_blocking(move || self.current()));
+        TlsAcceptor::from(read.await.map_err(io::Error::other)?).accept(connection).await
     }
 
     /// Reads the files now instead of at the next connection.
@@ -259,19 +261,43 @@ mod tests {
     use tokio_rustls::TlsConnector;
     use tokio_rustls::rustls::ClientConfig;
 
+    /// Writes a new self-signed certificate and its key.
+    fn write_files(directory: &Path) -> Tls {
+        let signed = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
+        let (cert_file, key_file) = (directory.join("cert"), directory.join("key"));
+        fs::write(&cert_file, signed.cert.pem()).unwrap();
+        fs::write(&key_file, signed.signing_key.serialize_pem()).unwrap();
+        fs::set_permissions(&key_file, fs::Permissions::from_mode(0o600)).unwrap();
+        Tls { trusted_ca_file: cert_file.clone(), cert_file, key_file, ..Tls::default() }
+    }
+
     #[test]
     fn a_key_that_others_can_read_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
-        let signed = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
-        let path = |name: &str| directory.path().join(name);
-        fs::write(path("cert"), signed.cert.pem()).unwrap();
-        fs::write(path("key"), signed.signing_key.serialize_pem()).unwrap();
-        let tls =
-            Tls { cert_file: path("cert"), key_file: path("key"), trusted_ca_file: path("cert"), ..Tls::default() };
-        fs::set_permissions(path("key"), fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(ServerTls::new(&tls).is_err_and(|error| error.to_string().contains("chmod 600")));
-        fs::set_permissions(path("key"), fs::Permissions::from_mode(0o600)).unwrap();
+        let tls = write_files(directory.path());
         assert!(ServerTls::new(&tls).is_ok());
+        fs::set_permissions(&tls.key_file, fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(ServerTls::new(&tls).is_err_and(|error| error.to_string().contains("chmod 600")));
+    }
+
+    #[test]
+    fn a_closed_connection_reads_no_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let tls = ServerTls::new(&write_files(directory.path())).unwrap();
+        let first = tls.loaded.lock().material.clone();
+        write_files(directory.path());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(async {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let connection = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+            let _busy = tokio::task::spawn_blocking(move || released.recv());
+            assert!(futures::FutureExt::now_or_never(Arc::clone(&tls).accept(connection)).is_none());
+            drop(release);
+            // Runs after the read of the connection.
+            tokio::task::spawn_blocking(|| ()).await.unwrap();
+        });
+        assert!(tls.loaded.lock().material == first);
     }
 
     /// A root, an intermediate CA and a leaf, and the key of all of them.
