@@ -100,6 +100,11 @@ impl<K: Cached> Index<K> {
         slots.map(|slot| Arc::clone(inner.object(*slot))).collect()
     }
 
+    /// The number of objects in a namespace.
+    pub fn count_in(&self, namespace: &str) -> usize {
+        self.inner.read().namespaces.get(namespace).map_or(0, BTreeMap::len)
+    }
+
     /// The objects of a namespace whose controller reference has this uid. Users of other namespaces can write the same reference.
     pub fn owned_by(&self, namespace: &str, uid: &str) -> Vec<Arc<K>> {
         self.inner.read().find(&[Property::Owner(namespace, uid)])

@@ -29,7 +29,7 @@ use watch::Watch;
 const INFORMER: TaskKind = TaskKind { name: "informer", on_error: OnError::ShutDown };
 
 /// A change of one object.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Delta<K> {
     /// The object was added or changed.
     Applied {

@@ -5,15 +5,15 @@ use super::plan::{self, Observed, Plan};
 use crate::history::{self, History, Source};
 use crate::objects::{controller_of, is_terminating, name, uid};
 use crate::pods::{Pods, from_template};
+use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
 use api_client::selector::may_match_labels;
 use api_client::worker::{self, Next};
-use api_client::{Delta, Key, Queue, Recorder};
+use api_client::{Cached, Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use parking_lot::Mutex;
@@ -52,19 +52,22 @@ pub(super) struct Controller {
     /// When the last pod that had ended was replaced, and the delay before the next one, by set and node.
     delays: Mutex<HashMap<(Key, String), (Instant, Duration)>>,
     pub(super) queue: Queue<Key>,
+    sets: Arc<Search<DaemonSet>>,
 }
 
 impl Controller {
     pub(super) fn new(context: &Context) -> Arc<Self> {
         let client = (context.client_for)(NAME);
         let recorder = context.recorder.named(COMPONENT);
+        let queue = Queue::new("daemonset");
         let controller = Arc::new(Self {
             pods: Pods::new(client.clone(), recorder.clone(), &context.informers.pods),
             client,
             recorder,
             context: context.clone(),
             delays: Mutex::default(),
-            queue: Queue::new("daemonset"),
+            sets: Search::new(&context.informers.daemon_sets, &queue, &context.supervisor),
+            queue,
         });
         controller.watch();
         controller
@@ -75,18 +78,21 @@ impl Controller {
         self.context.informers.daemon_sets.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);
         self.context.informers.pods.on_change(move |delta| {
-            delta.states().into_iter().flatten().for_each(|pod| controller.child_changed(&pod.metadata));
+            if let Delta::Applied { old: Some(old), .. } = delta {
+                controller.child_changed(old);
+            }
+            controller.child_changed(delta.object());
         });
         let controller = Arc::clone(self);
-        self.context.informers.revisions.on_change(move |delta| controller.child_changed(&delta.object().metadata));
+        self.context.informers.revisions.on_change(move |delta| controller.child_changed(delta.object()));
         let controller = Arc::clone(self);
         self.context.informers.nodes.on_change(move |delta| controller.node_changed(delta));
     }
 
     /// A change of a pod or a revision concerns its owner, or every set that may adopt it.
-    fn child_changed(&self, child: &ObjectMeta) {
-        let namespace = child.namespace.as_deref().unwrap_or_default();
-        match controller_of(child) {
+    fn child_changed(&self, child: &Arc<impl Cached>) {
+        let namespace = child.meta().namespace.as_deref().unwrap_or_default();
+        match controller_of(child.meta()) {
             Some(owner) if owner.kind == "DaemonSet" => {
                 if let Some(key) = self.context.informers.daemon_sets.index().existing_key(namespace, &owner.name) {
                     self.queue.add(key);
@@ -94,11 +100,10 @@ impl Controller {
             }
             Some(_) => {}
             None => {
-                for set in self.context.informers.daemon_sets.index().in_namespace(namespace) {
-                    if may_match_labels(Some(&set.spec.selector), child.labels.as_ref()) {
-                        self.queue.add(Key::of(set.as_ref()));
-                    }
-                }
+                let child = Arc::clone(child);
+                self.sets.queue(namespace, move |set| {
+                    may_match_labels(Some(&set.spec.selector), child.meta().labels.as_ref())
+                });
             }
         }
     }

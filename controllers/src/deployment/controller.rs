@@ -5,6 +5,7 @@ use super::plan::{self, Observed, Step};
 use super::progress;
 use super::template::{self, REVISION};
 use crate::objects::{controller_of, error_message, is_namespace_terminating, is_terminating, name, uid};
+use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
 use api_client::selector::may_match_labels;
@@ -52,7 +53,11 @@ impl Controller {
         let queue = self.queue.clone();
         self.context.informers.deployments.on_change(move |delta| queue.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);
-        self.context.informers.replica_sets.on_change(move |delta| controller.set_changed(delta.object()));
+        let deployments = Search::new(&self.context.informers.deployments, &self.queue, &self.context.supervisor);
+        self.context
+            .informers
+            .replica_sets
+            .on_change(move |delta| controller.set_changed(delta.object(), &deployments));
         // With the strategy Recreate, the rollout continues when the old pods are gone.
         let controller = Arc::clone(self);
         self.context.informers.pods.on_change(move |delta| {
@@ -62,7 +67,7 @@ impl Controller {
         });
     }
 
-    fn set_changed(&self, set: &ReplicaSet) {
+    fn set_changed(&self, set: &Arc<ReplicaSet>, deployments: &Arc<Search<Deployment>>) {
         let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
         match controller_of(&set.metadata) {
             Some(owner) if owner.kind == "Deployment" => {
@@ -72,11 +77,10 @@ impl Controller {
             }
             Some(_) => {}
             None => {
-                for deployment in self.context.informers.deployments.index().in_namespace(namespace) {
-                    if may_match_labels(Some(&deployment.spec.selector), set.metadata.labels.as_ref()) {
-                        self.queue.add(Key::of(deployment.as_ref()));
-                    }
-                }
+                let set = Arc::clone(set);
+                deployments.queue(namespace, move |deployment| {
+                    may_match_labels(Some(&deployment.spec.selector), set.metadata.labels.as_ref())
+                });
             }
         }
     }

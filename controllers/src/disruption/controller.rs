@@ -2,6 +2,7 @@
 
 use super::plan::{self, Scale};
 use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selected, selector_text, uid};
+use crate::search::Search;
 use crate::{Context, discover};
 use api_client::events::Level;
 use api_client::key::escape;
@@ -45,7 +46,7 @@ pub(super) struct Controller {
     context: Context,
     recorder: Recorder,
     /// Budgets.
-    queue: Queue<Key>,
+    pub(super) queue: Queue<Key>,
     /// Pods with the condition `DisruptionTarget` that are not being deleted.
     stale: Queue<Key>,
 }
@@ -67,15 +68,13 @@ impl Controller {
         let keys = self.queue.clone();
         self.context.informers.budgets.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);
+        let budgets = Search::new(&self.context.informers.budgets, &self.queue, &self.context.supervisor);
         self.context.informers.pods.on_change(move |delta| {
-            let pod = delta.object();
-            for budget in controller.context.informers.budgets.index().in_namespace(namespace_of(pod)) {
-                let selector = selector_of(&budget);
-                let mut states = delta.states().into_iter().flatten();
-                if states.any(|pod| may_match_labels(selector, pod.metadata.labels.as_ref())) {
-                    controller.queue.add(Key::of(budget.as_ref()));
-                }
-            }
+            let change = delta.clone();
+            budgets.queue(namespace_of(delta.object()), move |budget| {
+                let mut states = change.states().into_iter().flatten();
+                states.any(|pod| may_match_labels(selector_of(budget), pod.metadata.labels.as_ref()))
+            });
             if let Delta::Applied { new, .. } = delta
                 && let Some(left) = plan::disruption_left(new, Timestamp::now())
             {

@@ -161,6 +161,22 @@ async fn a_long_selector_is_not_read_for_each_change_of_a_pod() {
 }
 
 #[tokio::test]
+async fn the_handler_of_pods_does_not_read_thousands_of_budgets() {
+    let context = context(&Server::default().client());
+    let controller = Controller::new(&context);
+    for number in 0..2000 {
+        let metadata = json!({"name": number.to_string(), "namespace": "a"});
+        context.informers.budgets.apply(typed(json!({"metadata": metadata, "spec": {"selector": {}}})));
+        controller.queue.done(&controller.queue.next().await);
+    }
+    context.informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "a"}})));
+    assert_eq!(controller.queue.len(), 0);
+    for _ in 0..2000 {
+        controller.queue.done(&controller.queue.next().await);
+    }
+}
+
+#[tokio::test]
 async fn the_name_of_a_budget_cannot_change_the_path_of_its_status() {
     let server = Server::default();
     let context = context(&server.client());

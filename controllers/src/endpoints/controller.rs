@@ -23,7 +23,7 @@ const STALE_RETRY: Duration = Duration::from_millis(20);
 
 pub fn start(context: &Context) {
     let queue: Queue<Key> = Queue::new("endpoint");
-    queue_on_change(&context.informers, &queue);
+    queue_on_change(context, &queue);
     // Existing Endpoints are queued once, since their Service may have been deleted while no controller ran. Later, only
     // deleted Endpoints are restored; changes by other clients are kept.
     let mut existing = context.informers.endpoints.index().list();

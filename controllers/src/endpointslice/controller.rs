@@ -38,7 +38,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(100);
 pub fn start(context: &Context) {
     let informers = &context.informers;
     let queue: Queue<Key> = Queue::with_backoff_max("endpointslice", BACKOFF_MAX);
-    queue_on_change(informers, &queue);
+    queue_on_change(context, &queue);
     let keys = queue.clone();
     informers.endpoint_slices.on_change(move |delta| {
         let meta = &delta.object().metadata;

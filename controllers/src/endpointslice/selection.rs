@@ -1,7 +1,8 @@
 //! Finds the pods that a Service selects, and the Services that select a pod.
 
-use crate::Informers;
+use crate::Context;
 use crate::objects::Labels;
+use crate::search::Search;
 use api_client::selector::may_have_all;
 use api_client::{Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -21,21 +22,19 @@ pub fn pods_of(pods: &Informer<Pod>, service: &Service) -> Vec<Arc<Pod>> {
 }
 
 /// Queues a Service when it changes, or when a pod that it selects changes.
-pub fn queue_on_change(informers: &Arc<Informers>, queue: &Queue<Key>) {
-    let keys = queue.clone();
+pub fn queue_on_change(context: &Context, queue: &Queue<Key>) {
+    let (informers, keys) = (&context.informers, queue.clone());
     informers.services.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
-    let (keys, shared) = (queue.clone(), Arc::clone(informers));
-    informers.pods.on_change(move |delta| services_of(&shared.services, delta).for_each(|key| keys.add(key)));
+    let services = Search::new(&informers.services, queue, &context.supervisor);
+    informers.pods.on_change(move |delta| {
+        let (namespace, change) = (delta.object().metadata.namespace.as_deref().unwrap_or_default(), delta.clone());
+        services.queue(namespace, move |service| concerns(&change, service));
+    });
 }
 
-/// The Services that may select a pod, before or after its change.
-fn services_of(services: &Informer<Service>, delta: &Delta<Pod>) -> impl Iterator<Item = Key> {
-    let states = delta.states();
-    let services = services.index().in_namespace(delta.object().metadata.namespace.as_deref().unwrap_or_default());
-    services.into_iter().filter_map(move |service| {
-        let concerns = states.iter().flatten().any(|pod| may_select(&service, pod.metadata.labels.as_ref()));
-        concerns.then(|| Key::of(service.as_ref()))
-    })
+/// True if the Service may select the pod, before or after its change.
+fn concerns(change: &Delta<Pod>, service: &Service) -> bool {
+    change.states().iter().flatten().any(|pod| may_select(service, pod.metadata.labels.as_ref()))
 }
 
 fn may_select(service: &Service, labels: Option<&Labels>) -> bool {
@@ -60,14 +59,13 @@ mod tests {
     #[test]
     fn the_long_selector_of_a_service_is_not_read_for_each_change_of_a_pod() {
         let labels: Labels = (0..60_000).map(|number| (format!("k{number}"), String::new())).collect();
-        let services = Informer::<Service>::detached();
         let service = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": {"selector": labels}});
-        services.apply(serde_json::from_value(service).unwrap());
+        let service = serde_json::from_value(service).unwrap();
         let pod = json!({"metadata": {"namespace": "shop", "name": "web", "labels": labels}});
         let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
         let delta = Delta::Applied { old: Some(Arc::clone(&pod)), new: pod };
         for _ in 0..5000 {
-            assert_eq!(services_of(&services, &delta).count(), 1);
+            assert!(concerns(&delta, &service));
         }
     }
 }

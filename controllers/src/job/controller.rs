@@ -7,6 +7,7 @@ use super::plan::{self, Action, End};
 use super::track::{self, Tracking};
 use crate::objects::{controller_of, name, uid};
 use crate::pods::Pods;
+use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
 use api_client::selector::may_match_labels;
@@ -57,6 +58,7 @@ pub(super) struct Controller {
     /// State of unfinished Jobs that their status does not contain.
     memory: Mutex<HashMap<Key, Memory>>,
     pub(super) queue: Queue<Key>,
+    jobs: Arc<Search<Job>>,
 }
 
 #[derive(Clone, Default)]
@@ -72,6 +74,7 @@ impl Controller {
     pub(super) fn new(context: &Context) -> Arc<Self> {
         let client = (context.client_for)(NAME);
         let recorder = context.recorder.named(NAME);
+        let queue = Queue::with_backoff_max("job", BACKOFF_MAX);
         let controller = Arc::new(Self {
             pods: Pods::new(client.clone(), recorder.clone(), &context.informers.pods),
             writes: Writes::new(&context.informers.jobs),
@@ -80,7 +83,8 @@ impl Controller {
             context: context.clone(),
             recorder,
             memory: Mutex::default(),
-            queue: Queue::with_backoff_max("job", BACKOFF_MAX),
+            jobs: Search::delayed(&context.informers.jobs, &queue, &context.supervisor, BATCH),
+            queue,
         });
         controller.watch();
         controller
@@ -124,12 +128,11 @@ impl Controller {
         let is_same =
             matches!(delta, Delta::Applied { old: Some(old), new } if old.metadata.labels == new.metadata.labels);
         if !is_same || had_owner {
-            for job in self.context.informers.jobs.index().in_namespace(namespace) {
+            let pod = Arc::clone(pod);
+            self.jobs.queue(namespace, move |job| {
                 let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                if may_match_labels(selector, pod.metadata.labels.as_ref()) {
-                    self.queue.add_after(Key::of(job.as_ref()), BATCH);
-                }
-            }
+                may_match_labels(selector, pod.metadata.labels.as_ref())
+            });
         }
     }
 

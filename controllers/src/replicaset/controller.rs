@@ -6,6 +6,7 @@ use crate::objects::{
     controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected, uid,
 };
 use crate::pods::{Pods, from_template};
+use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::selector::matches_labels;
 use api_client::worker::{self, Next};
@@ -46,18 +47,21 @@ pub(super) struct Controller<K> {
     informer: Arc<Informer<K>>,
     pods: Pods,
     pub(super) queue: Queue<Key>,
+    sets: Arc<Search<K>>,
 }
 
 impl<K: Kind> Controller<K> {
     /// Creates a controller that fills its queue from the context's informers.
     pub(super) fn new(context: &Context) -> Arc<Self> {
         let client = (context.client_for)(K::NAME);
+        let (informer, queue) = (Arc::clone(K::informer(&context.informers)), Queue::new(K::QUEUE));
         let controller = Arc::new(Self {
             pods: Pods::new(client.clone(), context.recorder.named(K::NAME), &context.informers.pods),
             client,
             context: context.clone(),
-            informer: Arc::clone(K::informer(&context.informers)),
-            queue: Queue::new(K::QUEUE),
+            sets: Search::new(&informer, &queue, &context.supervisor),
+            informer,
+            queue,
         });
         controller.watch();
         controller
@@ -103,16 +107,13 @@ impl<K: Kind> Controller<K> {
         self.queue.add_after(key, plan::batch_delay(pods));
     }
 
-    fn orphan_changed(&self, pod: &Pod) {
+    fn orphan_changed(&self, pod: &Arc<Pod>) {
         if controller_of(&pod.metadata).is_some() {
             return;
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        for set in self.informer.index().in_namespace(namespace) {
-            if set.may_select(pod.metadata.labels.as_ref()) {
-                self.queue.add(Key::of(set.as_ref()));
-            }
-        }
+        let pod = Arc::clone(pod);
+        self.sets.queue(namespace, move |set| set.may_select(pod.metadata.labels.as_ref()));
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {

@@ -8,6 +8,7 @@ use crate::objects::{
     controller_of, ignore_gone_or_changed, is_namespace_terminating, is_terminating, name, next_available_seconds, uid,
 };
 use crate::pods::pods_at_a_time;
+use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
 use api_client::selector::may_match_labels;
@@ -50,6 +51,7 @@ pub(super) struct Controller {
     pod_writes: Writes<Pod>,
     set_writes: Writes<StatefulSet>,
     queue: Queue<Key>,
+    sets: Arc<Search<StatefulSet>>,
 }
 
 impl Controller {
@@ -57,6 +59,7 @@ impl Controller {
     pub(super) fn new(context: &Context) -> Arc<Self> {
         let client = (context.client_for)(NAME);
         let recorder = context.recorder.named(NAME);
+        let queue = Queue::new("statefulset");
         let controller = Arc::new(Self {
             claims: Claims::new(client.clone(), &context.informers.claims, recorder.clone()),
             client,
@@ -64,7 +67,8 @@ impl Controller {
             context: context.clone(),
             pod_writes: Writes::new(&context.informers.pods),
             set_writes: Writes::new(&context.informers.stateful_sets),
-            queue: Queue::new("statefulset"),
+            sets: Search::new(&context.informers.stateful_sets, &queue, &context.supervisor),
+            queue,
         });
         controller.watch();
         controller
@@ -88,11 +92,8 @@ impl Controller {
             return;
         }
         let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
-        for set in self.context.informers.stateful_sets.index().in_namespace(namespace) {
-            if identity::is_claim(&set, name(&claim.metadata)) {
-                self.queue.add(Key::of(set.as_ref()));
-            }
-        }
+        let claim = name(&claim.metadata).to_owned();
+        self.sets.queue(namespace, move |set| identity::is_claim(set, &claim));
     }
 
     /// A change of a pod concerns its owner, or every set that may adopt it.
@@ -112,11 +113,8 @@ impl Controller {
         if controller_of(&pod.metadata).is_some() {
             return;
         }
-        for set in self.context.informers.stateful_sets.index().in_namespace(namespace) {
-            if may_match_labels(Some(&set.spec.selector), pod.metadata.labels.as_ref()) {
-                self.queue.add(Key::of(set.as_ref()));
-            }
-        }
+        let pod = Arc::clone(pod);
+        self.sets.queue(namespace, move |set| may_match_labels(Some(&set.spec.selector), pod.metadata.labels.as_ref()));
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, Failure> {
