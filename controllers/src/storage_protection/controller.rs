@@ -21,24 +21,30 @@ const WORKERS: usize = 1;
 const PAGE_PODS: u32 = 500;
 
 pub fn start_claims(context: &Context) {
-    let queue = Queue::new(CLAIMS);
-    add_changed(&context.informers.claims, &queue, plan::CLAIM);
-    let keys = queue.clone();
-    context.informers.pods.on_change(move |delta| {
-        let pod = delta.object();
-        if !matches!(delta, Delta::Deleted(_)) && !plan::is_shut_down(pod) {
-            return;
-        }
-        let namespace = pod.metadata.namespace.clone().unwrap_or_default();
-        for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            plan::claim_of(pod, volume).into_iter().for_each(|claim| keys.add(Key::new(namespace.as_str(), claim)));
-        }
-    });
+    let queue = follow_claims(&context.informers);
     let (client, informers) = ((context.client_for)(CLAIMS), Arc::clone(&context.informers));
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
         let (client, informers) = (client.clone(), Arc::clone(&informers));
         async move { reconcile_claim(&client, &informers, &key).await }
     });
+}
+
+/// Returns the queue of claims. Namespaces take turns, because the release of each claim lists all pods of its namespace.
+pub(super) fn follow_claims(informers: &Informers) -> Queue<Key> {
+    let queue = Queue::fair(CLAIMS);
+    add_changed(&informers.claims, &queue, plan::CLAIM);
+    let (keys, claims) = (queue.clone(), Arc::clone(&informers.claims));
+    informers.pods.on_change(move |delta| {
+        let pod = delta.object();
+        if !matches!(delta, Delta::Deleted(_)) && !plan::is_shut_down(pod) {
+            return;
+        }
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let names = volumes.filter_map(|volume| plan::claim_of(pod, volume));
+        names.filter_map(|name| claims.index().existing_key(namespace, &name)).for_each(|key| keys.add(key));
+    });
+    queue
 }
 
 pub(super) async fn reconcile_claim(client: &Client, informers: &Informers, key: &Key) -> Result<Next, Error> {

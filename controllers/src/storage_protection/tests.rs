@@ -1,4 +1,4 @@
-use super::controller::{reconcile_claim, reconcile_class, reconcile_volume};
+use super::controller::{follow_claims, reconcile_claim, reconcile_class, reconcile_volume};
 use super::plan;
 use crate::Informers;
 use api_client::testing::Server;
@@ -126,4 +126,26 @@ async fn the_possible_users_of_a_claim_are_read_in_pieces() {
     let work = reconcile_claim(&client, &informers, &key);
     crate::testing::assert_reads_in_pieces(&server, "/api/v1/namespaces/a/pods", work).await.unwrap();
     assert_eq!(server.get(CLAIM), None);
+}
+
+#[test]
+fn a_claim_that_does_not_exist_is_not_queued() {
+    let informers = Informers::detached();
+    let queue = follow_claims(&informers);
+    informers.pods.apply(serde_json::from_value(pod("")).unwrap());
+    informers.pods.delete(&Key::new("a", "p"));
+    assert!(queue.is_empty());
+}
+
+#[tokio::test]
+async fn namespaces_take_turns_for_the_release_of_claims() {
+    let informers = Informers::detached();
+    let queue = follow_claims(&informers);
+    for (namespace, name) in [("a", "1"), ("a", "2"), ("b", "1")] {
+        let mut claim = deleted("PersistentVolumeClaim", name, plan::CLAIM);
+        claim["metadata"]["namespace"] = json!(namespace);
+        informers.claims.apply(serde_json::from_value(claim).unwrap());
+    }
+    queue.done(&queue.next().await);
+    assert_eq!(queue.next().await, Key::new("b", "1"));
 }
