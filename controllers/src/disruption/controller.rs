@@ -57,7 +57,7 @@ impl Controller {
             client: (context.client_for)(NAME),
             context: context.clone(),
             recorder: context.recorder.named(COMPONENT),
-            queue: Queue::new("disruption"),
+            queue: Queue::fair("disruption"),
             stale: Queue::new("stale_pod_disruption"),
         });
         controller.watch();
@@ -151,9 +151,11 @@ impl Controller {
                 }
                 Err(error) => return Err(error_message(&error)),
             };
-            let (uid, replicas) =
-                (uid(&scale.metadata).to_owned(), scale.spec.and_then(|spec| spec.replicas).unwrap_or(0));
-            scales.insert(uid.clone(), Scale { uid, replicas });
+            if uid(&scale.metadata) != owner.uid {
+                break;
+            }
+            let replicas = scale.spec.and_then(|spec| spec.replicas).unwrap_or(0);
+            scales.insert(owner.uid.clone(), Scale { uid: owner.uid.clone(), replicas });
         }
         Ok(scales)
     }

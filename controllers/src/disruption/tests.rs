@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReferen
 use kube::client::Body;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const NOW: &str = "2026-01-01T01:00:00Z";
@@ -144,6 +145,30 @@ async fn events_of_budgets_name_the_selector_and_owners_without_replicas() {
         let events = posted_events(&server).await;
         assert!(events[0].starts_with("controllermanager ") && events[0].contains(wanted), "{events:?}");
     }
+}
+
+#[tokio::test]
+async fn the_search_for_owners_ends_at_one_with_another_uid() {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&reads);
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let (_, mut body) = respond(request.uri().path());
+        if request.uri().path().ends_with("/scale") {
+            counted.fetch_add(1, Ordering::Relaxed);
+            body = json!({"metadata": {"uid": "real"}});
+        }
+        std::future::ready(http::Response::builder().body(Body::from(body.to_string().into_bytes())))
+    });
+    let context = context(&kube::Client::new(service, "a"));
+    for name in ["p", "q", "r"] {
+        let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": name, "controller": true});
+        let metadata = json!({"name": name, "namespace": "a", "ownerReferences": [owner]});
+        context.informers.pods.apply(typed(json!({"metadata": metadata})));
+    }
+    let spec = json!({"maxUnavailable": 1, "selector": {}});
+    context.informers.budgets.apply(typed(json!({"metadata": {"name": "web", "namespace": "a"}, "spec": spec})));
+    Controller::new(&context).reconcile(Key::new("a", "web")).await.unwrap();
+    assert_eq!(reads.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
