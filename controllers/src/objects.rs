@@ -10,10 +10,6 @@ use kube::{Api, Resource};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// Longer messages in conditions are truncated. One long value of a tenant can appear in the statuses of many objects, and
-/// `--max-stored-bytes` does not stop controllers from writing statuses.
-const CONDITION_MESSAGE_BYTES_MAX: usize = 4096;
-
 pub(crate) type Labels = BTreeMap<String, String>;
 
 /// Message of an error, as the server sent it if it sent one.
@@ -22,11 +18,6 @@ pub(crate) fn error_message(error: &kube::Error) -> String {
         kube::Error::Api(status) => status.message.clone(),
         other => other.to_string(),
     }
-}
-
-/// Truncates a message for a condition.
-pub(crate) fn condition_message(message: String) -> String {
-    api_client::events::cut(message, CONDITION_MESSAGE_BYTES_MAX)
 }
 
 /// A selector as Go prints it in the messages of kube-controller-manager.

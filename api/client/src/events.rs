@@ -27,6 +27,9 @@ const QUEUE_EVENTS_MAX: usize = 1000;
 const POSTS_IN_FLIGHT_MAX: usize = 64;
 /// Longest message of an event with an action, in bytes; longer ones are truncated (client-go: 1,024).
 const ACTION_MESSAGE_BYTES_MAX: usize = 1024;
+/// Longer messages in conditions are truncated. One long value of a tenant can appear in the statuses of many objects, and
+/// `--max-stored-bytes` does not stop controllers from writing statuses.
+const CONDITION_MESSAGE_BYTES_MAX: usize = 4096;
 /// Longest message of other events, in bytes. client-go has no limit here, but messages can quote errors with user input.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// File in which the kernel reports the host name.
@@ -154,8 +157,13 @@ impl Recorder {
     }
 }
 
+/// Truncates a message for a condition in a status.
+pub fn condition_message(message: String) -> String {
+    cut(message, CONDITION_MESSAGE_BYTES_MAX)
+}
+
 /// Truncates a long message and appends dots, as client-go does.
-pub fn cut(mut message: String, bytes_max: usize) -> String {
+fn cut(mut message: String, bytes_max: usize) -> String {
     const DOTS: &str = " ...";
     if message.len() > bytes_max {
         message.truncate(message.floor_char_boundary(bytes_max - DOTS.len()));

@@ -3,6 +3,7 @@
 use crate::plugins::default_preemption::PREEMPTION_REASON;
 use crate::pod_info::{PodInfo, nominated_node};
 use api_client::Poster;
+use api_client::events::condition_message;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -59,7 +60,7 @@ pub(crate) async fn mark(
     message: &str,
     nominated: Option<&str>,
 ) -> Result<(), kube::Error> {
-    let current = pod.condition("PodScheduled");
+    let (current, message) = (pod.condition("PodScheduled"), &condition_message(message.to_owned()));
     let same = |text: &Option<String>, wanted: &str| text.as_deref() == Some(wanted);
     let is_marked = current.is_some_and(|current| {
         current.status == "False" && same(&current.reason, reason) && same(&current.message, message)
@@ -115,4 +116,24 @@ fn unless_outdated<T>(response: Result<T, kube::Error>) -> Result<(), kube::Erro
 
 pub(crate) fn pods(client: &Client, pod: &PodInfo) -> Api<Pod> {
     Api::namespaced(client.clone(), pod.pod.metadata.namespace.as_deref().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{object, pod};
+    use api_client::testing::Server;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn a_long_message_is_truncated_and_written_once() {
+        const PATH: &str = "/api/v1/namespaces/a/pods/p";
+        let (pending, long) = (pod("p"), "x".repeat(1_000_000));
+        let server = Server::with([(PATH, json!(&*pending.pod))]);
+        mark(&server.client(), &pending, "Unschedulable", &long, None).await.unwrap();
+        let marked = PodInfo::new(Arc::new(object(server.get(PATH).unwrap())));
+        assert_eq!(marked.condition("PodScheduled").unwrap().message.as_ref().unwrap().len(), 4096);
+        mark(&server.client(), &marked, "Unschedulable", &long, None).await.unwrap();
+        assert_eq!(server.writes().len(), 1);
+    }
 }

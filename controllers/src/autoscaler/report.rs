@@ -1,8 +1,7 @@
 //! Collects the status of an autoscaler during a sync, and posts its events.
 
-use crate::objects::condition_message;
 use api_client::Recorder;
-use api_client::events::Level;
+use api_client::events::{Level, condition_message};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,

@@ -1,6 +1,7 @@
 //! Computes the status of a PodDisruptionBudget from its pods. Pure.
 
-use crate::objects::{condition_message, controller_of, is_finished, is_terminating, name, ready_condition, share_of};
+use crate::objects::{controller_of, is_finished, is_terminating, name, ready_condition, share_of};
+use api_client::events::condition_message;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};

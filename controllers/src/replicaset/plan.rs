@@ -1,8 +1,9 @@
 //! Decides which pods to create or delete for a ReplicaSet, and computes its status. Pure.
 
 use super::rank;
-use crate::objects::{condition_message, is_active, is_available, is_finished, is_terminating, ready_condition};
+use crate::objects::{is_active, is_available, is_finished, is_terminating, ready_condition};
 use crate::pods::BURST_PODS_MAX;
+use api_client::events::condition_message;
 use api_client::selector::matches_labels;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
