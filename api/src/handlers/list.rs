@@ -7,6 +7,7 @@ use super::{Call, list_body, partial, pretty, protobuf, table};
 use crate::http::usage::WorkingBytes;
 use crate::http::{Body, Query, respond};
 use crate::registry::form::Form;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gotext::quote;
@@ -103,6 +104,9 @@ impl Call<'_> {
         let items = if let View::Table(_) = output.view { "rows" } else { "items" };
         if output.encoding == Encoding::Protobuf && json.len() > CONVERTED_AT_ONCE_BYTES_MAX {
             return self.registry().lane().run_for(self.cx.user.owner(), || self.list_as(output, json, items)).await;
+        }
+        if output.encoding != Encoding::Json && json.len() > BRIEF_OBJECT_BYTES_MAX {
+            self.registry().wait_for_turn(&self.cx.user).await;
         }
         self.list_as(output, json, items)
     }

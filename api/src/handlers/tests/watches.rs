@@ -441,6 +441,22 @@ async fn the_requests_of_a_user_parse_large_objects_in_turns() {
     }
 }
 
+#[tokio::test]
+async fn the_yaml_lists_of_a_user_are_converted_in_turns() {
+    const REQUESTS: usize = 25;
+    let server = Server::start().await;
+    for name in ["a", "b"] {
+        server.post(MAPS, &json!({"metadata": {"name": name}, "data": {"k": "x".repeat(20_000)}})).await.expect(201);
+    }
+    // Waits for the cache.
+    server.get(MAPS).await.expect(200);
+    let path = format!("{MAPS}?resourceVersion=0");
+    let requests = (0..REQUESTS).map(|_| server.send(Method::GET, &path, &[("accept", "application/yaml")], ""));
+    let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
+    assert!(replies.iter().all(|reply| reply.code == 200));
+    assert!(polls >= REQUESTS, "{polls} polls");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_watch_converts_large_events_of_its_own_to_protobuf_in_the_slow_lane() {
     const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
