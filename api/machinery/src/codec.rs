@@ -148,9 +148,14 @@ pub fn encode_as(format: Format, value: &Value) -> Bytes {
     }
 }
 
-/// Converts a JSON body to YAML.
+/// Converts a response of this server to YAML.
 pub fn json_to_yaml(body: &[u8]) -> Result<Bytes, DecodeError> {
-    decode_json(body).map(|value| yaml::encode(&value))
+    decode_own_response(body).map(|value| yaml::encode(&value))
+}
+
+fn decode_own_response(body: &[u8]) -> Result<Value, DecodeError> {
+    DECODES.fetch_add(1, Ordering::Relaxed);
+    Ok(json::decode(body, &Budget::of_own_response())?.value)
 }
 
 /// The message of status 400 for a body that could not be decoded, as in kube-apiserver.

@@ -8,7 +8,7 @@ use std::mem::size_of;
 
 use serde_json::{Map, Value};
 
-use super::PROBLEMS_MAX;
+use super::{NESTING_DEPTH_MAX, PROBLEMS_MAX};
 
 /// Memory limit for the decoded form of one request; larger ones get status 413. It is what the largest object that can be
 /// stored (1.5 MiB of JSON) needs if it consists of maps with one short field each, such as an OpenAPI schema without
@@ -25,6 +25,9 @@ const NODE_BYTES: usize = NODE_FIELDS * (size_of::<String>() + size_of::<Value>(
 const NODE_FIELDS_MIN: usize = 5;
 /// Capacity that a list allocates for its first item.
 const LIST_CAPACITY_MIN: usize = 4;
+
+/// Levels around an object in a table: the table, its rows and one row.
+const TABLE_DEPTH: usize = 3;
 
 /// Maximum number of duplicate fields that are examined. At most [`PROBLEMS_MAX`] different ones are reported.
 const DUPLICATES_MAX: usize = 10 * PROBLEMS_MAX;
@@ -56,6 +59,8 @@ pub(crate) struct Budget {
     left: Cell<usize>,
     /// Shared by all JSON documents within a protobuf body.
     duplicates_left: Cell<usize>,
+    /// Deepest nesting of lists and maps.
+    pub(super) depth_max: usize,
 }
 
 impl Budget {
@@ -65,7 +70,17 @@ impl Budget {
     }
 
     pub(crate) fn of(limit: usize) -> Budget {
-        Budget { limit, left: Cell::new(limit), duplicates_left: Cell::new(DUPLICATES_MAX) }
+        Budget {
+            limit,
+            left: Cell::new(limit),
+            duplicates_left: Cell::new(DUPLICATES_MAX),
+            depth_max: NESTING_DEPTH_MAX,
+        }
+    }
+
+    /// The budget for a response of this server, which can have stored objects in a list or a table.
+    pub(super) fn of_own_response() -> Budget {
+        Budget { depth_max: NESTING_DEPTH_MAX + TABLE_DEPTH, ..Budget::of(usize::MAX) }
     }
 
     /// Number of bytes counted so far.

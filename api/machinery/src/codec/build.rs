@@ -7,8 +7,8 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
+use super::PROBLEMS_MAX;
 use super::budget::{Budget, Exceeded};
-use super::{NESTING_DEPTH_MAX, PROBLEMS_MAX};
 use crate::value;
 
 /// Longest field name that the path in an error message shows, in bytes; longer ones are truncated. The longest valid name,
@@ -27,7 +27,7 @@ pub(super) struct Findings<'a> {
 /// Limit that stopped a decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// The document has more than [`NESTING_DEPTH_MAX`] levels.
+    /// The document has more levels than the budget allows.
     Depth,
     /// The value needs more memory than the budget has.
     Memory,
@@ -127,7 +127,7 @@ impl<'a> Seed<'a> {
     where
         'a: 'b,
     {
-        if self.depth >= NESTING_DEPTH_MAX {
+        if self.depth >= self.findings.budget.depth_max {
             return Err(self.findings.stop(Stop::Depth));
         }
         Ok(Seed { findings: self.findings, depth: self.depth + 1, at: Some(place) })

@@ -311,3 +311,13 @@ fn the_name_of_a_field_counts_before_its_value_is_decoded() {
     assert!(serde::de::DeserializeSeed::deserialize(findings.seed(), &mut parser).is_err());
     assert_eq!(findings.stopped(), Some(build::Stop::Memory));
 }
+
+#[test]
+fn the_deepest_object_can_be_in_a_table_in_yaml() {
+    let object = format!("{}0{}", r#"{"a":"#.repeat(NESTING_DEPTH_MAX), "}".repeat(NESTING_DEPTH_MAX));
+    decode(Format::Json, object.as_bytes()).unwrap();
+    let table = format!(r#"{{"kind":"Table","rows":[{{"object":{object}}}]}}"#);
+    let whole = json_to_yaml(table.as_bytes()).unwrap();
+    let pieces: Result<Vec<_>, _> = YamlList::new(table.into(), "rows").unwrap().collect();
+    assert_eq!(pieces.unwrap().concat(), whole);
+}

@@ -1,6 +1,6 @@
 //! Long lists as YAML, made piece by piece: the decoded form of a whole list would occupy ten times the list's length.
 
-use super::{DecodeError, decode_json, yaml};
+use super::{DecodeError, decode_own_response, yaml};
 use crate::partial::end_of_map;
 use bytes::{Buf, Bytes};
 use serde_json::{Map, Value};
@@ -33,7 +33,7 @@ impl YamlList {
         let start = memchr::memmem::find(&json, name.as_bytes()).ok_or_else(no_list)? + name.len();
         let mut envelope = json.split_to(start).to_vec();
         envelope.extend_from_slice(b"]}");
-        let envelope = text(&decode_json(&envelope)?)?;
+        let envelope = text(&decode_own_response(&envelope)?)?;
         let empty = format!("{field}: []\n");
         let at = envelope.find(&format!("\n{empty}")).ok_or_else(no_list)? + 1;
         let (head, tail) = (format!("{}{field}:\n", &envelope[..at]), envelope[at + empty.len()..].to_owned());
@@ -49,7 +49,7 @@ impl YamlList {
             return Ok(false);
         }
         let length = end_of_map(&self.json[1..]).map_or(self.json.len(), |inside| 1 + inside);
-        let item = decode_json(&self.json.split_to(length))?;
+        let item = decode_own_response(&self.json.split_to(length))?;
         // Within a list, so that it is indented as there.
         let list = Map::from_iter([(self.field.to_owned(), Value::Array(vec![item]))]);
         let list = text(&Value::Object(list))?;
