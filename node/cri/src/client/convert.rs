@@ -6,6 +6,9 @@ use jiff::Timestamp;
 use std::path::Path;
 use std::sync::LazyLock;
 
+/// A longer message of a container is truncated. That of a failed start can quote the whole command.
+const MESSAGE_BYTES_MAX: usize = 16 << 10;
+
 /// Paths hidden from containers unless they request an unmasked `/proc` (kubelet: `defaultMaskedPaths`). Always sent,
 /// because the runtime hides nothing if the list is empty.
 const MASKED_PATHS: [&str; 12] = [
@@ -325,7 +328,7 @@ pub(super) fn container_status(sandbox_id: String, status: proto::ContainerStatu
         finished_at: time(status.finished_at),
         exit_code: status.exit_code,
         reason: status.reason,
-        message: status.message,
+        message: status.message[..status.message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned(),
         image: status.image.unwrap_or_default().image,
         image_ref: status.image_ref,
         log_path: status.log_path,
@@ -360,6 +363,12 @@ fn time(nanoseconds: i64) -> Option<Timestamp> {
 mod tests {
     use super::*;
     use proto::NamespaceMode::{Container, Node, Pod};
+
+    #[test]
+    fn a_long_message_of_a_container_is_truncated() {
+        let status = proto::ContainerStatus { message: "x".repeat(500_000), ..Default::default() };
+        assert_eq!(container_status(String::new(), status).message.len(), 16 << 10);
+    }
 
     #[test]
     fn pods_use_their_own_namespaces_unless_they_request_those_of_the_host() {
