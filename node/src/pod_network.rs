@@ -161,16 +161,19 @@ impl Network {
 
     /// A node that was deleted and has registered again has new ranges, or one more. Its pods are started again with new addresses.
     async fn stop_pods_outside(&self, ranges: &[IpNet]) -> Result<(), node_cri::Error> {
-        for sandbox in self.runtime.list_pod_sandboxes(None).await?.into_iter().filter(|sandbox| sandbox.ready) {
-            let status = self.runtime.pod_sandbox_status(&sandbox.id).await?;
+        for id in self.runtime.ready_sandboxes().await? {
+            let status = match self.runtime.pod_sandbox_status(&id).await {
+                Err(error) if error.is_not_found() => continue,
+                status => status?,
+            };
             let mut addresses = status.ips.iter().filter_map(|address| address.parse::<IpAddr>().ok());
             let lacks_family = (1..ranges.len()).contains(&status.ips.len());
             if lacks_family || addresses.any(|address| !ranges.iter().any(|range| range.contains(&address))) {
                 tracing::info!(
-                    pod = sandbox.name,
+                    pod = status.name,
                     "stopping a pod whose addresses do not match the ranges of this node"
                 );
-                self.runtime.stop_pod_sandbox(&sandbox.id).await?;
+                self.runtime.stop_pod_sandbox(&id).await?;
             }
         }
         Ok(())

@@ -224,6 +224,10 @@ impl Runtime for Client {
         Ok(found)
     }
 
+    async fn ready_sandboxes(&self) -> Result<Vec<String>> {
+        Ok(self.sandboxes(convert::ready_sandboxes()).await?.into_iter().map(|sandbox| sandbox.id).collect())
+    }
+
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
         if self.restricts_sources {
             self.restrict_sources(sandbox).await?;

@@ -64,6 +64,11 @@ pub trait Runtime: Send + Sync + 'static {
     async fn pod_sandbox_status(&self, id: &str) -> Result<SandboxStatus>;
     /// Lists the sandboxes of a pod, or all.
     async fn list_pod_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<SandboxStatus>>;
+    /// Lists the ids of all ready sandboxes. Unlike the list of all, it does not grow with the number of ended pods.
+    async fn ready_sandboxes(&self) -> Result<Vec<String>> {
+        let all = self.list_pod_sandboxes(None).await?;
+        Ok(all.into_iter().filter(|sandbox| sandbox.ready).map(|sandbox| sandbox.id).collect())
+    }
     /// Creates a container and returns its id.
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String>;
     async fn start_container(&self, id: &str) -> Result<()>;

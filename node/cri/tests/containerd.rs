@@ -151,8 +151,32 @@ async fn scenario(directory: &Path) {
     assert!(client.container_status(&web).await.unwrap_err().is_not_found());
     client.stop_pod_sandbox(&sandbox).await.unwrap();
     client.remove_container(&web).await.unwrap();
+
+    stopped_sandboxes_do_not_block_the_periodic_list(&client, &pod).await;
     stop.cancel();
     runtime.await.unwrap();
+}
+
+async fn stopped_sandboxes_do_not_block_the_periodic_list(client: &Client, template: &SandboxConfig) {
+    let mut stopped = Vec::new();
+    // Together, they exceed the 16 MiB of a response.
+    for number in 0..6 {
+        let annotations = [("large".to_owned(), "x".repeat(3 << 20))].into();
+        let pod = SandboxConfig { uid: format!("ended-{number}"), annotations, ..template.clone() };
+        let id = client.run_pod_sandbox(&pod).await.unwrap();
+        assert_eq!(client.ready_sandboxes().await.unwrap(), [id.as_str()]);
+        client.stop_pod_sandbox(&id).await.unwrap();
+        stopped.push(id);
+    }
+    assert!(client.list_pod_sandboxes(None).await.is_err());
+    // The first list that ends from now on can have begun earlier.
+    for _ in 0..2 {
+        let before = client.listed_at();
+        until(|| async { (client.listed_at() > before).then_some(()) }).await.unwrap();
+    }
+    for id in stopped {
+        client.remove_pod_sandbox(&id).await.unwrap();
+    }
 }
 
 async fn start(directory: &Path) -> (Client, tokio::task::JoinHandle<()>, CancellationToken) {

@@ -18,6 +18,8 @@ pub(super) const RECURSIVE_ANNOTATION: &str = "raftsman.io/recursive-read-only";
 const ANNOTATION_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of a pod's annotations that are passed to the runtime.
 const ANNOTATIONS_BYTES_MAX: usize = 32 << 10;
+/// Tags and lengths of an annotation in protobuf, at most.
+const ANNOTATION_FRAME_BYTES: usize = 9;
 /// Longest host name. Longer ones are truncated, without a dot or dash at the end, as by the kubelet.
 const HOSTNAME_BYTES_MAX: usize = 63;
 
@@ -72,7 +74,7 @@ pub(crate) fn wants_recursive_read_only(mount: &VolumeMount) -> bool {
 fn annotations(all: Option<&BTreeMap<String, String>>) -> BTreeMap<String, String> {
     let mut left = ANNOTATIONS_BYTES_MAX;
     let short = all.into_iter().flatten().filter(|(key, value)| {
-        let bytes = key.len() + value.len();
+        let bytes = key.len() + value.len() + ANNOTATION_FRAME_BYTES;
         let fits = bytes <= ANNOTATION_BYTES_MAX && bytes <= left;
         left -= if fits { bytes } else { 0 };
         fits
@@ -136,11 +138,14 @@ mod tests {
 
     #[test]
     fn only_short_annotations_are_passed_to_the_runtime() {
-        let annotations = (0..100).map(|number| (format!("a{number:03}"), "x".repeat(1020)));
+        let annotations = (0..100).map(|number| (format!("a{number:03}"), "x".repeat(1011)));
         let annotations: BTreeMap<_, _> = annotations.chain([("a".to_owned(), "x".repeat(200 << 10))]).collect();
         let pod = json!({"metadata": {"name": "p", "annotations": annotations}, "spec": {"containers": []}});
         let passed = sandbox(&serde_json::from_value(pod).unwrap(), 0, String::new()).annotations;
         assert_eq!((passed.len(), passed.contains_key("a000"), passed.contains_key("a")), (32, true, false));
+
+        let empty: BTreeMap<_, _> = (0..10_000).map(|number| (format!("{number:04}"), String::new())).collect();
+        assert_eq!(super::annotations(Some(&empty)).len(), ANNOTATIONS_BYTES_MAX / 13);
     }
 
     #[test]

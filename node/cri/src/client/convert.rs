@@ -309,6 +309,11 @@ pub(super) fn sandbox_status(status: proto::PodSandboxStatus) -> SandboxStatus {
     }
 }
 
+pub(super) fn ready_sandboxes() -> proto::PodSandboxFilter {
+    let ready = proto::PodSandboxStateValue { state: proto::PodSandboxState::SandboxReady.into() };
+    proto::PodSandboxFilter { state: Some(ready), ..Default::default() }
+}
+
 pub(super) fn container_status(sandbox_id: String, status: proto::ContainerStatus) -> ContainerStatus {
     let metadata = status.metadata.unwrap_or_default();
     let state = match proto::ContainerState::try_from(status.state) {

@@ -1,6 +1,6 @@
-//! Detects changed pods by listing all sandboxes and containers periodically.
+//! Detects changed pods by listing the ready sandboxes and all containers periodically.
 
-use super::{Client, proto};
+use super::{Client, convert, proto};
 use crate::types::{Change, LABEL_POD_UID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +41,8 @@ impl Client {
 
     async fn list(&self) -> crate::Result<Seen> {
         let mut seen = Seen::new();
-        for sandbox in self.sandboxes(proto::PodSandboxFilter::default()).await? {
+        // The sandboxes of ended pods stay, and with their annotations they can exceed the size of a response.
+        for sandbox in self.sandboxes(convert::ready_sandboxes()).await? {
             let uid = sandbox.metadata.unwrap_or_default().uid;
             seen.entry(uid).or_default().insert(sandbox.id, sandbox.state);
         }
