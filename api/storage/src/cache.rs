@@ -257,6 +257,7 @@ impl Cache {
     pub(crate) fn take(
         &self,
         subscription: &mut Subscription,
+        wanted: usize,
         taken: &mut ChangeBatch,
         waker: &Waker,
     ) -> (TakeOutcome, i64) {
@@ -265,7 +266,7 @@ impl Cache {
             return (TakeOutcome::Lost, 0);
         }
         let revision = inner.revision;
-        (inner.window.take(&mut subscription.cursor, taken, waker), revision)
+        (inner.window.take(&mut subscription.cursor, wanted, taken, waker), revision)
     }
 
     /// Replaces the whole content, when the cache is first filled or after the store has compacted the feed's revision.

@@ -38,7 +38,8 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// Limit for the work between two yields of the task. Each step counts once per condition of the watch's selectors.
+/// Limit for the work between two yields of the task. Each step and each change from the cache counts once per condition of
+/// the watch's selectors.
 const TURN_CONDITIONS_MAX: usize = 500;
 
 /// An open watch. Dropping it ends it.
@@ -214,7 +215,10 @@ impl Watch {
             return Poll::Ready(true);
         };
         let mut taken = ChangeBatch::new();
-        let (ahead, revision) = cache.take(subscription, &mut taken, context.waker());
+        let conditions = self.source.scope.predicate.conditions();
+        let wanted = TURN_CONDITIONS_MAX / conditions.max(1);
+        let (ahead, revision) = cache.take(subscription, wanted, &mut taken, context.waker());
+        self.turn_conditions += conditions * taken.len();
         match ahead {
             TakeOutcome::Changes => {
                 // If the watch began at a revision that the cache had not reached, skip the changes up to it.

@@ -149,8 +149,14 @@ impl Window {
         self.topics.leave(cursor.topic, cursor.armed);
     }
 
-    /// Moves the next changes to `taken`, whole revisions only. Registers the waker if there are none.
-    pub(crate) fn take(&mut self, cursor: &mut Cursor, taken: &mut ChangeBatch, waker: &Waker) -> TakeOutcome {
+    /// Moves up to `wanted` changes to `taken`, but whole revisions only. Registers the waker if there are none.
+    pub(crate) fn take(
+        &mut self,
+        cursor: &mut Cursor,
+        wanted: usize,
+        taken: &mut ChangeBatch,
+        waker: &Waker,
+    ) -> TakeOutcome {
         let topic = self.topics.topic(cursor.topic);
         if cursor.next < topic.base {
             return TakeOutcome::Lost;
@@ -165,7 +171,7 @@ impl Window {
             // An event also keeps the replaced state, which can be far larger.
             let previous_bytes = change.previous().map_or(0, |previous| previous.envelope().len());
             bytes += change.object().envelope().len().max(previous_bytes);
-            let is_full = taken.len() >= TAKE_CHANGES_MAX || (bytes > TAKE_BYTES_MAX && !taken.is_empty());
+            let is_full = !taken.is_empty() && (taken.len() >= wanted.min(TAKE_CHANGES_MAX) || bytes > TAKE_BYTES_MAX);
             if is_full && last != Some(change.revision()) {
                 break;
             }

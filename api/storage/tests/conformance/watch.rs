@@ -203,5 +203,5 @@ async fn a_watch_with_a_long_selector_yields_between_batches_of_changes() {
         pauses += usize::from(polled.is_pending());
         tokio::task::yield_now().await;
     }
-    assert_eq!(pauses, 3, "the window returns 64 changes at a time");
+    assert_eq!(pauses, 199, "a single change uses up a turn");
 }

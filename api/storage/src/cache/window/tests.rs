@@ -56,7 +56,7 @@ impl Rig {
         let mut revisions = Vec::new();
         loop {
             let mut taken = ChangeBatch::new();
-            match self.window.take(cursor, &mut taken, waker) {
+            match self.window.take(cursor, usize::MAX, &mut taken, waker) {
                 TakeOutcome::Changes => revisions.extend(taken.iter().map(|change| change.revision())),
                 TakeOutcome::Nothing => return Some(revisions),
                 TakeOutcome::Lost => return None,
@@ -193,7 +193,7 @@ async fn a_batch_never_splits_a_revision() {
     }
     for revision in [11, 12] {
         let mut taken = ChangeBatch::new();
-        assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), TakeOutcome::Changes);
+        assert_eq!(rig.window.take(&mut cursor, usize::MAX, &mut taken, Waker::noop()), TakeOutcome::Changes);
         assert_eq!(taken.len(), TAKE_CHANGES_MAX + 10);
         assert!(taken.iter().all(|change| change.revision() == revision));
     }
@@ -208,7 +208,7 @@ async fn a_watcher_takes_one_large_change_at_a_time() {
     }
     for wanted in [11, 12, 13, 14] {
         let mut taken = ChangeBatch::new();
-        assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), TakeOutcome::Changes);
+        assert_eq!(rig.window.take(&mut cursor, usize::MAX, &mut taken, Waker::noop()), TakeOutcome::Changes);
         assert_eq!(taken.iter().map(|change| change.revision()).collect::<Vec<_>>(), [wanted]);
     }
 }
@@ -261,6 +261,6 @@ async fn large_replaced_states_count_for_the_size_of_a_batch() {
         rig.window.push(change, &mut Vec::new());
     }
     let mut taken = ChangeBatch::new();
-    assert_eq!(rig.window.take(&mut cursor, &mut taken, Waker::noop()), TakeOutcome::Changes);
+    assert_eq!(rig.window.take(&mut cursor, usize::MAX, &mut taken, Waker::noop()), TakeOutcome::Changes);
     assert_eq!(taken.len(), 1);
 }
