@@ -5,11 +5,11 @@
 //! not from its name.
 
 use crate::files::by_descriptor;
-use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat, openat2};
+use rustix::fs::{CWD, FileType, FsWord, Mode, OFlags, ResolveFlags, fstat, fstatfs, mkdirat, openat, openat2};
 use rustix::io::Errno;
 use rustix::mount::mount_bind;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
@@ -21,6 +21,13 @@ const NEW_FOLDER_MODE: u32 = 0;
 const PERMISSIONS: u32 = 0o7777;
 /// The setgid bit, which a new folder inherits from its parent. Volumes with an `fsGroup` have it.
 const INHERITED_MODE: u32 = 0o2000;
+/// Maximum number of folders that are created for one pod in volumes in memory. Each takes about 1 KB, which counts neither
+/// for the size of the volume nor for the pod's cgroup.
+const MEMORY_FOLDERS_MAX: u64 = 4_096;
+/// File in the pod's folder that has one byte for each such folder.
+const MEMORY_FOLDERS_FILE: &str = "created-folders";
+/// The type that `statfs` reports for a tmpfs.
+const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
 /// A `subPath` cannot be mounted.
 #[derive(Debug, thiserror::Error)]
@@ -31,11 +38,11 @@ pub struct Error {
     source: io::Error,
 }
 
-/// Opens `path` in the volume. Missing folders are created with the mode of the volume's folder.
+/// Opens `path` in a volume of the pod. Missing folders are created with the mode of the volume's folder.
 ///
 /// # Errors
 /// The path leads out of the volume, or cannot be created.
-pub fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
+pub fn open(pod_folder: &Path, volume: &Path, path: &str) -> Result<OwnedFd, Error> {
     let unprepared = |source: io::Error| Error { step: "prepare subPath", source };
     let not_made = |source: io::Error| Error { step: "create subPath directory", source };
     // `O_PATH` does not open the file itself, so a volume that is a FIFO does not block.
@@ -50,7 +57,10 @@ pub fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
         };
         match beneath(&root, &done.join(name)) {
             Ok(_) => {}
-            Err(Errno::NOENT) => make(&root, &done, Path::new(name)).map_err(not_made)?,
+            Err(Errno::NOENT) => {
+                count_new_folder(pod_folder, &root).map_err(not_made)?;
+                make(&root, &done, Path::new(name)).map_err(not_made)?;
+            }
             Err(error) => return Err(unprepared(error.into())),
         }
         done.push(name);
@@ -63,6 +73,18 @@ fn beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     openat2(root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
+}
+
+/// Enforces [`MEMORY_FOLDERS_MAX`]. The count is kept in a file, because the folders outlast restarts of the agent.
+fn count_new_folder(pod_folder: &Path, volume: &OwnedFd) -> io::Result<()> {
+    if fstatfs(volume)?.f_type != TMPFS_MAGIC {
+        return Ok(());
+    }
+    let mut count = fs::File::options().create(true).append(true).open(pod_folder.join(MEMORY_FOLDERS_FILE))?;
+    if count.metadata()?.len() >= MEMORY_FOLDERS_MAX {
+        return Err(io::Error::other(format!("the pod has {MEMORY_FOLDERS_MAX} folders for mounts in memory")));
+    }
+    count.write_all(b".")
 }
 
 /// Creates a folder with the mode of the volume's folder.
@@ -105,6 +127,21 @@ pub fn bind(source: &OwnedFd, target: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
     use std::os::unix::fs::{PermissionsExt, symlink};
+
+    fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
+        super::open(tempfile::tempdir().unwrap().path(), volume, path)
+    }
+
+    #[test]
+    fn the_folders_of_a_pod_in_memory_are_limited() {
+        let (pod, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let open = |path: &str| super::open(pod.path(), volume.path(), path);
+        for number in 0..MEMORY_FOLDERS_MAX / 2 {
+            open(&format!("{number}/inner")).unwrap();
+        }
+        assert_eq!(open("more").unwrap_err().step, "create subPath directory");
+        open("0/inner").unwrap();
+    }
 
     #[test]
     fn missing_folders_are_created_and_links_out_of_the_volume_are_rejected() {

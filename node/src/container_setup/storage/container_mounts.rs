@@ -27,7 +27,7 @@ pub(crate) async fn mounts(
     lookup: impl Fn(&str) -> Option<String> + Copy,
 ) -> Result<Vec<Mount>, String> {
     let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
-    let volumes = volumes_by_name(pod);
+    let (folder, volumes) = (pod_folder(root, uid(pod)), volumes_by_name(pod));
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         // A container can have thousands of mounts, and looking up the folder of each does not yield.
         tokio::task::coop::consume_budget().await;
@@ -43,7 +43,7 @@ pub(crate) async fn mounts(
             let (reference, sub_path) = (source.reference.clone().unwrap_or_default(), part.unwrap_or_default());
             (host, image) = (PathBuf::new(), Some(MountedImage { id, reference, sub_path }));
         } else if let Some(part) = part {
-            let target = pod_folder(root, uid(pod)).join(SUB_PATHS).join(&mount.name);
+            let target = folder.join(SUB_PATHS).join(&mount.name);
             let target = target.join(&container.name).join(index.to_string());
             // Only the log has the cause: the pod's user must not learn which files exist on the host.
             let failed = |step: &str, error: &dyn std::fmt::Display| {
@@ -52,11 +52,11 @@ pub(crate) async fn mounts(
                 tracing::warn!(pod = pod.metadata.name, %error, "{failed}");
                 failed
             };
-            let (volume, bound) = (host.clone(), target.clone());
+            let (folder, volume, bound) = (folder.clone(), host.clone(), target.clone());
             let prepared = in_volumes(pod, true, move |abandoned| {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
-                let part = sub_path::open(&volume, &part);
+                let part = sub_path::open(&folder, &volume, &part);
                 fail_if_abandoned(&abandoned)?;
                 Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))
             });
@@ -83,7 +83,7 @@ pub(crate) async fn mounts(
     let all = list.clone();
     let may_be_remote = volumes.values().any(|volume| matches!(kind(volume), CLAIM | NFS) || volume.csi.is_some());
     let created = in_volumes(pod, may_be_remote, move |_| {
-        nested::create_mount_points(all, &generated);
+        nested::create_mount_points(&folder, all, &generated);
         Ok(())
     });
     created.await.map_err(|error| error.to_string())?;

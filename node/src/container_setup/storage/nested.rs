@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// `generated` has the paths of such volumes in the container. The runtime reports a mount point that cannot be created.
-pub(super) fn create_mount_points(mut mounts: Vec<Mount>, generated: &BTreeSet<String>) {
+pub(super) fn create_mount_points(pod_folder: &Path, mut mounts: Vec<Mount>, generated: &BTreeSet<String>) {
     mounts.sort_by(|one, other| Path::new(&one.container_path).cmp(Path::new(&other.container_path)));
     let mut above: Vec<&Mount> = Vec::new();
     for mount in &mounts {
@@ -16,7 +16,7 @@ pub(super) fn create_mount_points(mut mounts: Vec<Mount>, generated: &BTreeSet<S
             && let Ok(inside) = path.strip_prefix(&outer.container_path)
             // A file can only be mounted on a file of the volume.
             && !Path::new(&mount.host_path).metadata().is_ok_and(|found| !found.is_dir())
-            && let Err(error) = sub_path::open(Path::new(&outer.host_path), &inside.to_string_lossy())
+            && let Err(error) = sub_path::open(pod_folder, Path::new(&outer.host_path), &inside.to_string_lossy())
         {
             tracing::warn!(volume = outer.host_path, %error, "failed to create a mount point");
         }
