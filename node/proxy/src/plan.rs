@@ -85,11 +85,6 @@ pub(crate) fn plan(service: &Service, slices: &[Arc<EndpointSlice>], options: &O
     plan
 }
 
-/// True for the Service through which pods reach the API server.
-pub(crate) fn is_api(service: &Key) -> bool {
-    service.namespace == "default" && service.name == "kubernetes"
-}
-
 struct Planner<'a> {
     service: &'a Service,
     spec: &'a ServiceSpec,
@@ -112,7 +107,7 @@ impl Planner<'_> {
         };
         let search_cost = self.slices.iter().map(size).sum::<usize>() / SEARCHES_PER_COST;
         let mut ready_here = BTreeSet::new();
-        for port in spec.ports.iter().flatten() {
+        for (index, port) in spec.ports.iter().flatten().enumerate() {
             let protocol = Protocol::parse(port.protocol.as_deref());
             let (Some(protocol), Some(number)) = (protocol, port_number(Some(port.port))) else { continue };
             plan.cost += search_cost;
@@ -125,7 +120,8 @@ impl Planner<'_> {
             let affinity_seconds = self.affinity_seconds();
             let common = Route { has_endpoints: !anywhere.is_empty(), affinity_seconds, ..Route::default() };
             let backends = if is_local(&spec.internal_traffic_policy) { &here } else { &anywhere }.clone();
-            plan.add(cluster_ip, number, protocol, Route { backends, ..common.clone() })?;
+            let origin = if index == 0 && self.is_api() { Origin::ApiClusterIp } else { Origin::ClusterIp };
+            plan.add(cluster_ip, number, protocol, Route { origin, backends, ..common.clone() })?;
 
             let external = is_local(&spec.external_traffic_policy).then_some(here);
             let public = Route { backends: anywhere, external, ..common };
@@ -159,10 +155,16 @@ impl Planner<'_> {
             || api_servers.iter().any(|server| server.port() == port && (is_everywhere || server.ip() == ip))
     }
 
+    /// True for the Service through which pods reach the API server.
+    fn is_api(&self) -> bool {
+        let metadata = &self.service.metadata;
+        metadata.namespace.as_deref() == Some("default") && metadata.name.as_deref() == Some("kubernetes")
+    }
+
     /// The backend of the Service `kubernetes` for [`Options::local_api`]. A loopback address gets a relay, which only this
     /// node and its pods may use.
     fn local_api(&self, cluster_ip: IpAddr, plan: &mut Plan) -> Option<Backend> {
-        let api = self.options.local_api.filter(|_| is_api(&Key::of(self.service)))?;
+        let api = self.options.local_api.filter(|_| self.is_api())?;
         let ip = host::local_address(cluster_ip);
         if !api.ip().is_unspecified() {
             let sources = Family::of(ip).select(&self.options.pod_cidrs).map(|pods| vec![pods, ip.into()]);

@@ -49,6 +49,8 @@ pub(crate) struct Route {
 pub(crate) enum Origin {
     /// The way from pods to an API server on a loopback address.
     LocalApi,
+    /// The cluster IP and first port of the Service `kubernetes`.
+    ApiClusterIp,
     #[default]
     ClusterIp,
     NodePort,
@@ -64,7 +66,13 @@ pub(crate) enum Origin {
 impl Route {
     /// True if the addresses of pods are masqueraded, too, and not only those of other clients.
     pub(crate) fn masquerades_pods(&self) -> bool {
-        self.origin != Origin::ClusterIp && self.external.is_none()
+        !matches!(self.origin, Origin::ApiClusterIp | Origin::ClusterIp) && self.external.is_none()
+    }
+
+    /// True if pods need the route to reach the API server. The limits of namespaces and of sockets do not apply to these
+    /// few routes, so that other Services cannot displace them.
+    pub(crate) fn leads_to_api(&self) -> bool {
+        matches!(self.origin, Origin::LocalApi | Origin::ApiClusterIp)
     }
 
     pub(crate) fn all_backends(&self) -> impl Iterator<Item = &Backend> {

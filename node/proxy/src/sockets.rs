@@ -4,7 +4,7 @@ mod balancer;
 mod tcp;
 mod udp;
 
-use crate::route::{Frontend, Origin, Protocol, Route};
+use crate::route::{Frontend, Protocol, Route};
 use crate::table::RouteChange;
 use crate::{Options, host};
 use balancer::Balancer;
@@ -20,7 +20,7 @@ use tokio_util::sync::DropGuard;
 /// Limits for TCP connections, and separately for UDP flows. Further ones are rejected, or replace one of a client that has more.
 const FLOWS_MAX: usize = 16_384;
 const FLOWS_PER_CLIENT_MAX: usize = 2048;
-/// Maximum number of frontends with a socket, so that open files are left for the store. The relay to the API server is exempt.
+/// Maximum number of frontends with a socket, so that open files are left for the store. Routes to the API server are exempt.
 const LISTENERS_MAX: usize = 16_384;
 /// Without this limit, a few small Services could take all sockets.
 pub(crate) const LISTENERS_PER_NAMESPACE_MAX: usize = 8000;
@@ -75,7 +75,7 @@ impl Sockets {
                 }
             }
             (Some(route), Some((listener, _))) => listener.balancer.lock().route = route,
-            (Some(route), None) if self.listeners.len() >= LISTENERS_MAX && route.origin != Origin::LocalApi => {
+            (Some(route), None) if self.listeners.len() >= LISTENERS_MAX && !route.leads_to_api() => {
                 tracing::warn!(%address, "failed to serve a port of a Service: too many sockets");
                 self.waiting.insert(frontend, route);
             }
@@ -100,6 +100,7 @@ impl Sockets {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::route::Origin;
 
     #[tokio::test]
     async fn udp_flows_do_not_compete_with_tcp_connections() {
@@ -129,8 +130,10 @@ mod tests {
         assert!(sockets.listeners.contains_key(&frontend(limit + 2)));
         assert_eq!(sockets.listeners.len(), LISTENERS_MAX);
 
-        let relay = Arc::new(Route { origin: Origin::LocalApi, ..Route::default() });
-        sockets.apply(RouteChange { frontend: frontend(1), old: None, new: Some(relay) });
-        assert!(sockets.listeners.contains_key(&frontend(1)), "the relay to the API server must not wait");
+        for (port, origin) in [(1, Origin::LocalApi), (limit + 1, Origin::ApiClusterIp)] {
+            let route = Arc::new(Route { origin, ..Route::default() });
+            sockets.apply(RouteChange { frontend: frontend(port), old: None, new: Some(route) });
+            assert!(sockets.listeners.contains_key(&frontend(port)), "a route to the API server must not wait");
+        }
     }
 }

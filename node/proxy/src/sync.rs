@@ -2,7 +2,7 @@
 
 use crate::command::Error;
 use crate::kernel::Kernel;
-use crate::plan::{NAMESPACE_BYTES_MAX, Plan, is_api, plan};
+use crate::plan::{NAMESPACE_BYTES_MAX, Plan, plan};
 use crate::route::{Frontend, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
@@ -192,10 +192,9 @@ impl Proxy {
         if plan.is_cut() {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints: some ports are not served");
         }
-        // Other Services of its namespace must not cut all pods off from the API server.
-        if !is_api(key) {
-            self.limit(key, &mut plan);
-        }
+        let exempt: Vec<_> = plan.routes.extract_if(.., |_, route| route.leads_to_api()).collect();
+        self.limit(key, &mut plan);
+        plan.routes.extend(exempt);
         if self.kernel.mode == Mode::Userspace {
             // The proxy would connect to itself again and again, until this machine has no slots left as a client.
             plan.remove_backends_in(&self.networks);

@@ -77,7 +77,8 @@ fn the_service_of_the_api_is_served_in_a_namespace_without_free_sockets() {
     let ports: Vec<_> = (1..=8000).map(|port| json!({"port": port})).collect();
     let large = json!({"spec": {"clusterIPs": ["10.96.1.1"], "ports": ports}});
     assert_eq!(node.changed_routes("default", "a", large), 8000);
-    let api = json!({"spec": {"clusterIPs": ["10.96.0.1"], "ports": [{"port": 443}]}});
+    // Its further ports are not exempt.
+    let api = json!({"spec": {"clusterIPs": ["10.96.0.1"], "ports": [{"port": 443}, {"port": 444}]}});
     assert_eq!(node.changed_routes("default", "kubernetes", api), 2);
 }
 
