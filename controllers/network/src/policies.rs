@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use plan::Cluster;
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ struct Controller {
     namespaces: Arc<Informer<Namespace>>,
     resolved: Arc<Informer<ConfigMap>>,
     queue: Queue<Key>,
+    /// Namespaces with changed pods, as keys without a name. The empty key stands for a changed Namespace object.
+    changed: Queue<Key>,
     bytes: Mutex<Budget<NAMESPACE_BYTES_MAX>>,
 }
 
@@ -49,16 +52,20 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
         resolved: Informer::start(api.clone(), WatchParams::default().labels(LABEL), term),
         api,
         queue: Queue::fair("network-policy"),
+        changed: Queue::new("network-policy-search"),
         bytes: Mutex::default(),
     });
     controller.follow();
+    let searcher = Arc::clone(&controller);
+    worker::start(&controller.changed, 1, term, move |key| Arc::clone(&searcher).queue_dependents(key));
     let queue = controller.queue.clone();
     worker::start(&queue, WORKERS, term, move |key| Arc::clone(&controller).reconcile(key));
 }
 
 impl Controller {
     fn follow(&self) {
-        let [for_policies, for_resolved, for_pods, for_namespaces] = [(); 4].map(|()| self.queue.clone());
+        let (for_policies, for_resolved) = (self.queue.clone(), self.queue.clone());
+        let (for_pods, for_namespaces) = (self.changed.clone(), self.changed.clone());
         self.policies.on_change(move |delta| for_policies.add(Key::of(&**delta.object())));
         self.resolved.on_change(move |delta| {
             if let Some((namespace, name)) = delta.object().annotations().get(LABEL).and_then(|key| key.split_once('/'))
@@ -66,25 +73,30 @@ impl Controller {
                 for_resolved.add(Key::new(namespace, name));
             }
         });
-        let policies = Arc::clone(&self.policies);
         self.pods.on_change(move |delta| {
             let [old, new] = delta.states().map(|pod| pod.filter(|pod| plan::addresses(pod).next().is_some()));
             let is_same = |(old, new): (&Pod, &Pod)| {
                 old.labels() == new.labels() && plan::addresses(old).eq(plan::addresses(new))
             };
-            if old.zip(new).is_some_and(is_same) {
-                return;
-            }
-            for policy in policies.index().list() {
-                if old.into_iter().chain(new).any(|pod| plan::may_depend_on(&policy, pod)) {
-                    for_pods.add_after(Key::of(&*policy), BATCH_DELAY);
-                }
+            if let Some(pod) = new.or(old)
+                && !old.zip(new).is_some_and(is_same)
+            {
+                for_pods.add(Key::new(pod.namespace().unwrap_or_default(), ""));
             }
         });
-        let policies = Arc::clone(&self.policies);
-        self.namespaces.on_change(move |_| {
-            policies.index().list().iter().for_each(|policy| for_namespaces.add_after(Key::of(&**policy), BATCH_DELAY));
-        });
+        self.namespaces.on_change(move |_| for_namespaces.add(Key::new("", "")));
+    }
+
+    /// Queues the policies for a key of [`Self::changed`]. This takes too long for the thread that all informers share, because a
+    /// tenant can have tens of thousands of policies.
+    async fn queue_dependents(self: Arc<Self>, changed: Key) -> Result<Next, Infallible> {
+        for policy in self.policies.index().list() {
+            tokio::task::coop::consume_budget().await;
+            if changed.namespace.is_empty() || plan::may_depend_on(&policy, &changed.namespace) {
+                self.queue.add_after(Key::of(&*policy), BATCH_DELAY);
+            }
+        }
+        Ok(Next::Wait)
     }
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, kube::Error> {

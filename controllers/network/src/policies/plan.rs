@@ -200,15 +200,14 @@ impl Resolver<'_> {
     }
 }
 
-/// False if the pod has no effect on the resolved policy. Always true for a long policy, since this runs on the thread of all
-/// informers.
-pub(super) fn may_depend_on(policy: &NetworkPolicy, pod: &Pod) -> bool {
+/// False if the pods of a namespace have no effect on the resolved policy. A long policy is not read, and may depend on all pods.
+pub(super) fn may_depend_on(policy: &NetworkPolicy, namespace: &str) -> bool {
     let is_named = |port: &NetworkPolicyPort| matches!(port.port, Some(IntOrString::String(_)));
     let crosses_namespaces = |source: Source| {
         source.peers.iter().any(|peer| peer.namespace_selector.is_some())
             || (source.has_any_destination && source.ports.iter().any(is_named))
     };
-    policy.metadata.namespace == pod.metadata.namespace
+    policy.metadata.namespace.as_deref() == Some(namespace)
         || policy.spec.as_ref().is_some_and(|spec| is_long(spec) || sources(spec).any(crosses_namespaces))
 }
 

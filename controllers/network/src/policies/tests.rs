@@ -31,7 +31,8 @@ fn resolve(mut spec: Value) -> (Policy, bool) {
     let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
     let cluster = Cluster { pods: pods.index(), namespaces: namespaces.index() };
     let resolved = cluster.resolve(&policy);
-    pods.index().list().iter().filter(|pod| !may_depend_on(&policy, pod)).for_each(|pod| pods.delete(&Key::of(&**pod)));
+    let keys = pods.index().list().into_iter().map(|pod| Key::of(&*pod));
+    keys.filter(|key| !may_depend_on(&policy, &key.namespace)).for_each(|key| pods.delete(&key));
     assert_eq!(cluster.resolve(&policy), resolved);
     resolved
 }
@@ -45,6 +46,7 @@ fn controller(server: &Server) -> Arc<Controller> {
         namespaces: Informer::detached(),
         resolved: Informer::detached(),
         queue: Queue::fair("test"),
+        changed: Queue::new("test"),
         bytes: Mutex::default(),
     })
 }
@@ -142,8 +144,29 @@ fn a_long_policy_is_not_read_for_each_change_of_a_pod() {
     let spec = json!({"podSelector": {}, "egress": [{"to": [{"namespaceSelector": {}}]}]});
     let mut policy: NetworkPolicy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
     policy.spec.as_mut().unwrap().ingress = Some(vec![NetworkPolicyIngressRule::default(); 400_000]);
-    let pod = Pod::default();
-    assert!((0..20_000).all(|_| may_depend_on(&policy, &pod)));
+    assert!((0..20_000).all(|_| may_depend_on(&policy, "other")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_of_pods_lead_to_one_search_outside_the_informer() {
+    let controller = controller(&Server::default());
+    for namespace in ["shop", "ops"] {
+        let policy = json!({"metadata": {"namespace": namespace, "name": "p"}, "spec": {"podSelector": {}}});
+        controller.policies.apply(from_value(policy).unwrap());
+    }
+    controller.follow();
+    while !controller.queue.is_empty() {
+        controller.queue.done(&controller.queue.next().await);
+    }
+    for host in 1..100 {
+        let status = json!({"podIPs": [{"ip": format!("10.0.0.{host}")}]});
+        let pod: Pod = from_value(json!({"metadata": {"namespace": "shop", "name": "a"}, "status": status})).unwrap();
+        controller.pods.apply(pod);
+    }
+    assert_eq!(controller.changed.len(), 1);
+    Arc::clone(&controller).queue_dependents(controller.changed.next().await).await.unwrap();
+    assert_eq!(controller.queue.next().await, Key::new("shop", "p"));
+    assert!(controller.queue.is_empty());
 }
 
 #[test]
