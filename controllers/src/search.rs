@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A namespace with more objects is searched by a task.
 const DIRECT_OBJECTS_MAX: usize = 256;
 /// Changes of one namespace that wait for its task. After further ones, all of its objects are queued.
-const WAITING_CHANGES_MAX: usize = 32;
+const WAITING_CHANGES_MAX: usize = 256;
 const TASK: TaskKind = TaskKind { name: "search of a namespace", on_error: OnError::ShutDown };
 
 /// True if a change concerns the object.
