@@ -134,12 +134,16 @@ impl Controller {
             budget.spec.as_ref().is_some_and(|spec| matches!(spec.min_available, Some(IntOrString::Int(_))));
         let owners = pods.iter().filter_map(|pod| controller_of(&pod.metadata));
         let unknown = owners.filter(|owner| !is_absolute && self.scale(namespace, owner).is_none());
-        let unknown: HashMap<_, _> = unknown.map(|owner| (&owner.uid, owner)).collect();
+        // In the order of the pods, so that the budget's error names the first pod with a missing owner.
+        let unknown: Vec<_> = unknown.collect();
         if unknown.is_empty() {
             return Ok(scales);
         }
         let kinds = discover::kinds(&self.client).await.map_err(|error| error_message(&error))?;
-        for owner in unknown.into_values() {
+        for owner in unknown {
+            if scales.contains_key(&owner.uid) {
+                continue;
+            }
             let kind = discover::find(&kinds, &owner.api_version, &owner.kind)
                 .map_err(|_| format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version))?;
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, kind);
