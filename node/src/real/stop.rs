@@ -6,7 +6,8 @@ use crate::cgroups;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
 use node_cri::supervise::{Containerd, Settings, Tools};
-use node_cri::{Client, ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
+use node_cri::{Client, ContainerState, ContainerStatus, Error, Runtime};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,24 +41,27 @@ pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: 
 
 async fn stop_all(containerd: &Containerd, runtime: &Client) -> Result<usize, Error> {
     containerd.ready(runtime).await?;
-    let mut sandboxes = runtime.list_pod_sandboxes(None).await?;
-    let containers = runtime.list_containers(None).await?;
-    sandboxes.retain(|sandbox| has_processes(sandbox, &containers));
-    let stops = sandboxes.iter().map(|sandbox| stop(runtime, sandbox));
+    let sandboxes = with_processes(runtime.ready_sandboxes().await?, runtime.list_containers(None).await?);
+    let stops = sandboxes.iter().map(|(sandbox, containers)| stop(runtime, sandbox, containers));
     join_all(stops).await.into_iter().collect::<Result<Vec<()>, Error>>()?;
     Ok(sandboxes.len())
 }
 
-/// Containers keep running if the process of their sandbox ends, or if containerd loses track of it.
-fn has_processes(sandbox: &SandboxStatus, containers: &[ContainerStatus]) -> bool {
-    sandbox.ready || containers.iter().any(|one| one.sandbox_id == sandbox.id && one.state == ContainerState::Running)
+/// The ids of the sandboxes that have processes, each with those of its running containers.
+fn with_processes(ready: Vec<String>, containers: Vec<ContainerStatus>) -> BTreeMap<String, Vec<String>> {
+    let mut sandboxes: BTreeMap<_, _> = ready.into_iter().map(|id| (id, Vec::new())).collect();
+    // Containers keep running if the process of their sandbox ends, or if containerd loses track of it.
+    for container in containers {
+        if container.state == ContainerState::Running {
+            sandboxes.entry(container.sandbox_id).or_default().push(container.id);
+        }
+    }
+    sandboxes
 }
 
-async fn stop(runtime: &Client, sandbox: &SandboxStatus) -> Result<(), Error> {
-    let containers = runtime.list_containers(Some(&sandbox.uid)).await?;
-    let running = containers.iter().filter(|one| one.state == ContainerState::Running);
-    try_join_all(running.map(|one| runtime.stop_container(&one.id, GRACE))).await?;
-    runtime.stop_pod_sandbox(&sandbox.id).await
+async fn stop(runtime: &Client, sandbox: &str, containers: &[String]) -> Result<(), Error> {
+    try_join_all(containers.iter().map(|id| runtime.stop_container(id, GRACE))).await?;
+    runtime.stop_pod_sandbox(sandbox).await
 }
 
 #[cfg(test)]
@@ -72,12 +76,10 @@ mod tests {
         let id = runtime.run_pod_sandbox(&pod).await.unwrap();
         let container = runtime.create_container(&id, &ContainerConfig::default(), &pod).await.unwrap();
         runtime.start_container(&container).await.unwrap();
-        let mut sandbox = runtime.pod_sandbox_status(&id).await.unwrap();
-        assert!(has_processes(&sandbox, &[]));
-
-        sandbox.ready = false;
-        assert!(has_processes(&sandbox, &runtime.list_containers(None).await.unwrap()));
+        let containers = runtime.list_containers(None).await.unwrap();
+        assert_eq!(with_processes(vec![id.clone()], Vec::new()), [(id.clone(), Vec::new())].into());
+        assert_eq!(with_processes(Vec::new(), containers), [(id, vec![container.clone()])].into());
         runtime.crash(&container, 1);
-        assert!(!has_processes(&sandbox, &runtime.list_containers(None).await.unwrap()));
+        assert!(with_processes(Vec::new(), runtime.list_containers(None).await.unwrap()).is_empty());
     }
 }
