@@ -78,13 +78,11 @@ pub(crate) struct Arguments {
     value_bytes: usize,
 }
 
-/// A server with the connections to it.
+/// A server that is measured.
 struct Subject {
     /// Prefix of its results.
     label: &'static str,
     server: Server,
-    connections: Vec<Connection>,
-    drivers: JoinSet<()>,
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
@@ -121,9 +119,8 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         println!("  CPU time compared with kube-apiserver and etcd: 1/{ratio:.1}{}", goal.unwrap_or_default());
     }
     whole &= compare::run(&own, arguments).await?;
-    for Subject { server, connections, drivers, .. } in other.into_iter().chain([own]) {
-        drop((connections, drivers));
-        server.stop().await?;
+    for subject in other.into_iter().chain([own]) {
+        subject.server.stop().await?;
     }
     Ok(whole)
 }
@@ -193,12 +190,18 @@ fn no_body(_at: u64, _value_bytes: usize) -> Bytes {
     Bytes::new()
 }
 
+/// Opens the connections for one phase. Those of an earlier phase can be closed, after being idle while the other server was measured.
+async fn connect(server: &Server, arguments: &Arguments) -> Result<(Vec<Connection>, JoinSet<()>)> {
+    let mut drivers = JoinSet::new();
+    let connections =
+        Connection::open_many(&server.target, arguments.connections, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
+    Ok((connections, drivers))
+}
+
 impl Subject {
     /// Connects, creates the objects that the phases need, and measures the idle server.
     async fn new(label: &'static str, server: Server, arguments: &Arguments) -> Result<Self> {
-        let mut drivers = JoinSet::new();
-        let connections =
-            Connection::open_many(&server.target, arguments.connections, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
+        let (connections, _drivers) = connect(&server, arguments).await?;
         let mut connection = connections[0].clone();
         for definition in
             [objects::definition("Plain", &[]), objects::definition("Check", &["self.value.size() < 1000000"])]
@@ -218,13 +221,14 @@ impl Subject {
         tokio::time::sleep(Duration::from_secs(IDLE_SECONDS)).await;
         let idle = (server.cpu_seconds()? - before) / IDLE_SECONDS as f64;
         println!("{label}idle: {:.1} ms of CPU a second", idle * 1000.0);
-        Ok(Self { label, server, connections, drivers })
+        Ok(Self { label, server })
     }
 
     /// Runs a phase and prints its result.
     async fn run(&self, phase: &Phase, arguments: &Arguments) -> Result<Outcome> {
+        let (connections, _drivers) = connect(&self.server, arguments).await?;
         let rss_before = self.server.rss_bytes()?;
-        let outcome = phase.run(&self.server, &self.connections, arguments.value_bytes).await?;
+        let outcome = phase.run(&self.server, &connections, arguments.value_bytes).await?;
         println!("{}{outcome}", self.label);
         if outcome.name == CREATE_POD {
             let kilobytes = self.server.rss_bytes()?.saturating_sub(rss_before) as f64 / 1000.0 / arguments.pods as f64;

@@ -4,7 +4,7 @@
 //! The kinds take turns in short rounds. In one long phase each, background work such as a flush of the store or the preparation of a
 //! log segment would count for one kind only.
 
-use super::{Arguments, Subject, collections};
+use super::{Arguments, Subject, collections, connect};
 use crate::connection::{Connection, JSON};
 use crate::objects::{self, name};
 use crate::phase::{Phase, Request};
@@ -46,7 +46,8 @@ pub(super) async fn run(subject: &Subject, arguments: &Arguments) -> Result<bool
     ];
     // The earlier phases have used the names below `first`.
     let (count, mut first) = (arguments.creates.div_ceil(4), arguments.creates);
-    let (mut connection, mut microseconds) = (subject.connections[0].clone(), [0.0_f64; 4]);
+    let (connections, _drivers) = connect(&subject.server, arguments).await?;
+    let (mut connection, mut microseconds) = (connections[0].clone(), [0.0_f64; 4]);
     for round in 0..ROUNDS {
         for turn in 0..kinds.len() {
             let at = (round as usize + turn) % kinds.len();
@@ -55,7 +56,7 @@ pub(super) async fn run(subject: &Subject, arguments: &Arguments) -> Result<bool
                 add_policy(&mut connection, &config_maps).await?;
             }
             let phase = Phase::new("create", count, arguments.clients, request.clone()).starting_at(first);
-            let outcome = phase.run(&subject.server, &subject.connections, arguments.value_bytes).await?;
+            let outcome = phase.run(&subject.server, &connections, arguments.value_bytes).await?;
             if !outcome.is_whole() {
                 return Ok(false);
             }
