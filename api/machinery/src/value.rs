@@ -4,13 +4,12 @@
 //! [`crate::schema`] rejects wrong types before these functions are used.
 
 mod key;
+mod name;
 
+use name::Name;
 use serde_json::{Map, Value};
 
 pub(crate) use key::Key;
-
-/// Larger maps are searched by their tree instead of a scan.
-const SCANNED_FIELDS_MAX: usize = 24;
 
 #[cfg(test)]
 thread_local! {
@@ -30,21 +29,14 @@ pub fn type_of(value: &Value) -> &'static str {
     }
 }
 
-/// As [`Map::get`], but faster for small maps. The search of the tree compares the bytes of many names; a scan only those of names
-/// with the same length. Most lookups of defaulting and validation are for absent fields.
+/// As [`Map::get`], but with faster comparisons of names.
 pub fn find<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
-    if fields.len() > SCANNED_FIELDS_MAX {
-        return fields.get(name);
-    }
-    fields.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
+    fields.get(Name::new(name))
 }
 
 /// As [`find`], for writing.
 fn find_mut<'a>(fields: &'a mut Map<String, Value>, name: &str) -> Option<&'a mut Value> {
-    if fields.len() > SCANNED_FIELDS_MAX {
-        return fields.get_mut(name);
-    }
-    fields.iter_mut().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
+    fields.get_mut(Name::new(name))
 }
 
 /// As `object[name]`, with the speed of [`find`].
