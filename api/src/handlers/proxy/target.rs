@@ -2,6 +2,7 @@
 
 use crate::handlers::Call;
 use crate::handlers::kubelets::{Endpoint, Protocol};
+use crate::http::forward;
 use api_machinery::gotext::quote;
 use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::status::Status;
@@ -100,6 +101,10 @@ fn parse(id: &str) -> Option<Id<'_>> {
 
 fn of_pod(pod: &Value, ip: &str, port: u16, protocol: Protocol) -> Result<Endpoint, Status> {
     let host = ip.parse::<IpAddr>().map_err(|_| not_allowed())?.to_string();
+    // The status keeps the address, which can now be that of a pod in another namespace. NetworkPolicies do not stop its node.
+    if matches!(str_or_empty(pod, &["status", "phase"]), "Succeeded" | "Failed") {
+        return Err(forward::unreachable("the pod has ended"));
+    }
     Ok(Endpoint { node: str_or_empty(pod, &["spec", "nodeName"]).to_owned(), host, port, protocol, name: None })
 }
 
@@ -131,6 +136,15 @@ fn number(port: &Value) -> Option<u16> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_address_of_an_ended_pod_is_not_used() {
+        let code = |phase| {
+            let target = of_pod(&json!({"status": {"phase": phase}}), "10.0.0.1", 80, Protocol::Http);
+            target.err().map(|status| status.http_code())
+        };
+        assert_eq!(["Pending", "Running", "Succeeded", "Failed"].map(code), [None, None, Some(503), Some(503)]);
+    }
 
     #[test]
     fn a_name_that_is_too_long_for_a_pod_is_no_candidate() {
