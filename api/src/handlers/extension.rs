@@ -22,7 +22,7 @@ impl Handlers {
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
-        let counted = self.forwarded.begin(&cx.user)?;
+        let counted = self.forwarded.begin(&cx.user)?.with_head(&cx.info, &head);
         let response = proxy::serve(extension, &self.registry, cx, &head, body).await?;
         // Extensions have streams with any name, such as the consoles of virtual machines.
         let limit = deadline::of(&cx.info)?.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS);

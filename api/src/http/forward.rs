@@ -2,6 +2,7 @@
 
 use crate::auth::UserInfo;
 use crate::auth::user::MASTERS;
+use crate::filters::request_info::RequestInfo;
 use crate::http::query::escape;
 use crate::http::{Body, BoxError, RequestContext};
 use ::http::header::{HeaderName, HeaderValue, LOCATION};
@@ -88,7 +89,7 @@ impl Forwarded {
             return Err(Status::too_many_requests("too many proxied connections, please try again later", 1));
         }
         counts.insert(owner.to_owned(), own + 1);
-        Ok(Counted { all: self.clone(), user: owner.to_owned() })
+        Ok(Counted { all: self.clone(), user: owner.to_owned(), bytes: BACKEND_BYTES })
     }
 }
 
@@ -97,9 +98,18 @@ impl Forwarded {
 pub(crate) struct Counted {
     all: Forwarded,
     user: String,
+    /// Memory that the request occupies while its response is read.
+    bytes: usize,
 }
 
 impl Counted {
+    /// Also counts the head of the request. The connection to the backend keeps its buffer, and proxies keep the path and the host.
+    pub(crate) fn with_head(mut self, info: &RequestInfo, head: &Parts) -> Self {
+        let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        self.bytes += 2 * (info.path().len() + info.query().raw().len() + headers.sum::<usize>());
+        self
+    }
+
     /// Counts the request until its response ends. A response that waits for its backend fails when `closing` is cancelled,
     /// or after `limit`.
     pub(crate) fn until_end(
@@ -113,7 +123,8 @@ impl Counted {
         }
         daemon::unsent::copy_headers(response.headers_mut());
         let closing = Box::pin(tokio::time::timeout(limit.unwrap_or(Duration::MAX), closing.clone().cancelled_owned()));
-        response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(BACKEND_BYTES))
+        let bytes = self.bytes;
+        response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(bytes))
     }
 }
 
@@ -164,6 +175,17 @@ mod tests {
         let counted = Forwarded::default().begin(&UserInfo::service_account("a", "first", "")).unwrap();
         let response = counted.until_end(response, &CancellationToken::new(), None);
         response.map(|body| body.long_running(Slot::Public).delivered(usage.begin()))
+    }
+
+    #[tokio::test]
+    async fn the_head_of_a_forwarded_request_counts_during_its_response() {
+        let (head, ()) = Request::get("/").header("host", "h".repeat(100_000)).body(()).unwrap().into_parts();
+        let counted = Forwarded::default().begin(&UserInfo::service_account("a", "first", "")).unwrap();
+        let counted = counted.with_head(&RequestInfo::new(&head.method, &head.uri).unwrap(), &head);
+        let response = counted.until_end(backend_response(vec![Bytes::new()]), &CancellationToken::new(), None);
+        let usage = Arc::new(Usage::default());
+        let _body = response.into_body().long_running(Slot::Public).delivered(usage.begin());
+        assert!(usage.held_bytes() > BACKEND_BYTES + 200_000);
     }
 
     #[tokio::test]
