@@ -18,6 +18,7 @@ use ::http::{HeaderMap, Response};
 use api_machinery::machines;
 use api_machinery::status::Status;
 use api_streams::Io;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -26,6 +27,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
+use tokio_util::io::InspectReader;
+use tokio_util::sync::CancellationToken;
 
 pub const PATH: &str = "/raftsman/tunnel";
 /// The value of the header `Upgrade`.
@@ -38,6 +41,8 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(25);
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(7);
 /// Time in which an agent replaces a spare connection that was used.
 const REPLACEMENT_MAX: Duration = Duration::from_secs(3);
+/// Time in which the target must accept the last bytes of a caller that is gone. The limits per user no longer count the connection.
+const ABANDONED_MAX: Duration = Duration::from_secs(30);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// A longer line ends the connection.
 const LINE_BYTES_MAX: usize = 256;
@@ -143,8 +148,16 @@ impl Agent {
         }
         // The tunnel can only be used in this task.
         let (own, callers) = tokio::io::duplex(BUFFER_BYTES);
-        drop(caller.send(Ok(Box::new(callers))));
-        api_streams::splice(Box::new(own), tunnel).await
+        let abandoned = CancellationToken::new();
+        let guard = abandoned.clone().drop_guard();
+        // The closure only keeps the guard until the caller drops its connection.
+        drop(caller.send(Ok(Box::new(InspectReader::new(callers, move |_| {
+            let _kept = &guard;
+        })))));
+        tokio::select! {
+            ended = api_streams::splice(Box::new(own), tunnel) => ended,
+            () = abandoned.cancelled().then(|()| tokio::time::sleep(ABANDONED_MAX)) => Err(io::ErrorKind::TimedOut.into()),
+        }
     }
 }
 
@@ -209,6 +222,24 @@ mod tests {
         assert_eq!(dial("b", "\nhello\n").await, None);
         assert_eq!(dial("a", "").await, None);
         assert_eq!(dial("a", &("x".repeat(LINE_BYTES_MAX) + "\n")).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_connection_ends_soon_after_its_caller() {
+        let (tunnels, (server, agent)) = (Tunnels::default(), tokio::io::duplex(1024));
+        let (served, mut agent) = (tunnels.register("a").serve(Box::new(server)), Box::new(agent) as Io);
+        let (began, used) = (Instant::now(), Duration::from_secs(100));
+        let called = async {
+            let mut connection = tunnels.dial("user", "a", KUBELET.to_owned()).await.unwrap().unwrap();
+            connection.write_all(&[0; 4096]).await.unwrap();
+            tokio::time::sleep(used).await;
+        };
+        let accepted = async {
+            read_line(&mut agent).await.unwrap();
+            write_line(&mut agent, "").await.unwrap();
+        };
+        assert!(tokio::join!(served, accepted, called).0.is_err());
+        assert_eq!(began.elapsed(), used + ABANDONED_MAX);
     }
 
     #[tokio::test(start_paused = true)]

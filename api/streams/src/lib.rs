@@ -20,7 +20,7 @@ pub mod spdy;
 pub mod tls;
 pub mod websocket;
 
-pub use relay::{Duplex, Io, configure, splice};
+pub use relay::{Duplex, Io, Stall, configure, splice, splice_observed};
 
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,13 @@
 //! Copies bytes between a client and a backend, and ends both connections without losing output.
 
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 /// Size of the buffer of each direction: one TLS record.
 pub(crate) const PIECE_BYTES: usize = 16 * 1024;
@@ -24,6 +26,17 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 /// A connection of any kind.
 pub type Io = Box<dyn Duplex>;
 
+/// Shows whether a session waits for its backend to accept input. Meanwhile it cannot notice that its client is gone.
+#[derive(Debug, Default)]
+pub struct Stall(Mutex<Option<Instant>>);
+
+impl Stall {
+    /// The start of the current wait.
+    pub fn since(&self) -> Option<Instant> {
+        *self.0.lock()
+    }
+}
+
 /// Makes a socket send keystrokes without delay, and fail when its peer has disappeared.
 ///
 /// # Errors
@@ -39,12 +52,22 @@ pub fn configure(socket: &TcpStream) -> io::Result<()> {
 /// # Errors
 /// The connection of the client has failed.
 pub async fn splice(client: Io, backend: Io) -> io::Result<()> {
+    splice_observed(client, backend, &Stall::default()).await
+}
+
+/// As [`splice`], and keeps `stall` up to date.
+///
+/// # Errors
+/// The connection of the client has failed.
+pub async fn splice_observed(client: Io, backend: Io, stall: &Stall) -> io::Result<()> {
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_backend, to_backend) = tokio::io::split(backend);
     let input = async {
         let (mut to_backend, mut buffer) = (Input::new(to_backend), vec![0; PIECE_BYTES]);
         while let length @ 1.. = from_client.read(&mut buffer).await? {
+            *stall.0.lock() = Some(Instant::now());
             to_backend.send(&buffer[..length]).await?;
+            *stall.0.lock() = None;
         }
         Ok(())
     };

@@ -5,19 +5,20 @@ use super::request::Identity;
 use super::{RETRY_INTERVAL, in_time};
 use anyhow::{Result, ensure};
 use api::tunnels::{DIAL_TIMEOUT, KUBELET, PATH, PROTOCOL, read_line, write_line};
-use api_streams::Io;
+use api_streams::{Io, Stall};
 use http::header::{CONNECTION, UPGRADE};
 use http::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Connections of one server. Above this the oldest one is closed, which may be from before a crash of the server.
+/// Connections of one server. Above this, [`Connections::close_one`] frees a slot.
 const CONNECTIONS_MAX: usize = 4096;
 
 /// Runs until the future is dropped. `given` is the server that the agent was started with.
@@ -37,20 +38,42 @@ pub(super) async fn run(link: Link, given: Uri, mut known: watch::Receiver<Vec<U
 }
 
 async fn serve(link: Link, server: Uri, kubelet: SocketAddr) {
-    let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
+    let mut connections = Connections::default();
     loop {
         match next_target(&link, &server, kubelet).await {
-            Ok((tunnel, target)) => oldest_first.push_back(connections.spawn(relay(tunnel, target))),
+            Ok((tunnel, target)) => connections.start(|stall| relay(tunnel, target, stall)),
             Err(error) => {
                 tracing::debug!(%server, error = crate::message(&error), "the tunnel has failed; connecting again");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
-        while connections.try_join_next().is_some() {}
-        oldest_first.retain(|connection| !connection.is_finished());
-        if oldest_first.len() > CONNECTIONS_MAX {
-            oldest_first.pop_front().iter().for_each(AbortHandle::abort);
+    }
+}
+
+/// The connections that one server has made through its tunnel.
+#[derive(Default)]
+struct Connections {
+    tasks: JoinSet<io::Result<()>>,
+    oldest_first: Vec<(AbortHandle, Arc<Stall>)>,
+}
+
+impl Connections {
+    fn start<F: Future<Output = io::Result<()>> + Send + 'static>(&mut self, relay: impl FnOnce(Arc<Stall>) -> F) {
+        while self.tasks.try_join_next().is_some() {}
+        self.oldest_first.retain(|(task, _)| !task.is_finished());
+        if self.oldest_first.len() >= CONNECTIONS_MAX {
+            self.close_one();
         }
+        let stall = Arc::<Stall>::default();
+        self.oldest_first.push((self.tasks.spawn(relay(Arc::clone(&stall))), stall));
+    }
+
+    /// Closes the connection that has waited longest for its target, since the server may have abandoned it. Without one, closes the
+    /// oldest, which may be from before a crash of the server.
+    fn close_one(&mut self) {
+        let stalled = self.oldest_first.iter().enumerate().filter_map(|(at, (_, stall))| Some((stall.since()?, at)));
+        let (task, _) = self.oldest_first.remove(stalled.min().map_or(0, |(_, at)| at));
+        task.abort();
     }
 }
 
@@ -73,13 +96,38 @@ async fn next_target(link: &Link, server: &Uri, kubelet: SocketAddr) -> Result<(
     }
 }
 
-async fn relay(mut tunnel: Io, target: SocketAddr) -> io::Result<()> {
+async fn relay(mut tunnel: Io, target: SocketAddr, stall: Arc<Stall>) -> io::Result<()> {
     match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(target)).await? {
         Ok(connection) => {
             api_streams::configure(&connection)?;
             write_line(&mut tunnel, "").await?;
-            api_streams::splice(tunnel, Box::new(connection)).await
+            api_streams::splice_observed(tunnel, Box::new(connection), &stall).await
         }
         Err(error) => write_line(&mut tunnel, &error.to_string()).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::io::{AsyncWriteExt, duplex};
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_connections_are_closed_before_older_ones() {
+        let (mut connections, mut ends) = (Connections::default(), Vec::new());
+        for number in 0..CONNECTIONS_MAX + 2 {
+            let ((mut server, tunnel), (to_target, target)) = (duplex(2), duplex(1));
+            // The target accepts one byte.
+            server.write_all(if number == 7 { b"ab" } else { b"a" }).await.unwrap();
+            ends.push((server, target));
+            let (tunnel, to_target): (Io, Io) = (Box::new(tunnel), Box::new(to_target));
+            connections.start(|stall| async move { api_streams::splice_observed(tunnel, to_target, &stall).await });
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if number >= CONNECTIONS_MAX {
+                let closed = if number == CONNECTIONS_MAX { 7 } else { 0 };
+                assert!(ends[closed].0.write(b"").await.is_err(), "{closed}");
+            }
+        }
     }
 }
