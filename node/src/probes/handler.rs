@@ -217,6 +217,12 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_long_request_is_not_sent() {
+        let outcome = run(json!({"httpGet": {"port": 1, "path": " ".repeat(40_000)}})).await;
+        assert!(matches!(outcome, Outcome::Failure(text) if text.ends_with("have more than 32768 bytes")));
+    }
+
+    #[tokio::test]
     async fn http_codes_from_200_to_399_succeed_and_refused_connections_fail() {
         for (code, want) in [
             (204, Outcome::Success),

@@ -107,7 +107,13 @@ async fn check(channel: Channel, service: &str) -> Result<Response, tonic::Statu
     client.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let request = tonic::Request::new(Request { service: service.to_owned() });
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
-    Ok(client.unary(request, path, ProstCodec::<Request, Response>::default()).await?.into_inner())
+    // `unary` would read and discard further messages without limit.
+    let mut messages =
+        client.server_streaming(request, path, ProstCodec::<Request, Response>::default()).await?.into_inner();
+    match (messages.message().await?, messages.message().await?) {
+        (Some(response), None) => Ok(response),
+        _ => Err(tonic::Status::internal("the response does not have exactly one message")),
+    }
 }
 
 /// The kubelet's message for a failed call.
@@ -146,9 +152,9 @@ mod tests {
         out
     }
 
-    /// Serves one call, with the frames that the protocol requires: response headers, an optional message, trailers.
+    /// Serves one call, with the frames that the protocol requires: response headers, messages, trailers.
     /// Returns the message of the request.
-    async fn serve(listener: &TcpListener, code: &str, message: Option<&[u8]>) -> Vec<u8> {
+    async fn serve<'a>(listener: &TcpListener, code: &str, messages: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut preface = [0; 24];
         stream.read_exact(&mut preface).await.unwrap();
@@ -168,7 +174,7 @@ mod tests {
                 let id = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
                 let fields = [header(":status", "200"), header("content-type", "application/grpc")].concat();
                 frame(&mut stream, 1, 4, id, &fields).await;
-                if let Some(message) = message {
+                for message in messages {
                     let size = u32::try_from(message.len()).unwrap().to_be_bytes();
                     frame(&mut stream, 0, 0, id, &[&[0], size.as_slice(), message].concat()).await;
                 }
@@ -211,6 +217,14 @@ mod tests {
         let rejected = "timeout: failed to connect service \"127.0.0.1:PORT\" within 1s: context deadline exceeded";
         let outcome = health("127.0.0.1", port, "", Duration::from_secs(1)).await;
         assert_eq!(outcome, Outcome::Failure(rejected.replace("PORT", &port.to_string())));
+    }
+
+    #[tokio::test]
+    async fn a_grpc_probe_fails_at_a_second_message() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let probe = health("127.0.0.1", listener.local_addr().unwrap().port(), "web", Duration::from_secs(20));
+        let (outcome, _) = tokio::join!(probe, serve(&listener, "0", [&[8_u8, 1][..]; 2]));
+        assert!(matches!(&outcome, Outcome::Failure(text) if text.ends_with("exactly one message")), "{outcome:?}");
     }
 
     #[tokio::test]

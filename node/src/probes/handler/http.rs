@@ -7,7 +7,7 @@
 //! of chunks cannot be used alone.
 
 use super::url::Url;
-use super::{TEXT_BYTES_MAX, Target, connect, text};
+use super::{TEXT_BYTES_MAX, Target, bracketed, connect, text};
 use api_streams::tls::{TOO_MANY_TICKETS, explain};
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use rustls::pki_types::ServerName;
@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 /// Longest status line and headers that are read.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
+/// Limit for the host, path and headers of a request, which are encoded again for each probe.
+const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of requests, including those after redirects, as in Go's HTTP client.
 const REQUESTS_MAX: usize = 10;
 /// Status codes of redirects, which Go's HTTP client follows if the response has a `Location` header.
@@ -50,6 +52,10 @@ pub(super) async fn fetch(
     timeout: Duration,
 ) -> Result<(u16, String), Error> {
     let is_secure = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
+    if request_bytes(get) > REQUEST_BYTES_MAX {
+        let cause = Cause::Other(format!("the host, path and headers have more than {REQUEST_BYTES_MAX} bytes"));
+        return Err(Error { url: format!("{}:{port}", bracketed(&target.pod_ip)), cause });
+    }
     let mut url = Url { is_secure, host: host(target, get).to_owned(), port, path: "/".to_owned() };
     // The kubelet parses the path as a URL, and replaces its scheme and host.
     if let Some(parsed) = url.join(get.path.as_deref().unwrap_or_default()) {
@@ -76,6 +82,12 @@ pub(super) async fn fetch(
         url = next;
     }
     Err(Error { url: url.to_string(), cause: Cause::Other(format!("stopped after {REQUESTS_MAX} redirects")) })
+}
+
+fn request_bytes(get: &HTTPGetAction) -> usize {
+    let headers =
+        get.http_headers.iter().flatten().map(|header| header.name.len() + header.value.len() + ": \r\n".len());
+    get.host.iter().chain(&get.path).map(String::len).chain(headers).sum()
 }
 
 pub(super) fn host<'a>(target: &'a Target, get: &'a HTTPGetAction) -> &'a str {
