@@ -119,7 +119,8 @@ fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context:
         status.insert("conditions".into(), json!([]));
         return Value::Object(status);
     }
-    for (first, all, ips) in [("hostIP", "hostIPs", &context.host_ips), ("podIP", "podIPs", &builder.ips(&old))] {
+    for (first, all, ips) in [("hostIP", "hostIPs", &context.host_ips), ("podIP", "podIPs", &builder.ips(&old, phase))]
+    {
         status.insert(first.into(), json!(ips.first()));
         let listed: Vec<Value> = ips.iter().map(|ip| json!({ "ip": ip })).collect();
         status.insert(all.into(), if listed.is_empty() { Value::Null } else { json!(listed) });
@@ -341,12 +342,16 @@ impl StatusBuilder<'_> {
     }
 
     /// The pod's addresses, which stay in the status after the pod has ended.
-    fn ips(&self, old: &PodStatus) -> Vec<String> {
+    fn ips(&self, old: &PodStatus, phase: &str) -> Vec<String> {
         if self.spec.host_network == Some(true) {
             return self.context.host_ips.clone();
         }
         if let Some(sandbox) = self.observed.sandbox().filter(|sandbox| !sandbox.ips.is_empty()) {
             return first_of_each_family(&sandbox.ips);
+        }
+        // Proxies and Services would use the address of a lost sandbox, which can belong to a pod of another namespace by now.
+        if self.observed.is_stopped() && !matches!(phase, "Succeeded" | "Failed") {
+            return Vec::new();
         }
         if !self.context.ips.is_empty() {
             return first_of_each_family(&self.context.ips);

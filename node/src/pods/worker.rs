@@ -38,7 +38,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::Path;
@@ -507,7 +507,31 @@ impl Worker {
         }
         self.backing_off.clone_from(&plan.backing_off);
         let status = status::status(pod, observed, plan, &self.health, &self.context, now);
-        self.write_status(pod, &status).await
+        let written = self.write_status(pod, &status).await;
+        if matches!(written, Err(Failure::Api(_))) {
+            self.remove_released_addresses(pod, observed).await?;
+        }
+        written
+    }
+
+    /// Removes the addresses from the status if the pod no longer has them. Proxies and Services would otherwise reach their next
+    /// holder. Unlike the whole status, this patch always fits into the store.
+    async fn remove_released_addresses(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
+        let stored = pod.status.as_ref().and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
+        // Containers that outlive their sandbox keep its network, and NetworkPolicies must still select them.
+        let is_released = match observed.sandbox() {
+            Some(sandbox) => stored.iter().any(|one| !sandbox.ips.contains(&one.ip)),
+            None => observed.is_stopped() && !stored.is_empty(),
+        };
+        if on_host || is_static(pod) || plan::is_terminal(pod) || !is_released {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"uid": uid(pod)}, "status": {"podIP": null, "podIPs": null}});
+        if let Some(response) = self.patch_status(pod, patch).await? {
+            self.written.record(response);
+        }
+        Ok(())
     }
 
     async fn write_status(&mut self, pod: &Pod, status: &Value) -> Result<(), Failure> {

@@ -65,6 +65,10 @@ impl FaultyRuntime {
         self.faults.lock().insert(call, fault);
     }
 
+    pub(crate) fn forget_calls(&self) {
+        self.called.lock().clear();
+    }
+
     pub(crate) fn was_called(&self, call: &str) -> bool {
         self.called.lock().contains(call)
     }

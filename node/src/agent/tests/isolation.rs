@@ -32,6 +32,50 @@ async fn no_container_starts_before_the_address_of_its_pod_is_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_released_address_is_removed_from_a_status_that_cannot_be_written() {
+    for is_released in [true, false] {
+        let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+        run_containers(&runtime, "p", &["c"], "web").await;
+        let held = runtime.inner.list_pod_sandboxes(Some("p")).await.unwrap().remove(0).ips.remove(0);
+        pod["status"]["podIPs"] = json!([{"ip": if is_released { "192.0.2.9" } else { &held }}]);
+        let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+        api.respond_at("/pods/p/status", json!("not a pod"));
+        let _node = start_real_node(&api, &runtime).await;
+        let patches =
+            || Vec::from_iter(api.writes().into_iter().filter(|write| write.path.ends_with("/pods/p/status")));
+        until(|| patches().len() >= 2).await;
+        assert_eq!(patches()[1].body["status"] == json!({"podIP": null, "podIPs": null}), is_released);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_gets_no_new_sandbox_loses_its_address() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod_without_service_links());
+    pod["status"] = json!({"phase": "Running", "podIP": "192.0.2.9", "podIPs": [{"ip": "192.0.2.9"}]});
+    runtime.inject("run_pod_sandbox", Fault::KeepsFailing);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    let status = api.until(|write| write.path.ends_with("/pods/p/status").then(|| write.body["status"].clone())).await;
+    assert_eq!([status.get("podIP"), status.get("podIPs")], [Some(&Value::Null); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_probes_of_a_pod_end_when_it_is_deleted_by_force() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({"exec": {"command": ["true"]}});
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("remove_pod_sandbox", Fault::Hangs);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| runtime.was_called("exec_sync")).await;
+    api.remove("pods", pod);
+    until(|| runtime.was_called("remove_pod_sandbox")).await;
+    runtime.forget_calls();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(!runtime.was_called("exec_sync"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_that_was_deleted_by_force_starts_no_further_containers() {
     let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
     pod["spec"]["containers"] = json!([{"name": "first", "image": "web"}, {"name": "second", "image": "web"}]);

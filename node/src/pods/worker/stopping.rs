@@ -5,6 +5,7 @@ use crate::container_setup::fields::find;
 use crate::hooks;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::termination_order::TerminationOrder;
+use crate::probes::Probes;
 use crate::probes::handler::Target;
 use crate::static_pods::is_static;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
@@ -181,7 +182,9 @@ impl Worker {
 
     /// Removes everything of a pod that was deleted by force. Retries until the runtime has done it or the agent stops;
     /// in that case the next start of the agent removes the rest.
-    pub(super) async fn clean_up(&self, pod: &Pod, token: &CancellationToken) {
+    pub(super) async fn clean_up(&mut self, pod: &Pod, token: &CancellationToken) {
+        // The removal can take long, and probes would reach the next pod with this address.
+        self.probes = Probes::default();
         let mut wait = RETRY;
         while let Err(error) = remove_from_runtime(&self.shared, uid(pod)).await {
             let name = pod.metadata.name.as_deref();
