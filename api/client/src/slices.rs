@@ -1,11 +1,19 @@
 //! Finds the EndpointSlices of a Service, and the Service of an EndpointSlice.
 
 use crate::{Delta, Index, Key};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+/// True if the endpoints of this Service are made from pods. Other clients write those of a Service without a selector, and
+/// a Service of type ExternalName has none.
+pub fn has_endpoints(service: &Service) -> bool {
+    let Some(spec) = &service.spec else { return false };
+    spec.type_.as_deref() != Some("ExternalName") && spec.selector.as_ref().is_some_and(|selector| !selector.is_empty())
+}
 
 pub fn of_service(slices: &Index<EndpointSlice>, service: &Key) -> Vec<Arc<EndpointSlice>> {
     slices.labelled(&service.namespace, &[(SERVICE_NAME.to_owned(), service.name.clone())].into())
@@ -26,4 +34,19 @@ pub fn ready(slice: &EndpointSlice) -> impl Iterator<Item = (IpAddr, &Endpoint)>
     let endpoints = slice.endpoints.iter().flatten().filter(|_| slice.address_type != "FQDN");
     let ready = endpoints.filter(|endpoint| endpoint.conditions.as_ref().and_then(|all| all.ready) != Some(false));
     ready.filter_map(|endpoint| Some((endpoint.addresses.first()?.parse().ok()?, endpoint)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_services_with_a_selector_and_an_address_have_endpoints() {
+        let has = |spec| has_endpoints(&serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap());
+        assert!(has(json!({"selector": {"app": "web"}})));
+        assert!(!has(json!({"selector": {"app": "web"}, "type": "ExternalName"})));
+        assert!(!has(json!({"type": "ClusterIP"})));
+        assert!(!has(json!({"selector": {}})));
+    }
 }

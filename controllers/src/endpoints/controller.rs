@@ -2,10 +2,11 @@
 
 use super::plan;
 use crate::Context;
-use crate::endpointslice::selection::{has_endpoints, pods_of, queue_on_change};
+use crate::endpointslice::selection::{pods_of, queue_on_change};
 use crate::objects::{annotation, error_message, is_namespace_terminating, name};
 use crate::trigger_time::Tracker;
 use api_client::events::Level;
+use api_client::slices::has_endpoints;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::Endpoints;

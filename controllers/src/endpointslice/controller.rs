@@ -1,12 +1,13 @@
 //! Watches Services, pods, nodes and slices, and carries out the plan.
 
 use super::plan::{self, Groups, MANAGED_BY, MANAGER, SERVICE_NAME};
-use super::selection::{has_endpoints, pods_of, queue_on_change};
+use super::selection::{pods_of, queue_on_change};
 use super::topology::{self, Shares};
 use crate::objects::{error_message, is_namespace_terminating, is_terminating, name, node_name};
 use crate::trigger_time::{Tracker, set_trigger_time};
 use crate::{Context, Informers};
 use api_client::events::Level;
+use api_client::slices::has_endpoints;
 use api_client::worker::{self, Next};
 use api_client::{Informer, Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -136,6 +137,12 @@ impl Controller {
             && !matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409))
         {
             errors.push(format!("failed to {action} EndpointSlice for Service {key}: {}", error_message(error)));
+            for slice in plan::without_former_addresses(&pods, &slices) {
+                // If this fails too, the next reconciliation repeats it.
+                if let Ok(updated) = api.replace(name(&slice.metadata), &PostParams::default(), &slice).await {
+                    self.writes.record(&key, &updated);
+                }
+            }
         }
         if !errors.is_empty() {
             let all = if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) };

@@ -7,7 +7,7 @@ use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Label with the Service's name.
@@ -69,6 +69,23 @@ pub(super) fn plan(service: &Service, wanted: Groups, existing: &[Arc<EndpointSl
         plan.create.clear();
     }
     plan
+}
+
+/// The slices that have an address of none of the pods, each without those endpoints. These updates fit into the store even if the
+/// labels or ports of the Service do not. The Service would otherwise lead to the next pods with these addresses, in any namespace.
+pub(super) fn without_former_addresses(
+    pods: &[Arc<Pod>],
+    existing: &[Arc<EndpointSlice>],
+) -> impl Iterator<Item = EndpointSlice> {
+    let running = pods.iter().filter(|pod| !is_finished(pod));
+    let held: HashSet<_> =
+        running.flat_map(|pod| ["IPv4", "IPv6"].map(|family| address(pod, family))).flatten().collect();
+    existing.iter().filter_map(move |slice| {
+        let endpoints = slice.endpoints.as_deref().unwrap_or_default();
+        let is_held = |endpoint: &&Endpoint| endpoint.addresses.iter().all(|address| held.contains(address.as_str()));
+        let kept: Vec<_> = endpoints.iter().filter(is_held).cloned().collect();
+        (kept.len() < endpoints.len()).then(|| EndpointSlice { endpoints: Some(kept), ..EndpointSlice::clone(slice) })
+    })
 }
 
 /// Number of groups within [`COPIED_LABELS_BYTES_MAX`].

@@ -8,13 +8,6 @@ use api_client::{Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use std::sync::Arc;
 
-/// True if the endpoints of this Service are made from pods. Other clients write those of a Service without a selector, and
-/// a Service of type ExternalName has none.
-pub fn has_endpoints(service: &Service) -> bool {
-    let Some(spec) = &service.spec else { return false };
-    spec.type_.as_deref() != Some("ExternalName") && spec.selector.as_ref().is_some_and(|selector| !selector.is_empty())
-}
-
 pub fn pods_of(pods: &Informer<Pod>, service: &Service) -> Vec<Arc<Pod>> {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
@@ -46,15 +39,6 @@ fn may_select(service: &Service, labels: Option<&Labels>) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn only_services_with_a_selector_and_an_address_have_endpoints() {
-        let has = |spec| has_endpoints(&serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap());
-        assert!(has(json!({"selector": {"app": "web"}})));
-        assert!(!has(json!({"selector": {"app": "web"}, "type": "ExternalName"})));
-        assert!(!has(json!({"type": "ClusterIP"})));
-        assert!(!has(json!({"selector": {}})));
-    }
 
     #[test]
     fn the_long_selector_of_a_service_is_not_read_for_each_change_of_a_pod() {

@@ -5,6 +5,7 @@ use crate::Informers;
 use crate::routes::Target;
 use api_client::slices;
 use k8s_openapi::api::core::v1::ServicePort;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use std::collections::HashMap;
@@ -76,7 +77,12 @@ impl Endpoints {
         };
         let name = service.spec.as_ref()?.ports.iter().flatten().find(is_wanted)?.name.as_deref().unwrap_or_default();
         let mut ready = Vec::new();
-        for slice in slices::of_service(self.informers.slices.index(), &target.service) {
+        let mut slices = slices::of_service(self.informers.slices.index(), &target.service);
+        // The controllers leave their last endpoints behind, and pods of other namespaces can get those addresses.
+        if !slices::has_endpoints(&service) {
+            slices.retain(|slice| !is_made_from_pods(slice));
+        }
+        for slice in slices {
             let port = slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == name);
             if let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) {
                 ready.extend(slices::ready(&slice).map(|(ip, _)| SocketAddr::new(ip, port)));
@@ -88,6 +94,13 @@ impl Endpoints {
         }
         Some(ready)
     }
+}
+
+/// True if the EndpointSlice controller has written the slice, or if it mirrors what the Endpoints controller has written.
+fn is_made_from_pods(slice: &EndpointSlice) -> bool {
+    let label = |key: &str| slice.metadata.labels.as_ref()?.get(key).map(String::as_str);
+    label("endpointslice.kubernetes.io/managed-by") == Some("endpointslice-controller.k8s.io")
+        || label("endpoints.kubernetes.io/managed-by") == Some("endpoint-controller")
 }
 
 #[cfg(test)]
@@ -112,6 +125,30 @@ mod tests {
                 () = gives_up.notified() => {}
             }
             assert_eq!(endpoints.failed.lock().contains_key(&endpoint), !is_connected);
+        }
+    }
+
+    #[test]
+    fn endpoints_that_the_controllers_no_longer_update_are_not_used() {
+        let informers = informers();
+        for (port, key, manager) in [
+            (1, "endpointslice.kubernetes.io/managed-by", "administrator"),
+            (2, "endpointslice.kubernetes.io/managed-by", "endpointslice-controller.k8s.io"),
+            (3, "endpoints.kubernetes.io/managed-by", "endpoint-controller"),
+        ] {
+            let labels = json!({"kubernetes.io/service-name": "web", key: manager});
+            let slice = json!({"metadata": {"namespace": "n", "name": manager, "labels": labels},
+                "addressType": "IPv4", "ports": [{"port": port}], "endpoints": [{"addresses": ["10.42.0.2"]}]});
+            informers.slices.apply(from_value(slice).unwrap());
+        }
+        let target = Target { service: Key::new("n", "web"), port: from_value(json!({"number": 80})).unwrap() };
+        for (kind, selector, count) in
+            [("ClusterIP", json!({"a": "b"}), 3), ("ClusterIP", json!(null), 1), ("ExternalName", json!({"a": "b"}), 1)]
+        {
+            let spec = json!({"type": kind, "selector": selector, "ports": [{"port": 80}]});
+            let service = json!({"metadata": {"namespace": "n", "name": "web"}, "spec": spec});
+            informers.services.apply(from_value(service).unwrap());
+            assert_eq!(Endpoints::new(informers.clone()).select(&target).len(), count, "{spec}");
         }
     }
 

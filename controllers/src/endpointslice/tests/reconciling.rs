@@ -3,9 +3,13 @@
 use super::{pod, service};
 use crate::Context;
 use crate::testing::{context_with_events, posted_events, typed};
+use api_client::Key;
 use api_client::testing::Server;
 use k8s_openapi::api::core::v1::{Node, Service};
+use kube::Client;
+use kube::client::Body;
 use serde_json::json;
+use tower::ServiceExt;
 
 struct Cluster {
     server: Server,
@@ -17,7 +21,7 @@ impl Cluster {
     /// Starts the controller with a pod for each letter of `pods`, on the node of that name. The nodes `a` and `b` exist.
     fn start(service: Service, pods: &str) -> Self {
         let server = Server::default();
-        let (context, events) = context_with_events(&server.client());
+        let (context, events) = context_with_events(&rejecting_large_objects(&server));
         context.informers.services.apply(service);
         context.informers.nodes.apply(node("a", "4"));
         context.informers.nodes.apply(node("b", "4"));
@@ -43,6 +47,23 @@ impl Cluster {
         }
         (hints, events)
     }
+}
+
+/// A client whose writes fail above 100 KB, like those above the limit of the store.
+fn rejecting_large_objects(server: &Server) -> Client {
+    let inner = server.service();
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let inner = inner.clone();
+        async move {
+            let (head, body) = request.into_parts();
+            let body = body.collect_bytes().await?;
+            if body.len() > 100_000 {
+                return Ok(http::Response::builder().status(500).body(Body::empty())?);
+            }
+            inner.oneshot(http::Request::from_parts(head, Body::from(body))).await
+        }
+    });
+    Client::new(service, "default")
 }
 
 /// A ready node in a zone with its own name. Its version changes with its CPU.
@@ -116,4 +137,15 @@ async fn a_change_of_a_node_does_not_repeat_the_event_about_missing_hints() {
     cluster.context.informers.nodes.apply(node("b", "12"));
     cluster.outcome().await;
     assert_eq!(cluster.events.writes(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slice_that_cannot_be_updated_loses_the_addresses_of_deleted_pods() {
+    let cluster = Cluster::start(service(), "aa");
+    assert_eq!(cluster.outcome().await.0, "--");
+    let mut large = service();
+    large.metadata.labels = typed(json!({"large": "x".repeat(100_000)}));
+    cluster.context.informers.services.apply(large);
+    cluster.context.informers.pods.delete(&Key::new("a", "p1"));
+    assert_eq!(cluster.outcome().await.0, "-");
 }
