@@ -1,6 +1,6 @@
 //! Requests, host ports and other requirements of a pod, computed once for the scheduler.
 
-use crate::topology::{LabelBits, Term};
+use crate::topology::{LabelBits, SELECTOR_SIZE_MAX, Term};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{
     Container, NodeAffinity, Pod, PodCondition, PodSpec, Toleration, TopologySpreadConstraint,
@@ -130,7 +130,12 @@ impl PodInfo {
         let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let has_all_requests = containers.all(|one| has_request(one, "cpu") && has_request(one, "memory"));
         let scored = if has_all_requests { requests.clone() } else { total(spec, pod_level, scored_requests) };
-        let terms = Term::all_of(&pod);
+        let mut terms = Term::all_of(&pod);
+        // A pod that names its node is not checked by the plugin `Unsupported`, but its terms are matched against new pods.
+        let is_bound = spec.node_name.as_ref().is_some_and(|name| !name.is_empty());
+        if is_bound && terms.iter().map(Term::selector_size).sum::<usize>() > SELECTOR_SIZE_MAX {
+            terms = Vec::new();
+        }
         Self {
             requests: during_resize(&pod, spec, requests),
             scored,

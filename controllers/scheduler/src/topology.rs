@@ -22,6 +22,8 @@ use std::sync::Arc;
 const QUERIES_MAX: usize = 128;
 /// Largest [`Query::size`] that is kept. A query has copies of parts of a pod, and would outlive it.
 const KEPT_SIZE_MAX: usize = 10_000;
+/// Limit for the [`selector_size`] of all terms and constraints of a pod, which are matched against all other pods.
+pub(crate) const SELECTOR_SIZE_MAX: usize = 1000;
 
 /// The counts of recent queries, the most recent first.
 #[derive(Debug, Default)]

@@ -71,8 +71,9 @@ impl DefaultPreemption {
         cycle.pod.uid().hash(&mut hasher);
         let (last, first) = nodes.split_at(hasher.finish() as usize % nodes.len().max(1));
         let (mut candidates, mut respects_budgets) = (Vec::new(), false);
+        let mut budgets = victims::Budgets::new(self.listers.budgets.index());
         for position in first.iter().chain(last) {
-            match victims::select(cycle, *position, self.listers.budgets.index()) {
+            match victims::select(cycle, *position, &mut budgets) {
                 Ok(candidate) => {
                     respects_budgets |= candidate.violations == 0;
                     candidates.push(candidate);

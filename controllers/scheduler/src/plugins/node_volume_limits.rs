@@ -6,9 +6,12 @@ use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
-use api_client::volumes::{claims_of_pod, class_of_claim, distinct_claims, volume_name};
+use api_client::volumes::{PodClaim, claims_of_pod, class_of_claim, distinct_claims, volume_name};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Claims that are read of each pod on a node, for each pod that is filtered. Further volumes count only once they are attached.
+const CLAIMS_PER_POD_MAX: usize = 128;
 
 pub struct NodeVolumeLimits(pub Arc<Listers>);
 
@@ -31,7 +34,7 @@ impl Plugin for NodeVolumeLimits {
     }
 
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
-        state.csi_volumes = self.of_pod(pod).collect();
+        state.csi_volumes = self.of_claims(pod, distinct_claims(&pod.pod)).collect();
         Ok(())
     }
 
@@ -44,7 +47,12 @@ impl Plugin for NodeVolumeLimits {
             return Ok(());
         }
         let Some(csi_node) = self.0.csi_nodes.index().get(&Key::new("", node.info.name())) else { return Ok(()) };
-        let mut used: BTreeSet<CsiVolume> = node.pods().flat_map(|pod| self.of_pod(pod)).collect();
+        let mut limited = csi_node.spec.drivers.iter().filter(|driver| driver.allocatable.is_some());
+        if !limited.any(|driver| state.csi_volumes.iter().any(|volume| volume.driver == driver.name)) {
+            return Ok(());
+        }
+        let mut used: BTreeSet<CsiVolume> =
+            node.pods().flat_map(|pod| self.of_claims(pod, claims_of_pod(&pod.pod).take(CLAIMS_PER_POD_MAX))).collect();
         // A volume keeps its slot until it is detached, which can be long after the end of its pod.
         let attachments = self.0.attachments.index().on_node(node.info.name());
         used.extend(attachments.iter().filter_map(|one| self.named(one.spec.source.persistent_volume_name.as_ref()?)));
@@ -69,8 +77,12 @@ impl Plugin for NodeVolumeLimits {
 }
 
 impl NodeVolumeLimits {
-    fn of_pod(&self, pod: &PodInfo) -> impl Iterator<Item = CsiVolume> {
-        distinct_claims(&pod.pod).filter_map(|own| {
+    fn of_claims<'a>(
+        &self,
+        pod: &PodInfo,
+        claims: impl Iterator<Item = PodClaim<'a>>,
+    ) -> impl Iterator<Item = CsiVolume> {
+        claims.filter_map(|own| {
             let key = Key::new(pod.namespace(), own.claim);
             let claim = self.0.claims.index().get(&key)?;
             if !volume_name(&claim).is_empty() {

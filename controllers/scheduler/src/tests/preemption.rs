@@ -68,6 +68,18 @@ fn a_nominated_pod_waits_for_its_victims_and_keeps_their_resources() {
 }
 
 #[test]
+fn large_budgets_are_not_read_for_every_possible_victim() {
+    let mut bench = Bench::new(&["a"], &["x cpu=2 node=a", "y cpu=2 priority=1 node=a"]);
+    let requirement = json!({"key": "app", "operator": "In", "values": vec!["web"; 100_000]});
+    for number in 0..15 {
+        bench.listers.budgets.apply(object(json!({"metadata": {"name": number.to_string(), "namespace": "a"},
+            "spec": {"selector": {"matchExpressions": [requirement]}}})));
+    }
+    // The more important pod `y` uses most of the steps, so that `x` counts as protected.
+    assert_eq!(bench.schedule("p cpu=2 priority=5"), "preempt y on a");
+}
+
+#[test]
 fn no_pods_are_preempted_on_a_node_with_thousands_of_pods() {
     let mut running: Vec<String> = (0..2500).map(|number| format!("m{number} node=a")).collect();
     running.push("x cpu=4 node=a".to_owned());

@@ -261,3 +261,12 @@ fn a_merged_label_key_keeps_the_value_that_the_pod_had_at_its_creation() {
         );
     }
 }
+
+#[test]
+fn large_selectors_are_not_matched_against_all_pods() {
+    let selector = json!({"matchExpressions": vec![json!({"key": "a", "operator": "DoesNotExist"}); 1001]});
+    let wanted = format!("p {}", required(APART, "zone", json!({"namespaceSelector": selector})));
+    let found = Bench::new(NODES, &[]).schedule(&wanted);
+    assert!(found.contains("more than 1000 requirements and values"), "{found}");
+    assert!(pod(&format!("{wanted} node=a")).terms.is_empty());
+}

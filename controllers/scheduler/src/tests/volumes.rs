@@ -125,3 +125,19 @@ async fn the_wait_for_a_volume_has_a_timeout() {
     let failure = profile.permitted(profile.permit(&pod, "a").unwrap()).await.unwrap_err();
     assert_eq!(failure.message, "running PreBind plugin \"VolumeBinding\": binding volumes: context deadline exceeded");
 }
+
+#[test]
+fn only_the_first_claims_of_a_running_pod_are_read() {
+    for (missing, feasible) in [(127, "b"), (128, "a b")] {
+        let claims = std::iter::repeat_n("missing", missing).chain(["used"]);
+        let volumes = claims.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        let running = format!("x node=a spec={}", json!({"volumes": Vec::from_iter(volumes)}));
+        let mut bench = Bench::new(&["a", "b"], &[&running]);
+        for name in ["used", "new"] {
+            add_claim(&bench, name, "ReadWriteMany", &json!({}));
+        }
+        let drivers = json!([{"name": "d", "allocatable": {"count": 1}}]);
+        bench.listers.csi_nodes.apply(object(json!({"metadata": {"name": "a"}, "spec": {"drivers": drivers}})));
+        assert_eq!(bench.feasible(&format!("p {}", using("new"))), feasible);
+    }
+}

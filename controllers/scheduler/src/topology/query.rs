@@ -61,11 +61,7 @@ impl Query {
 
     /// Number of labels, requirements, values and other items, as a measure of the memory.
     pub(super) fn size(&self) -> usize {
-        let of_term = |term: &Term| {
-            term.namespaces.len()
-                + selector_size(term.selector.as_ref())
-                + selector_size(term.namespace_selector.as_ref())
-        };
+        let of_term = |term: &Term| term.namespaces.len() + term.selector_size();
         let of_pods: usize = match &self.pods {
             Pods::Matching(terms) => terms.iter().map(of_term).sum(),
             Pods::Spread { selector, .. } => selector_size(selector.as_ref()),

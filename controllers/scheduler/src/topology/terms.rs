@@ -1,6 +1,6 @@
 //! Reads a pod's affinity and anti-affinity terms, and matches them against other pods.
 
-use super::Subject;
+use super::{Subject, selector_size};
 use crate::pod_info::{Labels, PodInfo};
 use api_client::selector::matches_labels;
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
@@ -49,6 +49,11 @@ impl Term {
         }
         terms.sort_by(|left, right| left.key.cmp(&right.key));
         terms
+    }
+
+    /// The [`selector_size`] of both selectors.
+    pub(crate) fn selector_size(&self) -> usize {
+        selector_size(self.selector.as_ref()) + selector_size(self.namespace_selector.as_ref())
     }
 
     pub fn matches(&self, subject: &Subject) -> bool {

@@ -2,17 +2,27 @@
 
 use crate::framework::{Cycle, Rejection};
 use crate::pod_info::PodInfo;
+use crate::topology::selector_size;
 use api_client::selector::{matches_labels, selects_all};
 use api_client::{Index, Key};
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 /// Nodes with more pods are no candidates. The filters of volumes read all pods of the node for each possible victim.
 const PODS_MAX: usize = 2500;
+/// Budgets and items of their selectors that one attempt reads for the pods of a namespace. Its further pods count as protected.
+const NAMESPACE_STEPS_MAX: usize = 2_000_000;
+
+/// The PodDisruptionBudgets during one attempt of preemption.
+pub(super) struct Budgets<'a> {
+    index: &'a Index<PodDisruptionBudget>,
+    /// By namespace; see [`NAMESPACE_STEPS_MAX`].
+    steps: HashMap<String, usize>,
+}
 
 /// A node on which the pod fits once the victims are gone.
 #[derive(Clone, Debug)]
@@ -37,11 +47,7 @@ impl Candidate {
 }
 
 /// Removes all pods of lower priority, then keeps as many as possible: first those that a budget protects, then by importance.
-pub(super) fn select(
-    cycle: &Cycle,
-    position: usize,
-    budgets: &Index<PodDisruptionBudget>,
-) -> Result<Candidate, Rejection> {
+pub(super) fn select(cycle: &Cycle, position: usize, budgets: &mut Budgets) -> Result<Candidate, Rejection> {
     let mut node = cycle.snapshot.view(position);
     if node.info.pods.len() > PODS_MAX {
         return Err(Rejection::unresolvable("node(s) had too many pods for preemption"));
@@ -54,7 +60,7 @@ pub(super) fn select(
     cycle.filter(&mut node).map_err(|(_, rejection)| rejection)?;
     lower.sort_by_key(|other| (Reverse(importance(other)), other.uid()));
     let mut used = BTreeMap::new();
-    let mut lower: Vec<_> = lower.into_iter().map(|other| (other, exceeds_budget(other, budgets, &mut used))).collect();
+    let mut lower: Vec<_> = lower.into_iter().map(|other| (other, budgets.are_exceeded_by(other, &mut used))).collect();
     lower.sort_by_key(|(_, is_protected)| !is_protected);
     let mut candidate = Candidate { node: node.info.name().to_owned(), victims: Vec::new(), violations: 0 };
     for (other, is_protected) in lower {
@@ -74,18 +80,32 @@ fn importance(pod: &PodInfo) -> (i32, Reverse<Timestamp>) {
     (pod.priority(), Reverse(start.map_or(Timestamp::MAX, |time| time.0)))
 }
 
-/// Counts the pod in `used` for each of its budgets. True if one of them allows fewer disruptions.
-fn exceeds_budget(pod: &PodInfo, budgets: &Index<PodDisruptionBudget>, used: &mut BTreeMap<Key, i32>) -> bool {
-    let mut exceeds = false;
-    for budget in budgets.in_namespace(pod.namespace()) {
-        let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|one| !selects_all(one));
-        let status = budget.status.as_ref();
-        let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
-        if matches_labels(selector, pod.labels()) && !disrupted.is_some_and(|pods| pods.contains_key(pod.name())) {
-            let used = used.entry(Key::of(budget.as_ref())).or_default();
-            *used += 1;
-            exceeds |= *used > status.and_then(|status| status.disruptions_allowed).unwrap_or(0);
-        }
+impl<'a> Budgets<'a> {
+    pub(super) fn new(index: &'a Index<PodDisruptionBudget>) -> Self {
+        Self { index, steps: HashMap::new() }
     }
-    exceeds
+
+    /// Counts the pod in `used` for each of its budgets. True if one of them allows fewer disruptions.
+    fn are_exceeded_by(&mut self, pod: &PodInfo, used: &mut BTreeMap<Key, i32>) -> bool {
+        let steps = self.steps.entry(pod.namespace().to_owned()).or_default();
+        if *steps > NAMESPACE_STEPS_MAX {
+            return true;
+        }
+        let mut exceeds = false;
+        for budget in self.index.in_namespace(pod.namespace()) {
+            let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|one| !selects_all(one));
+            *steps += 1 + selector_size(selector);
+            if *steps > NAMESPACE_STEPS_MAX {
+                return true;
+            }
+            let status = budget.status.as_ref();
+            let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
+            if matches_labels(selector, pod.labels()) && !disrupted.is_some_and(|pods| pods.contains_key(pod.name())) {
+                let used = used.entry(Key::of(budget.as_ref())).or_default();
+                *used += 1;
+                exceeds |= *used > status.and_then(|status| status.disruptions_allowed).unwrap_or(0);
+            }
+        }
+        exceeds
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
+use crate::topology::{SELECTOR_SIZE_MAX, selector_size};
 use api_client::Key;
 use api_client::selector::{has_all, selects_all};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
@@ -18,7 +19,7 @@ pub(super) fn system_constraints() -> Vec<TopologySpreadConstraint> {
     vec![constraint("kubernetes.io/hostname", 3), constraint("topology.kubernetes.io/zone", 5)]
 }
 
-/// Combines the selectors of the pod's controller and Services. `None` if it has neither.
+/// Combines the selectors of the pod's controller and Services. `None` if it has neither, or if the result is too large.
 pub(super) fn selector(pod: &PodInfo, listers: &Listers) -> Option<LabelSelector> {
     let labels = pod.labels()?;
     let mut selector = of_controller(pod, listers).unwrap_or_default();
@@ -28,7 +29,7 @@ pub(super) fn selector(pod: &PodInfo, listers: &Listers) -> Option<LabelSelector
             selector.match_labels.get_or_insert_default().extend(wanted.clone());
         }
     }
-    Some(selector).filter(|selector| !selects_all(selector))
+    Some(selector).filter(|selector| !selects_all(selector) && selector_size(Some(selector)) <= SELECTOR_SIZE_MAX)
 }
 
 fn of_controller(pod: &PodInfo, listers: &Listers) -> Option<LabelSelector> {
