@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::inputs::Inputs;
 use crate::peer::Transport;
 
-/// Peer URL that is reported for a member without `listen_peer_urls`; no member connects to it.
+/// Peer URL that is reported for a member without `listen_peer_urls`. A member with TLS does not connect to it.
 pub const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// Largest request unless configured: etcd's default. Larger ones fail with "request is too large".

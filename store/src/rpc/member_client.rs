@@ -62,6 +62,10 @@ impl MemberClient {
         let mut parts = url.parse::<Uri>()?.into_parts();
         parts.path_and_query = Some(PathAndQuery::from_static(PeerService::PATH));
         let uri = Uri::from_parts(parts)?;
+        // While a new member replays the log, it sees earlier URLs such as `DEFAULT_PEER_URL`, where any local user can listen.
+        if tls.is_some() && uri.scheme_str() != Some("https") {
+            return Err(format!("{url} is not https, but this member uses TLS").into());
+        }
         let mut connector = HttpConnector::new();
         connector.enforce_http(false);
         connector.set_nodelay(true);

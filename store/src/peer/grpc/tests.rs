@@ -233,3 +233,17 @@ async fn new_connections_use_the_last_valid_content_of_each_tls_file() {
     }
     supervisor.shut_down();
 }
+
+#[tokio::test]
+async fn a_member_with_tls_does_not_call_others_without_it() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let (directory, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let listeners = bind(&["http://127.0.0.1:0".to_owned()]).await.unwrap();
+    let target = Target { id: 2, urls: vec![format!("http://{}", listeners[0].local_addr().unwrap())] };
+    let handler: SharedHandler = Arc::new(Echo);
+    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, Some(self_signed(directory.path()).0));
+    let outcome = transport.call(&target, Method::Describe, Bytes::new(), TIMEOUT).await;
+    assert!(matches!(outcome, Err(CallError::NotConnected(_))), "{outcome:?}");
+    supervisor.shut_down();
+}
