@@ -23,6 +23,9 @@ const EDNS_BYTES_MAX: u16 = 4096;
 const HEADER_BYTES: usize = 12;
 /// Length of an IPv4 address record with a compressed name. No record of a long response is shorter.
 const RECORD_BYTES_MIN: usize = 16;
+/// Limits for the response about the target of an external name: its records, and its size without compression.
+const FOREIGN_RECORDS_MAX: usize = 256;
+const FOREIGN_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct Resolver {
     pub(crate) zone: Zone,
@@ -160,7 +163,7 @@ impl Resolver {
             let queue = self.turns.lock().queue_of(client);
             queue.wait_for_turn().await;
         }
-        let foreign = Packet::parse(&message).ok()?;
+        let foreign = parse_foreign(&message)?;
         if foreign.has_flags(PacketFlag::TRUNCATION) {
             response.set_flags(PacketFlag::TRUNCATION);
         }
@@ -194,6 +197,17 @@ impl Resolver {
             }),
         }
     }
+}
+
+/// Returns `None` for a response that would take long to copy. Each name can be a pointer of 2 bytes to 127 labels.
+pub(crate) fn parse_foreign(message: &[u8]) -> Option<Packet<'_>> {
+    use header_buffer::{additional_records, answers, name_servers, questions};
+    let counts = [questions(message), answers(message), name_servers(message), additional_records(message)];
+    if counts.into_iter().flatten().map(usize::from).sum::<usize>() > FOREIGN_RECORDS_MAX {
+        return None;
+    }
+    let packet = Packet::parse(message).ok()?;
+    (packet.build_bytes_vec().ok()?.len() <= FOREIGN_BYTES_MAX).then_some(packet)
 }
 
 /// Leaves out records until the response fits. The flag TC then makes the client repeat its query over TCP.

@@ -8,13 +8,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-/// Maximum number of Services that one query examines.
+/// Maximum number of Services that one query takes from an [`Index`].
 const SERVICES_MAX: usize = 16;
 
-/// The Services by their cluster addresses and by those of their endpoints with a host name. The number is a
-/// reference count, because several endpoints of a Service can have the same address.
+/// The Services by their cluster addresses and by those of their endpoints with a host name.
 #[derive(Default)]
-pub(crate) struct Owners(Mutex<HashMap<IpAddr, BTreeMap<Key, usize>>>);
+pub(crate) struct Owners {
+    by_cluster_ip: Index,
+    by_endpoint: Index,
+}
+
+/// The number is a reference count, because several endpoints of a Service can have the same address.
+#[derive(Default)]
+struct Index(Mutex<HashMap<IpAddr, BTreeMap<Key, usize>>>);
 
 /// A Service and some of its addresses.
 type Entry = Option<(Key, Vec<IpAddr>)>;
@@ -24,10 +30,11 @@ impl Owners {
         let owners = Arc::<Self>::default();
         let (for_services, for_slices) = (Arc::clone(&owners), Arc::clone(&owners));
         informers.services.on_change(move |delta| {
-            for_services.replace(delta.states().map(|service| Some((Key::of(service?), cluster_ips(service?)))));
+            let entries = delta.states().map(|service| Some((Key::of(service?), cluster_ips(service?))));
+            for_services.by_cluster_ip.replace(entries);
         });
         informers.slices.on_change(move |delta| {
-            for_slices.replace(delta.states().map(|slice| {
+            for_slices.by_endpoint.replace(delta.states().map(|slice| {
                 let named = slices::ready(slice?).filter(|(_, endpoint)| endpoint.hostname.is_some());
                 Some((slices::service_of(slice?)?, named.map(|(ip, _)| ip).collect()))
             }));
@@ -35,7 +42,14 @@ impl Owners {
         owners
     }
 
+    /// The Service with this cluster address comes first, because endpoints can name any address.
     pub(crate) fn of(&self, address: IpAddr) -> Vec<Key> {
+        [self.by_cluster_ip.of(address), self.by_endpoint.of(address)].concat()
+    }
+}
+
+impl Index {
+    fn of(&self, address: IpAddr) -> Vec<Key> {
         self.0.lock().get(&address).into_iter().flat_map(BTreeMap::keys).take(SERVICES_MAX).cloned().collect()
     }
 

@@ -318,3 +318,28 @@ async fn other_tasks_run_between_long_responses_for_an_external_name() {
     }
     assert!(served < CLIENTS, "{served}");
 }
+
+#[test]
+fn a_response_for_an_external_name_is_limited_in_records_and_labels() {
+    let long = ["a"; 127].join(".");
+    for (owner, records, is_accepted) in
+        [("web.example.org", 250, true), ("a", 300, false), (long.as_str(), 200, false)]
+    {
+        let (mut response, address) = (Packet::new_reply(7), RData::A(Ipv4Addr::LOCALHOST.into()));
+        response.answers = vec![ResourceRecord::new(Name::new_unchecked(owner), CLASS::IN, 5, address); records];
+        let message = response.build_bytes_vec_compressed().unwrap();
+        assert_eq!(crate::resolver::parse_foreign(&message).is_some(), is_accepted, "{records}");
+    }
+}
+
+#[tokio::test]
+async fn endpoints_do_not_hide_the_reverse_record_of_a_cluster_address() {
+    let (informers, resolver) = cluster();
+    for number in 0..16 {
+        let name = format!("s{number}");
+        let slice = json!({"metadata": {"namespace": "a", "name": name, "labels": {"kubernetes.io/service-name": name}},
+            "addressType": "IPv4", "endpoints": [{"addresses": ["10.96.0.5"], "hostname": "h"}]});
+        informers.slices.apply(from_value(slice).unwrap());
+    }
+    assert_eq!(ask(&resolver, "5.0.96.10.in-addr.arpa", TYPE::PTR, Udp).await, "web@");
+}
