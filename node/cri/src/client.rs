@@ -338,7 +338,7 @@ impl Runtime for Client {
     }
 
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
-        let image = Some(convert::image_spec(image));
+        let image = Some(convert::image_spec(&convert::unambiguous_image_name(image)));
         let request = proto::ImageStatusRequest { image, verbose: false };
         let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().image_status(call).await).await?;
         Ok(response.image.map(convert::image))

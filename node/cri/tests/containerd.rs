@@ -4,12 +4,12 @@
 
 use node_cri::image::ImageSource;
 use node_cri::supervise::{Bridge, Containerd, Settings, Tools};
-use node_cri::{Client, ContainerConfig, ContainerState, ContainerStatus, Runtime, SandboxConfig};
+use node_cri::{Client, ContainerConfig, ContainerState, ContainerStatus, PortMapping, Runtime, SandboxConfig};
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
@@ -76,6 +76,7 @@ async fn scenario(directory: &Path) {
     importer.unwrap().importer().import(&image.archive().unwrap()).await.unwrap();
     let listed = until(|| listed(&client)).await.unwrap();
     assert_eq!(listed.tags, ["docker.io/library/web:1"]);
+    only_a_complete_id_finds_an_image(&client, &listed.id).await;
 
     let pod = SandboxConfig {
         name: "web".to_owned(),
@@ -152,9 +153,35 @@ async fn scenario(directory: &Path) {
     client.stop_pod_sandbox(&sandbox).await.unwrap();
     client.remove_container(&web).await.unwrap();
 
+    a_host_port_does_not_take_over_the_dns_addresses(&client, &pod).await;
     stopped_sandboxes_do_not_block_the_periodic_list(&client, &pod).await;
     stop.cancel();
     runtime.await.unwrap();
+}
+
+async fn only_a_complete_id_finds_an_image(client: &Client, id: &str) {
+    for name in [id, id.strip_prefix("sha256:").unwrap()] {
+        assert!(client.image_status(name).await.unwrap().is_some(), "{name}");
+        let short = name.get(..name.len() - 50).unwrap();
+        assert!(client.image_status(short).await.unwrap().is_none(), "{short}");
+    }
+}
+
+async fn a_host_port_does_not_take_over_the_dns_addresses(client: &Client, template: &SandboxConfig) {
+    let port = PortMapping { protocol: "TCP".to_owned(), container_port: 53, host_port: 53, host_ip: String::new() };
+    let pod = SandboxConfig { uid: "dns".to_owned(), port_mappings: vec![port], ..template.clone() };
+    let sandbox = client.run_pod_sandbox(&pod).await.unwrap();
+    // Nothing listens in the pod, so only connections that stay on the node succeed.
+    let _node = TcpListener::bind("[::]:53").unwrap();
+    for (address, stays) in
+        [("169.254.53.53", true), ("fd72:6166:7473::53", true), ("192.0.2.1", false), ("2001:db8::1", false)]
+    {
+        assert!(Command::new("ip").args(["address", "add", address, "dev", "lo", "nodad"]).status().unwrap().success());
+        let target = SocketAddr::new(address.parse().unwrap(), 53);
+        assert_eq!(TcpStream::connect_timeout(&target, Duration::from_secs(5)).is_ok(), stays, "{address}");
+    }
+    client.stop_pod_sandbox(&sandbox).await.unwrap();
+    client.remove_pod_sandbox(&sandbox).await.unwrap();
 }
 
 async fn stopped_sandboxes_do_not_block_the_periodic_list(client: &Client, template: &SandboxConfig) {

@@ -10,6 +10,7 @@ use std::path::Path;
 
 /// A bridge without ports. A dummy link would do, but not every kernel has them.
 pub(crate) const LINK: &str = "raftsman-node";
+/// See [`local_address`]. `node_cri::supervise` repeats both addresses in the CNI configuration.
 pub(crate) const LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 pub(crate) const LOCAL_V6: Ipv6Addr = Ipv6Addr::new(0xfd72, 0x6166, 0x7473, 0, 0, 0, 0, 0x53);
 /// Contains a lock file for each network namespace. The files are never removed: two processes could then lock different ones.

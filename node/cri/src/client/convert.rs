@@ -112,6 +112,18 @@ pub(super) fn image_spec(name: &str) -> proto::ImageSpec {
     proto::ImageSpec { image: name.to_owned(), user_specified_image: name.to_owned() }
 }
 
+/// Completes a name such as `db` or `sha256:db`, which containerd would also take as the beginning of an image's ID. A tenant could
+/// then guess the ID of a private image digit by digit, or supply the image for such a name.
+pub(super) fn unambiguous_image_name(image: &str) -> String {
+    const ID_DIGITS: usize = 64;
+    let is_part_of_id = |text: &str| text.len() < ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match image.strip_prefix("sha256:") {
+        Some(digits) if is_part_of_id(digits) => format!("docker.io/library/{image}"),
+        None if is_part_of_id(image) => format!("{image}:latest"),
+        _ => image.to_owned(),
+    }
+}
+
 pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) -> proto::ContainerConfig {
     let mut labels = config.labels.clone();
     labels.insert(LABEL_POD_UID.to_owned(), pod.uid.clone());

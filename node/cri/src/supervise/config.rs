@@ -14,6 +14,10 @@ pub(super) const INSTALLED_CNI: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
 /// The usual folder for an administrator's certificates and mirrors of registries.
 const REGISTRY_HOSTS: &str = "/etc/containerd/certs.d";
 
+/// The addresses at which a node serves DNS and the API to its pods (`node_proxy::host`). Host ports must not take them over.
+const LOCAL_V4: &str = "169.254.53.53";
+const LOCAL_V6: &str = "fd72:6166:7473::53";
+
 /// The network of the pods of this machine.
 #[derive(Clone, Debug)]
 pub struct Bridge {
@@ -133,7 +137,13 @@ pub(super) fn network(bridge: &Bridge, addresses: &Path, has_portmap: bool, has_
     if has_portmap {
         // `snat` turns on `route_localnet`. Without the agent's nftables rules, that would open 127.0.0.0/8 to pods.
         let snat = !bridge.masquerades;
-        plugins.push(json!({ "type": "portmap", "snat": snat, "capabilities": { "portMappings": true } }));
+        plugins.push(json!({
+            "type": "portmap",
+            "snat": snat,
+            "conditionsV4": ["!", "-d", LOCAL_V4],
+            "conditionsV6": ["!", "-d", LOCAL_V6],
+            "capabilities": { "portMappings": true },
+        }));
     }
     format!("{:#}\n", json!({ "cniVersion": "0.4.0", "name": "raftsman", "plugins": plugins }))
 }
