@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use node_cri::{ContainerState, Runtime};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,8 @@ const FILES_MAX: usize = 5;
 const COMPRESSED: &str = "gz";
 /// Extension of a file that is being compressed. An interrupted agent leaves such a file behind.
 const UNFINISHED: &str = "tmp";
+/// The mode that containerd gives to logs. Other users must not read them.
+const COMPRESSED_MODE: u32 = 0o640;
 
 /// Checks the logs of this node periodically and rotates those that are too long.
 pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
@@ -124,7 +127,8 @@ fn compress(path: &Path) -> io::Result<()> {
     let unfinished = with_suffix(path, UNFINISHED);
     let folder = path.parent().unwrap_or(Path::new("/"));
     let mut log = files::open(folder, Path::new(path.file_name().unwrap_or_default()))?;
-    let mut encoder = GzEncoder::new(File::create_new(&unfinished)?, Compression::default());
+    let compressed = File::options().write(true).create_new(true).mode(COMPRESSED_MODE).open(&unfinished)?;
+    let mut encoder = GzEncoder::new(compressed, Compression::default());
     io::copy(&mut log, &mut encoder)?;
     encoder.finish()?;
     fs::rename(&unfinished, with_suffix(path, COMPRESSED))?;
@@ -144,6 +148,7 @@ mod tests {
     use crate::testing::file_names;
     use flate2::read::GzDecoder;
     use std::io::Read;
+    use std::os::unix::fs::MetadataExt;
 
     #[test]
     fn rotated_logs_are_compressed_and_the_oldest_are_removed() {
@@ -163,6 +168,7 @@ mod tests {
         );
         let mut text = String::new();
         let compressed = File::open(folder.path().join(at(4, ".gz"))).unwrap();
+        assert_eq!(compressed.metadata().unwrap().mode() & 0o007, 0, "other users have access");
         GzDecoder::new(compressed).read_to_string(&mut text).unwrap();
         assert_eq!(text, "turn 4");
         assert_eq!(fs::read_to_string(folder.path().join(at(6, ""))).unwrap(), "turn 6");

@@ -80,6 +80,8 @@ fn count_new_folder(pod_folder: &Path, volume: &OwnedFd) -> io::Result<()> {
     if fstatfs(volume)?.f_type != TMPFS_MAGIC {
         return Ok(());
     }
+    // A pod with only host paths has no folder yet.
+    fs::create_dir_all(pod_folder)?;
     let mut count = fs::File::options().create(true).append(true).open(pod_folder.join(MEMORY_FOLDERS_FILE))?;
     if count.metadata()?.len() >= MEMORY_FOLDERS_MAX {
         return Err(io::Error::other(format!("the pod has {MEMORY_FOLDERS_MAX} folders for mounts in memory")));
@@ -135,7 +137,7 @@ mod tests {
     #[test]
     fn the_folders_of_a_pod_in_memory_are_limited() {
         let (pod, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let open = |path: &str| super::open(pod.path(), volume.path(), path);
+        let open = |path: &str| super::open(&pod.path().join("missing"), volume.path(), path);
         for number in 0..MEMORY_FOLDERS_MAX / 2 {
             open(&format!("{number}/inner")).unwrap();
         }
