@@ -5,7 +5,8 @@ mod syntax;
 
 use super::{Args, Table};
 use crate::cel::{EvalError, Outcome, Val, failed};
-use regex::{Regex, RegexBuilder};
+use regex_automata::meta::{BuildError, Regex};
+use regex_automata::util::syntax::Config as Syntax;
 use shape::Shape;
 use std::borrow::Cow;
 use syntax::translate;
@@ -35,14 +36,16 @@ pub(super) const TABLE: Table = &[
         Ok(pattern(a)?.regex.is_match(a.uncharged_str(0)?).into())
     }),
     ("string.find(string) string", |a| {
-        Ok(Val::string(pattern(a)?.regex.find(a.uncharged_str(0)?).map_or("", |found| found.as_str())))
+        let (pattern, text) = (pattern(a)?, a.uncharged_str(0)?);
+        Ok(Val::string(pattern.regex.find(text).and_then(|found| text.get(found.range())).unwrap_or_default()))
     }),
     ("string.findAll(string) [string]; string.findAll(string, int) [string]", |a| {
         let (pattern, text) = (pattern(a)?, a.uncharged_str(0)?);
         let found = pattern.regex.find_iter(text).take(super::strings::limit(a, 2)).map(|found| {
             // Each search can read beyond its match, where the next one begins.
             let steps = pattern.shape.match_steps(text.len() - found.end());
-            a.meter.bytes(a.meter.steps_as_bytes(steps, OVERRUN_STEPS_PER_BYTE)).map(|()| found.as_str())
+            a.meter.bytes(a.meter.steps_as_bytes(steps, OVERRUN_STEPS_PER_BYTE))?;
+            Ok(text.get(found.range()).unwrap_or_default())
         });
         a.strings(&mut found.collect::<Outcome<Vec<_>>>()?.into_iter())
     }),
@@ -62,13 +65,25 @@ impl Compiled {
             return Err(regex::Error::CompiledTooBig(bytes_max));
         }
         let (translated, shape) = translate(pattern).map_err(|message| regex::Error::Syntax(message.to_owned()))?;
-        let mut builder = RegexBuilder::new(&translated);
-        Ok(Self { regex: builder.octal(true).size_limit(bytes_max).dfa_size_limit(CACHE_BYTES_MAX).build()?, shape })
+        let limits = Regex::config().nfa_size_limit(Some(bytes_max)).hybrid_cache_capacity(CACHE_BYTES_MAX);
+        // No limit applies to a prefilter, and that of a pattern of 120 bytes can take 48 MiB.
+        let built = Regex::builder()
+            .configure(limits.auto_prefilter(false))
+            .syntax(Syntax::new().octal(true))
+            .build(&translated);
+        Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape })
     }
 
     /// The work of a search in a text of this length, as a number of bytes to read.
     pub(crate) fn search_bytes(&self, bytes: usize) -> usize {
         self.shape.search_steps(bytes) / SEARCH_STEPS_PER_BYTE
+    }
+}
+
+fn build_error(error: &BuildError) -> regex::Error {
+    match error.size_limit() {
+        Some(bytes_max) => regex::Error::CompiledTooBig(bytes_max),
+        None => regex::Error::Syntax(error.syntax_error().map_or_else(|| error.to_string(), ToString::to_string)),
     }
 }
 
@@ -217,6 +232,20 @@ mod tests {
             let plain = cost(format!("[{large}{}]", "aa".repeat(5000)));
             assert!(cost(format!("[{large}{}]", r"\d".repeat(5000))) > 3 * plain);
             assert!(cost(format!("(?i)[{large}]{}", "|a".repeat(5000))) > 3 * plain);
+        }
+    }
+
+    #[test]
+    fn a_pattern_with_many_literals_takes_no_more_memory_than_is_charged() {
+        let letters: String = ('a'..='z').chain('A'..='Z').chain('0'..='9').cycle().take(97).collect();
+        for tail in ["(x{10}){9}0", &letters] {
+            let mut charged_bytes = 0;
+            let compiled = compile(&format!("[a-j][a-e][a-e]{tail}"), |cost| {
+                charged_bytes += cost * COMPILED_UNIT_BYTES;
+                Ok(())
+            });
+            let bytes = compiled.unwrap().regex.memory_usage();
+            assert!(bytes <= charged_bytes, "{tail}: {bytes} > {charged_bytes}");
         }
     }
 
