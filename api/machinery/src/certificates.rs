@@ -15,6 +15,8 @@ use x509_parser::x509::AttributeTypeAndValue;
 const NODES: &str = "system:nodes";
 /// Prefix of the user names of kubelets.
 const NODE_PREFIX: &str = "system:node:";
+/// Longest request in DER. x509-parser builds a tree of some extensions, which can take 220 times their size.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The subject and alternative names of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,8 +43,11 @@ pub fn request_der(text: &[u8]) -> Result<Vec<u8>, String> {
 /// Parses a request from DER.
 ///
 /// # Errors
-/// The bytes are not a request, there is trailing data, or the names are not strict DER.
+/// The bytes are too many or not a request, there is trailing data, or the names are not strict DER.
 pub fn parse_request(der: &[u8]) -> Result<X509CertificationRequest<'_>, String> {
+    if der.len() > REQUEST_BYTES_MAX {
+        return Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"));
+    }
     match X509CertificationRequest::from_der(der) {
         Ok(([], request)) if strict::check(&request.certification_request_info).is_some() => Ok(request),
         Ok(([], _)) => Err("asn1: structure error: malformed subject or attributes".to_owned()),

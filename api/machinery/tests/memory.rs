@@ -49,6 +49,7 @@ fn decoding_bodies_and_patches_stays_within_the_memory_limit() {
     protobuf();
     json_patches();
     errors();
+    certificate_requests();
 }
 
 /// Regression test: a body of 126 KiB used 134 MiB, because each duplicate was recorded with its whole path.
@@ -87,6 +88,9 @@ fn bodies() {
         filled("", "- a: 0\n", ""),
         // After a key that is a number, the parser keeps the rest of the document.
         filled("1: 0\nb:\n", "- a\n", ""),
+        format!("{{1{}}}", (0..124_000).map(|number| format!(",a{number}")).collect::<String>()),
+        filled("a: b\n", "\t#\n", ""),
+        format!("a:\n{}  b: {}", "#\n".repeat(100), below_keys("<<", &"a,".repeat(50_000))),
         // It keeps another copy for each such key, or merge key, around a value.
         below_keys("1", &"a,".repeat(50_000)),
         below_keys("<<", &"a,".repeat(50_000)),
@@ -153,4 +157,31 @@ fn errors() {
     let (errors, bytes) = peak(|| api_machinery::meta::validate(&object, false, check, &path));
     assert!(!errors.is_empty());
     assert!(bytes < PEAK_BYTES_MAX, "{bytes} bytes of errors");
+}
+
+/// The extension `basicConstraints` consists of nested sequences.
+fn certificate_requests() {
+    let der = |tag: u8, parts: &[&[u8]]| {
+        let content = parts.concat();
+        let digits: Vec<u8> = content.len().to_be_bytes().into_iter().skip_while(|digit| *digit == 0).collect();
+        let length = match content.len() {
+            short @ ..0x80 => vec![short as u8],
+            _ => [&[0x80 | digits.len() as u8], &digits[..]].concat(),
+        };
+        [vec![tag], length, content].concat()
+    };
+    let sequence = |parts: &[&[u8]]| der(0x30, parts);
+    let nested = (0..48).fold(Vec::new(), |inner, _| sequence(&[&inner]));
+    let (algorithm, bits) = (sequence(&[b"\x06\x03\x2b\x65\x70"]), der(0x03, &[&[0; 33]]));
+    for copies in [650, 20_000] {
+        let extension = sequence(&[b"\x06\x03\x55\x1d\x13", &der(0x04, &[&sequence(&[&nested.repeat(copies)])])]);
+        let extensions = der(0x31, &[&sequence(&[&extension])]);
+        let attribute = sequence(&[b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x09\x0e", &extensions]);
+        let key = sequence(&[&algorithm, &bits]);
+        let info = sequence(&[b"\x02\x01\x00", &sequence(&[]), &key, &der(0xa0, &[&attribute])]);
+        let request = sequence(&[&info, &algorithm, &bits]);
+        let (parsed, bytes) = peak(|| api_machinery::certificates::parse_request(&request).map(drop));
+        assert!(bytes < 16 << 20, "{bytes} bytes for a request of {}", request.len());
+        assert_eq!(parsed.is_ok(), copies == 650, "{parsed:?}");
+    }
 }

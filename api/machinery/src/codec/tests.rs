@@ -83,6 +83,12 @@ fn the_copies_of_nested_yaml_anchors_are_limited() {
 }
 
 #[test]
+fn yaml_may_have_long_comments() {
+    let text = format!("data:\n{}  a: b\n", "  # comment\n".repeat(100));
+    assert_eq!(decode(Format::Yaml, text.as_bytes()).unwrap().value, json!({"data": {"a": "b"}}));
+}
+
+#[test]
 fn yaml_aliases_and_merge_keys_are_expanded() {
     let text = "base: &base {a: b, c: d}\ncopy: *base\nmerged:\n  <<: *base\n  c: e\nlist: [&one 1, *one]\n";
     assert_eq!(

@@ -122,6 +122,8 @@ fn limits(text: &str) -> Options {
         alias_limits: alias_limits! { max_total_replayed_events: repeated_events },
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         with_snippet: false,
+        // The parser queues comments without a limit in some places, and fails after 32 of them in others.
+        emit_comments: false,
     }
 }
 

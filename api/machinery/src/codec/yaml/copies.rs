@@ -6,12 +6,14 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle};
 
 use super::{ALIASES_MAX, ANCHORED_BYTES_MAX, NODES_MAX, repeated_events_max};
 
 /// Approximate memory of a buffered node. Every `NODE_BYTES` of a node's text count as one more node.
 const NODE_BYTES: usize = 250;
+/// A buffered key counts as this many nodes, because the entries of a map are copied once more to find duplicates.
+const KEY_NODES: usize = 4;
 
 /// The parts of a parser event that the estimate needs.
 #[derive(Clone, Copy)]
@@ -50,7 +52,10 @@ struct Estimate {
 /// The search ends where the decoder fails anyway: at a syntax error, or at its own limits of nodes and aliases.
 pub(super) fn exceed_limit(text: &str) -> bool {
     let mut estimate = Estimate::default();
-    for (event, _) in Parser::new_from_str(text).map_while(Result::ok) {
+    // As in the decoder. With comments, this parser could fail earlier than that one.
+    let mut options = Options::default();
+    options.set_emit_comments(false);
+    for (event, _) in Parser::new_from_str_with_options(text, options).map_while(Result::ok) {
         let bytes = text_bytes(&event);
         match &event {
             Event::Scalar(_, _, anchor, _) => estimate.add(Step::Scalar { is_text: is_text(&event), bytes }, *anchor),
@@ -103,7 +108,7 @@ impl Estimate {
             parent.buffers = parent.buffers.max(1);
         }
         parent.nodes += 1;
-        self.copies += parent.buffers * (1 + bytes / NODE_BYTES);
+        self.copies += parent.buffers * (if is_key { KEY_NODES } else { 1 } + bytes / NODE_BYTES);
         parent.buffers
     }
 
