@@ -81,8 +81,23 @@ impl Custom {
         objects: &mut [Value],
         api_version: &str,
     ) -> Result<(), Status> {
+        let target = self.resource.version(api_version).ok_or_else(|| unknown_version("to", api_version))?;
+        let others = self.change_version(registry, user, objects, api_version).await?;
+        if !others.is_empty() {
+            target.prepare_schema(registry.lane()).await;
+        }
+        others.into_iter().try_for_each(|object| target.conform(object)).map_err(failure)
+    }
+
+    /// As [`Self::convert`], but keeps the fields that the version lacks. Returns the objects that had another version.
+    pub(crate) async fn change_version<'o>(
+        &self,
+        registry: &Registry,
+        user: Option<&UserInfo>,
+        objects: &'o mut [Value],
+        api_version: &str,
+    ) -> Result<Vec<&'o mut Value>, Status> {
         let resource = &self.resource;
-        let target = resource.version(api_version).ok_or_else(|| unknown_version("to", api_version))?;
         let mut others: Vec<&mut Value> =
             objects.iter_mut().filter(|object| meta::api_version(object) != api_version).collect();
         if let (Some(webhook), Some(first)) = (&resource.webhook, others.first()) {
@@ -90,10 +105,13 @@ impl Custom {
             // Boxed, because the futures of all writes would otherwise have the size of an HTTP client's.
             Box::pin(webhook.convert(registry, user, &mut others, api_version, &source)).await?;
         }
-        if !others.is_empty() {
-            target.prepare_schema(registry.lane()).await;
-        }
-        others.into_iter().try_for_each(|object| target.conform(object)).map_err(failure)
+        others.iter_mut().for_each(|object| object["apiVersion"] = api_version.into());
+        Ok(others)
+    }
+
+    /// True if objects are stored in this version.
+    pub(crate) fn is_storage_version(&self) -> bool {
+        self.version.api_version == self.resource.storage.api_version
     }
 }
 

@@ -3,7 +3,7 @@
 use super::Rounds;
 use super::config::Bound;
 use super::environment::Purpose;
-use super::policy::{Binding, ParamError, Policy, denial};
+use super::policy::{Binding, InputError, Policy, denial};
 use super::request::Request;
 use super::view::View;
 use api_machinery::patch::{self, JsonPatchError};
@@ -28,8 +28,8 @@ pub(super) async fn run(
         for param in tolerate(request, object, policy, Some(binding), params)? {
             let read = match param.read(request).await {
                 Ok(read) => Ok(Some(read)),
-                Err(ParamError::Overloaded(status)) => return Err(status),
-                Err(ParamError::Unreadable(status)) => Err(status.message),
+                Err(InputError::Overloaded(status)) => return Err(status),
+                Err(InputError::Unreadable(status)) => Err(status.message),
             };
             let Some((params, _memory)) = tolerate(request, object, policy, Some(binding), read)? else { continue };
             let id = format!("{}/{}/{}", policy.name, binding.name, meta::name(&params));

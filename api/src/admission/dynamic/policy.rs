@@ -52,9 +52,9 @@ pub(super) struct Param<'a> {
     is_first: bool,
 }
 
-/// Failure to read a parameter.
+/// Failure to read a parameter, or to convert the object for a policy.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ParamError {
+pub(super) enum InputError {
     /// The memory or the time is used up. This ends the request whatever the failure policy is, because any user can cause it.
     #[error("{0}")]
     Overloaded(Status),
@@ -63,7 +63,7 @@ pub(super) enum ParamError {
     Unreadable(Status),
 }
 
-impl From<Status> for ParamError {
+impl From<Status> for InputError {
     fn from(status: Status) -> Self {
         if matches!(status.code, 429 | 504) { Self::Overloaded(status) } else { Self::Unreadable(status) }
     }
@@ -205,7 +205,7 @@ impl Binding {
 
 impl Param<'_> {
     /// The decoded parameter and its memory, which stays reserved while the evaluation waits, for example for the slow lane.
-    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), ParamError> {
+    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), InputError> {
         let Some((kind, stored)) = &self.object else { return Ok((Value::Null, None)) };
         // A user can create any number of parameters, and the work for each grows with its size and that of the object.
         if !self.is_first {

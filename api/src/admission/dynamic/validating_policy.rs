@@ -2,7 +2,7 @@
 
 use super::activation::Activation;
 use super::config::Bound;
-use super::policy::{Binding, ParamError, Policy, Validation, denial};
+use super::policy::{Binding, InputError, Policy, Validation, denial};
 use super::request::Request;
 use super::view::View;
 use crate::metrics;
@@ -57,10 +57,13 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
         let params = binding.select(request, object, param_kind).await;
         let mut error = params.as_ref().err().cloned();
         for param in params.unwrap_or_default() {
-            let findings = match (View::new(request, kind, object).await, param.read(request).await) {
+            let view = View::new(request, kind, object).await.map_err(InputError::from);
+            let findings = match (view, param.read(request).await) {
                 (Ok(view), Ok((params, _memory))) => evaluate(policy, &view, &params).await?,
-                (_, Err(ParamError::Overloaded(status))) => return Err(status),
-                (Err(status), _) | (_, Err(ParamError::Unreadable(status))) => {
+                (Err(InputError::Overloaded(status)), _) | (_, Err(InputError::Overloaded(status))) => {
+                    return Err(status);
+                }
+                (Err(InputError::Unreadable(status)), _) | (_, Err(InputError::Unreadable(status))) => {
                     Findings { error: Some(format!("failed to configure binding: {status}")), ..Findings::default() }
                 }
             };

@@ -1,4 +1,8 @@
 //! The objects of a request in the version that the rules of a webhook or policy name.
+//!
+//! As in kube-apiserver, a custom object keeps the fields that this version lacks. A user could otherwise hide a change by writing
+//! another version. The schema of the storage version prunes the object in the end. Also as in kube-apiserver, the old object has only
+//! the fields of the request's version.
 
 use super::request::{Operation, Request, without_empty};
 use crate::auth::authz::review::user_info;
@@ -79,7 +83,7 @@ impl<'a> View<'a> {
         schema.kind(group, version, kind)
     }
 
-    /// Replaces the object with a changed one. It is checked, pruned and defaulted like the body of a request.
+    /// Replaces the object with a changed one. It is checked and defaulted like the body of a request, and pruned now or later.
     ///
     /// # Errors
     /// 500 if it is no object of the kind, or exceeds the size or depth of a request body; 413 if its defaults are too large.
@@ -97,7 +101,12 @@ impl<'a> View<'a> {
         }
         let schema = self.schema();
         if let Some(definition) = self.definition(&schema) {
+            let unpruned = self.is_pruned_later().then(|| changed.clone());
             definition.conform(&schema, &mut changed).map_err(Status::internal_error)?;
+            if let Some(mut unpruned) = unpruned {
+                unpruned["metadata"] = Value::Null;
+                restore_fields(&mut changed, unpruned);
+            }
             if foreign_body(self.request).is_none() && self.kind.strategy.form().is_none() {
                 self.kind.set_defaults(&mut changed)?;
             }
@@ -108,6 +117,12 @@ impl<'a> View<'a> {
         }
         self.object = Cow::Owned(changed);
         Ok(())
+    }
+
+    /// True for a custom object that will be converted to its storage version.
+    fn is_pruned_later(&self) -> bool {
+        let is_converted = |kind: &Kind| kind.custom().is_some_and(|custom| !custom.is_storage_version());
+        foreign_body(self.request).is_none() && (is_converted(self.kind) || is_converted(self.request.kind))
     }
 
     /// Converts the object back for the write path.
@@ -123,9 +138,33 @@ impl<'a> View<'a> {
             own.strategy.default(&mut object);
         } else if let Some(custom) = own.custom() {
             let objects = std::slice::from_mut(&mut object);
-            custom.convert(self.request.registry, Some(self.request.cx.user), objects, &own.api_version).await?;
+            let (registry, user) = (self.request.registry, Some(self.request.cx.user));
+            // The write path prunes only objects that it converts.
+            if custom.is_storage_version() {
+                custom.convert(registry, user, objects, &own.api_version).await?;
+            } else {
+                custom.change_version(registry, user, objects, &own.api_version).await?;
+            }
         }
         Ok(object)
+    }
+}
+
+/// Adds the fields that pruning has removed, except nulls. The other values stay normalized.
+fn restore_fields(pruned: &mut Value, unpruned: Value) {
+    match (pruned, unpruned) {
+        (Value::Object(fields), Value::Object(all)) => {
+            for (name, value) in all.into_iter().filter(|(_, value)| !value.is_null()) {
+                match fields.get_mut(&name) {
+                    Some(kept) => restore_fields(kept, value),
+                    None => drop(fields.insert(name, value)),
+                }
+            }
+        }
+        (Value::Array(items), Value::Array(all)) if items.len() == all.len() => {
+            items.iter_mut().zip(all).for_each(|(kept, value)| restore_fields(kept, value));
+        }
+        _ => {}
     }
 }
 
@@ -145,7 +184,8 @@ async fn show<'a>(request: &Request<'_>, kind: &Kind, object: &'a Value) -> Resu
         form.show(shown.to_mut(), kind);
     } else if let Some(custom) = kind.custom().filter(|_| kind.api_version != request.kind.api_version) {
         let objects = std::slice::from_mut(shown.to_mut());
-        custom.convert(request.registry, Some(request.cx.user), objects, &kind.api_version).await?;
+        custom.change_version(request.registry, Some(request.cx.user), objects, &kind.api_version).await?;
+        custom.prepare_schema(request.registry).await;
     }
     Ok(shown)
 }

@@ -1,7 +1,8 @@
-//! Conversion of custom resources by webhooks.
+//! Conversion of custom resources: by webhooks, and for admission.
 
 use super::*;
 use crate::auth::UserInfo;
+use crate::handlers::tests::webhooks::ADMISSION;
 use crate::outbound::testing;
 
 impl Server {
@@ -13,6 +14,13 @@ impl Server {
         server.define(&definition).await;
         server
     }
+}
+
+/// The constraints of a policy that names one version.
+fn hats_of(version: &str) -> Value {
+    let rule =
+        json!({"apiGroups": ["example.com"], "apiVersions": [version], "operations": ["*"], "resources": ["hats"]});
+    json!({"resourceRules": [rule]})
 }
 
 fn convert(_: &str, review: &Value) -> Value {
@@ -184,4 +192,60 @@ async fn a_long_response_of_a_conversion_waits_for_a_turn_and_counts_as_memory()
     server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
     let mut events = Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await;
     events.expect("ADDED", "a").await;
+}
+
+#[tokio::test]
+async fn a_policy_is_not_skipped_if_its_conversion_gets_no_memory() {
+    let webhook = testing::Server::start(convert).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    let spec = json!({"matchConstraints": hats_of("v2"), "failurePolicy": "Ignore",
+        "validations": [{"expression": "false"}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let mut large = hat("a", json!({"color": "red"}));
+    large["metadata"]["annotations"] = json!({"a": "x".repeat(150_000)});
+    let memory = server.handlers.registry().memory();
+    let all: Vec<_> = std::iter::from_fn(|| memory.reserve(server.user.owner(), 256 * 1024).ok()).collect();
+    server.post(HATS, &large).await.expect(429);
+    drop(all);
+    server.post(HATS, &large).await.expect(422);
+}
+
+#[tokio::test]
+async fn a_policy_sees_the_fields_that_its_version_lacks() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
+    let spec =
+        json!({"matchConstraints": hats_of("v2"), "validations": [{"expression": "object.spec == oldObject.spec"}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    server.patch(HAT, "merge-patch", &json!({"metadata": {"labels": {"a": "b"}}})).await.expect(200);
+    server.patch(HAT, "merge-patch", &json!({"spec": {"color": "blue"}})).await.expect(422);
+}
+
+/// `color` exists only in `v1`, the storage version, and `colour` only in `v2`.
+#[tokio::test]
+async fn a_mutation_in_another_version_is_pruned_only_by_the_storage_version() {
+    let resize = json!({"expression": "[JSONPatch{op: 'add', path: '/spec/size', value: 2}]"});
+    let later = json!({"metadata": {"name": "z"}, "spec": {"matchConstraints": hats_of("*"), "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": resize}]}});
+    for (version, field, path, sent, wanted) in [
+        ("v1", "color", HATS_V2, json!({"colour": "red"}), json!({"color": "blue", "size": 2})),
+        ("v2", "colour", HATS, json!({"color": "red"}), json!({"color": "red", "size": 2})),
+    ] {
+        let patch = format!("[JSONPatch{{op: 'add', path: '/spec/{field}', value: 'blue'}}]");
+        let apply = format!("Object{{spec: Object.spec{{{field}: 'blue'}}}}");
+        for mutation in [
+            json!({"patchType": "JSONPatch", "jsonPatch": {"expression": patch}}),
+            json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": apply}}),
+        ] {
+            let server = Server::with_hats().await;
+            let spec =
+                json!({"matchConstraints": hats_of(version), "reinvocationPolicy": "Never", "mutations": [mutation]});
+            server.policy("mutating", spec, json!({})).await;
+            server.post(&format!("{ADMISSION}/mutatingadmissionpolicies"), &later).await.expect(201);
+            let binding = json!({"metadata": {"name": "z"}, "spec": {"policyName": "z"}});
+            server.post(&format!("{ADMISSION}/mutatingadmissionpolicybindings"), &binding).await.expect(201);
+            server.post(path, &hat("a", sent.clone())).await.expect(201);
+            assert_eq!(server.get(HAT).await.expect(200)["spec"], wanted, "{version} {mutation}");
+        }
+    }
 }
