@@ -1,12 +1,14 @@
-//! Verifies the certificate chain of a peer, with a limit for the work.
+//! Verifies the certificate chain of a peer, with a limit for the work. [`load_untrusted_key`] has a similar limit for private keys.
 //!
 //! webpki tries every order of the intermediate certificates that have matching names, and parses all of them again at each step.
 //! It checks signatures only afterwards, so a peer without any credentials could keep a thread busy for seconds.
 
 mod clients;
+mod keys;
 mod roots;
 
 pub use clients::{ClientVerifier, InvalidCa};
+pub use keys::load_untrusted_key;
 pub use roots::Roots;
 
 /// Intermediates that are used. Four allow at most 65 steps, five already 326. Public CAs need up to three, not counting the root.

@@ -2,6 +2,7 @@
 
 use crate::routes::for_host;
 use api_client::{Index, Key};
+use daemon::certificates::load_untrusted_key;
 use k8s_openapi::api::core::v1::Secret;
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
@@ -75,7 +76,7 @@ fn load(secret: Option<&Secret>) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {
     let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
     // The parser's message can quote the key.
     let key = PrivateKeyDer::from_pem_slice(&part("tls.key")?.0).map_err(|_| "tls.key is no private key")?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?))
+    Ok(Arc::new(load_untrusted_key(chain, key)?))
 }
 
 #[cfg(test)]

@@ -10,17 +10,16 @@ use api_machinery::codec::{self, DecodeError, Format};
 use api_machinery::field::{Error, ErrorList, Path};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use daemon::certificates::load_untrusted_key;
 use jiff::Timestamp;
-use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
 use serde_json::Value;
 use smallvec::smallvec;
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const REDACTED: &str = "<secret contents redacted>";
-/// A longer private key is not compared with its certificate, because loading it could be slow. RSA with 4,096 bits fits.
+/// A longer `tls.key` is not decoded and compared with its certificate. RSA with 4,096 bits fits.
 const CHECKED_KEY_BYTES_MAX: usize = 4096;
 
 static INFO: KindInfo = KindInfo {
@@ -131,7 +130,7 @@ fn tls_warning(object: &Value) -> Option<String> {
         return None;
     }
     let (leaf, key) = (CertificateDer::from_pem_slice(&certificate).ok()?, PrivateKeyDer::from_pem_slice(&key).ok()?);
-    match CertifiedKey::from_der(vec![leaf], key, &default_provider()) {
+    match load_untrusted_key(vec![leaf], key) {
         Err(rustls::Error::InconsistentKeys(_)) => Some("tls: private key does not match public key".to_owned()),
         _ => None,
     }
