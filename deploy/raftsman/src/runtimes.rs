@@ -81,6 +81,8 @@ pub(crate) struct ClientThreads {
     pub(crate) scheduler: Runtime,
     /// Status reports and Leases of simulated nodes, with the handlers of these requests.
     pub(crate) heartbeats: Runtime,
+    /// The proxy for Ingresses: one thread per core. Anyone can start thousands of TLS handshakes, which take milliseconds each.
+    pub(crate) ingress: Runtime,
     /// Controllers and nodes, and the handlers of the requests of all clients except elections and heartbeats: one thread per core.
     pub(crate) others: Runtime,
 }
@@ -93,6 +95,7 @@ impl ClientThreads {
             informers: thread("informers")?,
             scheduler: thread("scheduler")?,
             heartbeats: start(Builder::new_multi_thread().worker_threads(HEARTBEAT_THREADS).thread_name("heartbeats"))?,
+            ingress: start(Builder::new_multi_thread().thread_name("ingress"))?,
             others: start(Builder::new_multi_thread().thread_name("clients"))?,
         })
     }

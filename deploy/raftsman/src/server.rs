@@ -118,7 +118,7 @@ async fn run_clients(
     stages.start_clients(control::start(config, pki, root_ca, api, stages)).await?;
     tokio::select! {
         biased;
-        started = stages.start_clients(nodes::start(config, pki, api, &stages.clients, &stages.heartbeats)) => started?,
+        started = stages.start_clients(nodes::start(config, pki, api, stages)) => started?,
         // The firewall would wait for its policies forever.
         error = stages.store_failure() => return Err(error),
     }

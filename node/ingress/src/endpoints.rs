@@ -27,6 +27,13 @@ pub(crate) struct Endpoints {
     failed: Mutex<HashMap<SocketAddr, Instant>>,
 }
 
+/// A ready endpoint.
+struct Ready {
+    address: SocketAddr,
+    /// True if the address should be that of a pod in the namespace of the Service.
+    is_pod: bool,
+}
+
 impl Endpoints {
     pub(crate) fn new(informers: Informers) -> Self {
         Self { informers, failed: Mutex::default() }
@@ -37,9 +44,19 @@ impl Endpoints {
         let mut ready = self.ready(target).unwrap_or_default();
         ready.shuffle(&mut rand::rng());
         let (failed, now) = (self.failed.lock(), Instant::now());
-        ready.sort_by_cached_key(|endpoint| failed.get(endpoint).is_some_and(|time| now < *time + PENALTY));
-        ready.truncate(ATTEMPTS_MAX);
+        ready.sort_by_cached_key(|endpoint| failed.get(&endpoint.address).is_some_and(|time| now < *time + PENALTY));
+        drop(failed);
+        // A tenant can delay the updates of its slices until a pod of another namespace has one of their addresses.
+        let sandboxes = self.informers.sandboxes.borrow();
+        let is_taken_over = |endpoint: &Ready| {
+            endpoint.is_pod && sandboxes.is_foreign(endpoint.address.ip(), &target.service.namespace)
+        };
         ready
+            .iter()
+            .filter(|endpoint| !is_taken_over(endpoint))
+            .map(|endpoint| endpoint.address)
+            .take(ATTEMPTS_MAX)
+            .collect()
     }
 
     /// Waits for an attempt, and records a failure early if it gets no connection. A client with a short timeout cancels the
@@ -69,7 +86,7 @@ impl Endpoints {
     }
 
     /// An external name has no endpoints. Following it would let users reach any address from the server (CVE-2021-25740).
-    fn ready(&self, target: &Target) -> Option<Vec<SocketAddr>> {
+    fn ready(&self, target: &Target) -> Option<Vec<Ready>> {
         let service = self.informers.services.index().get(&target.service)?;
         let is_wanted = |port: &&ServicePort| {
             port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
@@ -78,19 +95,22 @@ impl Endpoints {
         let name = service.spec.as_ref()?.ports.iter().flatten().find(is_wanted)?.name.as_deref().unwrap_or_default();
         let mut ready = Vec::new();
         let mut slices = slices::of_service(self.informers.slices.index(), &target.service);
-        // The controllers leave their last endpoints behind, and pods of other namespaces can get those addresses.
+        // The controllers update neither a slice that is being deleted nor those of a Service without a selector. Pods of other
+        // namespaces can get the addresses in them.
+        slices.retain(|slice| slice.metadata.deletion_timestamp.is_none());
         if !slices::has_endpoints(&service) {
             slices.retain(|slice| !is_made_from_pods(slice));
         }
         for slice in slices {
             let port = slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == name);
             if let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) {
-                ready.extend(slices::ready(&slice).map(|(ip, _)| SocketAddr::new(ip, port)));
+                let is_pod = is_made_from_pods(&slice);
+                ready.extend(slices::ready(&slice).map(|(ip, _)| Ready { address: SocketAddr::new(ip, port), is_pod }));
             }
         }
         // Otherwise a pod that cannot be reached would be tried twice.
         if let Some([first, _]) = service.spec.as_ref()?.cluster_ips.as_deref() {
-            ready.retain(|endpoint| endpoint.is_ipv6() == first.contains(':'));
+            ready.retain(|endpoint| endpoint.address.is_ipv6() == first.contains(':'));
         }
         Some(ready)
     }
@@ -141,6 +161,10 @@ mod tests {
                 "addressType": "IPv4", "ports": [{"port": port}], "endpoints": [{"addresses": ["10.42.0.2"]}]});
             informers.slices.apply(from_value(slice).unwrap());
         }
+        let deleted = json!({"metadata": {"namespace": "n", "name": "deleted", "deletionTimestamp": "2026-01-01T00:00:00Z",
+                "labels": {"kubernetes.io/service-name": "web"}},
+            "addressType": "IPv4", "ports": [{"port": 4}], "endpoints": [{"addresses": ["10.42.0.2"]}]});
+        informers.slices.apply(from_value(deleted).unwrap());
         let target = Target { service: Key::new("n", "web"), port: from_value(json!({"number": 80})).unwrap() };
         for (kind, selector, count) in
             [("ClusterIP", json!({"a": "b"}), 3), ("ClusterIP", json!(null), 1), ("ExternalName", json!({"a": "b"}), 1)]
@@ -149,6 +173,30 @@ mod tests {
             let service = json!({"metadata": {"namespace": "n", "name": "web"}, "spec": spec});
             informers.services.apply(from_value(service).unwrap());
             assert_eq!(Endpoints::new(informers.clone()).select(&target).len(), count, "{spec}");
+        }
+    }
+
+    #[test]
+    fn an_outdated_slice_does_not_lead_to_a_local_pod_of_another_namespace() {
+        let sandboxes = tokio::sync::watch::Sender::default();
+        let informers = Informers { sandboxes: sandboxes.subscribe(), ..informers() };
+        let service = json!({"metadata": {"namespace": "n", "name": "web"},
+            "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}});
+        informers.services.apply(from_value(service).unwrap());
+        for (port, manager) in [(1, "administrator"), (2, "endpointslice-controller.k8s.io")] {
+            let labels =
+                json!({"kubernetes.io/service-name": "web", "endpointslice.kubernetes.io/managed-by": manager});
+            let slice = json!({"metadata": {"namespace": "n", "name": manager, "labels": labels},
+                "addressType": "IPv4", "ports": [{"port": port}], "endpoints": [{"addresses": ["10.42.0.2"]}]});
+            informers.slices.apply(from_value(slice).unwrap());
+        }
+        let target = Target { service: Key::new("n", "web"), port: from_value(json!({"number": 80})).unwrap() };
+        for (namespace, wanted) in [("n", &[1, 2][..]), ("other", &[1])] {
+            sandboxes.send_if_modified(|all| all.set("uid", namespace, vec![[10, 42, 0, 2].into()]));
+            let mut ports =
+                Vec::from_iter(Endpoints::new(informers.clone()).select(&target).iter().map(SocketAddr::port));
+            ports.sort_unstable();
+            assert_eq!(ports, wanted, "{namespace}");
         }
     }
 

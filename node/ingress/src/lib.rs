@@ -21,11 +21,13 @@ pub use routes::is_served;
 pub use server::start;
 
 use api_client::Informer;
+use api_client::isolation::SandboxAddresses;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -44,4 +46,6 @@ pub struct Informers {
     pub slices: Arc<Informer<EndpointSlice>>,
     /// Needs to contain only those of the type `kubernetes.io/tls`.
     pub secrets: Arc<Informer<Secret>>,
+    /// The pods of this machine, which no NetworkPolicy protects from the proxy.
+    pub sandboxes: watch::Receiver<SandboxAddresses>,
 }

@@ -106,10 +106,21 @@ impl Routes {
                 host.paths.push(Path { path, is_exact, target: target(&rule.backend) });
             }
         }
+        let mut secrets = HashMap::new();
         for tls in spec.tls.iter().flatten() {
             let Some(secret) = &tls.secret_name else { continue };
             for host in tls.hosts.clone().filter(|hosts| !hosts.is_empty()).unwrap_or_else(|| vec![String::new()]) {
-                self.secrets.entry(host).or_insert_with(|| Key::new(namespace, secret));
+                secrets.entry(host).or_insert(secret);
+            }
+        }
+        for (host, secret) in &secrets {
+            self.secrets.entry(host.clone()).or_insert_with(|| Key::new(namespace, *secret));
+        }
+        // The hosts of the rules get their own entries, so that a newer Ingress cannot replace a wildcard by a more specific name.
+        let of_rules = spec.rules.iter().flatten().filter_map(|rule| rule.host.as_ref());
+        for host in of_rules.filter(|host| for_host(&secrets, host).is_some()) {
+            if let Some(secret) = for_host(&self.secrets, host).cloned() {
+                self.secrets.insert(host.clone(), secret);
             }
         }
     }

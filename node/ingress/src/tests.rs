@@ -63,6 +63,23 @@ fn the_most_specific_host_and_path_of_the_oldest_ingress_win() {
 }
 
 #[test]
+fn a_newer_ingress_does_not_replace_the_wildcard_certificate_of_a_host() {
+    let ingress = |year: u16, host: &str, secret: &str| {
+        let metadata = json!({"namespace": "n", "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
+        let spec = json!({"rules": [rule("shop.test", "Prefix", "/", "web")], "tls": [{"hosts": [host], "secretName": secret}]});
+        from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    };
+    let routes = Routes::new(vec![
+        ingress(2020, "*.test", "wildcard"),
+        ingress(2021, "shop.test", "newer"),
+        ingress(2022, "news.test", "news"),
+    ]);
+    for (host, wanted) in [("shop.test", "wildcard"), ("other.test", "wildcard"), ("news.test", "news")] {
+        assert_eq!(crate::routes::for_host(&routes.secrets, host), Some(&Key::new("n", wanted)), "{host}");
+    }
+}
+
+#[test]
 fn the_hosts_and_paths_of_a_namespace_are_limited() {
     let ingress = |namespace: &str, year: u16, host: &str| {
         let metadata = json!({"namespace": namespace, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
@@ -313,6 +330,7 @@ pub(crate) fn informers() -> Informers {
         services: Informer::detached(),
         slices: Informer::detached(),
         secrets: Informer::detached(),
+        sandboxes: tokio::sync::watch::Sender::default().subscribe(),
     }
 }
 

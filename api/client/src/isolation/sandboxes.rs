@@ -1,10 +1,10 @@
-//! The IP addresses of a node's pod sandboxes. The node agent records them, and the firewall reads them.
+//! The IP addresses of a node's pod sandboxes. The node agent records them, and the firewall and the Ingress proxy read them.
 //!
 //! Policies take addresses from the status of pods. A status that cannot be written keeps its address after the sandbox has released
 //! it, and a pod of another namespace can then get that address.
 
 use super::Policy;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -25,6 +25,19 @@ impl SandboxAddresses {
     /// Returns true if the pod had addresses.
     pub fn remove(&mut self, uid: &str) -> bool {
         self.0.remove(uid).is_some()
+    }
+
+    /// True if a sandbox of another namespace has the address, and none of this one.
+    pub fn is_foreign(&self, address: IpAddr, namespace: &str) -> bool {
+        let mut owners = self.0.values().filter(|(_, addresses)| addresses.contains(&address)).peekable();
+        owners.peek().is_some() && owners.all(|(owner, _)| owner != namespace)
+    }
+
+    /// The addresses that their pods no longer have in `later`.
+    pub fn released_in(&self, later: &Self) -> HashSet<IpAddr> {
+        let is_kept = |uid: &str, address: &IpAddr| later.0.get(uid).is_some_and(|(_, kept)| kept.contains(address));
+        let all = self.0.iter().flat_map(|(uid, (_, addresses))| addresses.iter().map(move |address| (uid, *address)));
+        all.filter(|(uid, address)| !is_kept(uid, address)).map(|(_, address)| address).collect()
     }
 
     /// Removes from each policy the pod addresses that only sandboxes of other namespaces have. Addresses without a known sandbox stay,

@@ -3,11 +3,12 @@
 use super::clients;
 use super::control::CONTROLLER_MANAGER;
 use super::elections::Elections;
+use super::stages::Stages;
 use crate::config::{Component, Config};
+use crate::network::NodeNetwork;
 use api::server::Handle;
 use api_client::leader::Fence;
 use api_client::{Informer, InformerFactory, Recorder};
-use daemon::Supervisor;
 use kube::Api;
 use kube::api::WatchParams;
 use network_controllers::{Context, NAME, addresses, policies};
@@ -44,11 +45,11 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
 }
 
 /// Starts the proxy for Ingresses. It needs a real node on this machine to reach pods.
-pub(super) fn start_ingress(config: &Config, api: &Handle, supervisor: &Supervisor) {
+pub(super) fn start_ingress(config: &Config, api: &Handle, network: &NodeNetwork, stages: &Stages) {
     if config.disabled.contains(&Component::Ingress) {
         return;
     }
-    let (client, supervisor) = (clients::component(api, "raftsman-ingress", &Fence::open()), &supervisor.child());
+    let (client, supervisor) = (clients::component(api, "raftsman-ingress", &Fence::open()), &stages.clients.child());
     let factory = InformerFactory::new(client.clone());
     let informers = node_ingress::Informers {
         ingresses: factory.informer(supervisor),
@@ -56,8 +57,9 @@ pub(super) fn start_ingress(config: &Config, api: &Handle, supervisor: &Supervis
         services: factory.informer(supervisor),
         slices: factory.informer(supervisor),
         secrets: Informer::start(Api::all(client), WatchParams::default().fields("type=kubernetes.io/tls"), supervisor),
+        sandboxes: network.sandboxes.subscribe(),
     };
     let [http, https] = INGRESS_PORTS.map(|port| SocketAddr::new(config.bind_address, port));
     let virtual_address = config.virtual_address.filter(|_| !config.bind_address.is_unspecified()).map(IpAddr::V4);
-    node_ingress::start(informers, node_ingress::Options { http, https, virtual_address }, supervisor);
+    node_ingress::start(informers, node_ingress::Options { http, https, virtual_address }, &stages.ingress.child());
 }

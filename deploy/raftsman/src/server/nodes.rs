@@ -1,5 +1,6 @@
 //! The nodes that live in this process: each an ordinary node to the API server, under `system:node:NAME`.
 
+use super::stages::Stages;
 use super::{clients, volumes};
 use crate::config::{Config, PodNetwork};
 use crate::network::NodeNetwork;
@@ -9,7 +10,6 @@ use api::auth::UserInfo;
 use api::server::Handle;
 use api_machinery::machines;
 use clap::ValueEnum;
-use daemon::Supervisor;
 use kube::Client;
 use node::pod_network::{MODE_LABEL, Peers};
 use node::{Capacity, CertificateSource, Certificates, Engine, HollowOptions, Options, Real, ServerOptions, Tools};
@@ -36,13 +36,8 @@ pub(super) async fn check(mut config: Config) -> Config {
 }
 
 /// Starts the simulated nodes, and this machine's node if it is wanted and the machine can run containers.
-pub(super) async fn start(
-    config: &Config,
-    pki: &Pki,
-    api: &Handle,
-    supervisor: &Supervisor,
-    heartbeats: &Supervisor,
-) -> Result<()> {
+pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, stages: &Stages) -> Result<()> {
+    let Stages { clients: supervisor, heartbeats, .. } = stages;
     let client = |name: &str| client(api, name);
     let server = |name: &str, address| match pki.signer("ca") {
         Ok(_) => Some(hollow_server(pki, name, address)),
@@ -73,7 +68,7 @@ pub(super) async fn start(
         }
     };
     volumes::start(config, api, true, &hollow, supervisor)?;
-    super::network::start_ingress(config, api, supervisor);
+    super::network::start_ingress(config, api, &network, stages);
     let mut options =
         options(config, own_server(config, pki), network).context("cannot configure the node of this machine")?;
     options.use_kubelet_address(Some(config.bind_address));

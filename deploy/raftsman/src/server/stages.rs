@@ -19,6 +19,7 @@ pub(super) struct Stages {
     pub(super) informers: Supervisor,
     pub(super) scheduler: Supervisor,
     pub(super) heartbeats: Supervisor,
+    pub(super) ingress: Supervisor,
     pub(super) api: Supervisor,
     pub(super) store: Supervisor,
 }
@@ -27,10 +28,10 @@ impl Stages {
     /// Supervisors of a server whose consensus and clients run on these runtimes.
     pub(super) fn new(consensus: &tokio::runtime::Handle, threads: &ClientThreads) -> Self {
         let [clients, store] = [threads.others.handle(), consensus].map(|one| Supervisor::new().on(one.clone()));
-        let [candidates, informers, scheduler, heartbeats] =
-            [&threads.elections, &threads.informers, &threads.scheduler, &threads.heartbeats]
+        let [candidates, informers, scheduler, heartbeats, ingress] =
+            [&threads.elections, &threads.informers, &threads.scheduler, &threads.heartbeats, &threads.ingress]
                 .map(|one| clients.on(one.handle().clone()));
-        Self { candidates, informers, scheduler, heartbeats, clients, api: Supervisor::new(), store }
+        Self { candidates, informers, scheduler, heartbeats, ingress, clients, api: Supervisor::new(), store }
     }
 
     /// Runs code that starts clients. The tasks, timers and sockets that it creates belong to the runtime of the clients, also those
