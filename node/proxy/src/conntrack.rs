@@ -1,4 +1,4 @@
-//! Deletes the kernel's entries of UDP flows that lead to a removed backend, or to none.
+//! Deletes the kernel's entries of UDP flows that lead to a removed backend or to none, and of all flows of ended pods.
 //!
 //! UDP has no end of a connection: a client that keeps sending from one port would never get another backend. The messages are
 //! those of `linux/netfilter/nfnetlink_conntrack.h`.
@@ -49,8 +49,26 @@ pub(crate) async fn clean(changes: &[RouteChange]) -> io::Result<()> {
     if valid.is_empty() {
         return Ok(());
     }
+    delete(move |entry| is_stale(entry, &valid) == Some(true)).await
+}
+
+/// Deletes the flows from and to addresses that pods have released. The firewall lets known flows pass, so a client that keeps
+/// sending would reach the next pod with the address.
+pub(crate) async fn forget(released: HashSet<IpAddr>) -> io::Result<()> {
+    if released.is_empty() {
+        return Ok(());
+    }
+    delete(move |entry| {
+        // The source of replies is the destination after its translation.
+        let source = |direction| ip(tuple(entry, direction)?, SOURCE);
+        [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY].into_iter().filter_map(source).any(|side| released.contains(&side))
+    })
+    .await
+}
+
+async fn delete(is_selected: impl Fn(&[u8]) -> bool + Send + 'static) -> io::Result<()> {
     let (dump, deletions) = (open()?, open()?);
-    tokio::task::spawn_blocking(move || delete_stale(&dump, &deletions, &valid)).await?
+    tokio::task::spawn_blocking(move || delete_selected(&dump, &deletions, is_selected)).await?
 }
 
 fn open() -> io::Result<OwnedFd> {
@@ -59,7 +77,7 @@ fn open() -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-fn delete_stale(dump: &OwnedFd, deletions: &OwnedFd, valid: &Valid) -> io::Result<()> {
+fn delete_selected(dump: &OwnedFd, deletions: &OwnedFd, is_selected: impl Fn(&[u8]) -> bool) -> io::Result<()> {
     request(dump, IPCTNL_MSG_CT_GET, NLM_F_DUMP, &[0; FAMILY_BYTES])?;
     let mut buffer = vec![0; PART_BYTES_MAX];
     loop {
@@ -73,7 +91,7 @@ fn delete_stale(dump: &OwnedFd, deletions: &OwnedFd, valid: &Valid) -> io::Resul
                     return Err(io::Error::from_raw_os_error(code.saturating_neg()));
                 }
                 // The description of an entry identifies it. The only expected error is that it has expired.
-                _ if is_stale(body, valid) == Some(true) => request(deletions, IPCTNL_MSG_CT_DELETE, 0, body)?,
+                _ if is_selected(body) => request(deletions, IPCTNL_MSG_CT_DELETE, 0, body)?,
                 _ => {}
             }
         }
@@ -88,17 +106,24 @@ fn request(socket: &OwnedFd, kind: u16, flags: u16, body: &[u8]) -> io::Result<(
 }
 
 fn is_stale(entry: &[u8], valid: &Valid) -> Option<bool> {
-    let tuple = |direction| attribute(entry.get(FAMILY_BYTES..)?, direction);
-    let backends = valid.get(&udp_address(tuple(CTA_TUPLE_ORIG)?, DESTINATION)?)?;
-    Some(!backends.contains(&udp_address(tuple(CTA_TUPLE_REPLY)?, SOURCE)?))
+    let backends = valid.get(&udp_address(tuple(entry, CTA_TUPLE_ORIG)?, DESTINATION)?)?;
+    Some(!backends.contains(&udp_address(tuple(entry, CTA_TUPLE_REPLY)?, SOURCE)?))
 }
 
-fn udp_address(tuple: &[u8], [v4, v6, port]: [u16; 3]) -> Option<SocketAddr> {
-    let (ips, protocol) = (attribute(tuple, CTA_TUPLE_IP)?, attribute(tuple, CTA_TUPLE_PROTO)?);
-    let ip = match attribute(ips, v4) {
+fn tuple(entry: &[u8], direction: u16) -> Option<&[u8]> {
+    attribute(entry.get(FAMILY_BYTES..)?, direction)
+}
+
+fn ip(tuple: &[u8], [v4, v6, _]: [u16; 3]) -> Option<IpAddr> {
+    let ips = attribute(tuple, CTA_TUPLE_IP)?;
+    Some(match attribute(ips, v4) {
         Some(bytes) => IpAddr::from(*bytes.first_chunk::<4>()?),
         None => IpAddr::from(*attribute(ips, v6)?.first_chunk::<16>()?),
-    };
+    })
+}
+
+fn udp_address(tuple: &[u8], side @ [_, _, port]: [u16; 3]) -> Option<SocketAddr> {
+    let (ip, protocol) = (ip(tuple, side)?, attribute(tuple, CTA_TUPLE_PROTO)?);
     let port = u16::from_be_bytes(*attribute(protocol, port)?.first_chunk()?);
     (attribute(protocol, CTA_PROTO_NUM)? == [Protocol::Udp as u8]).then_some(SocketAddr::new(ip, port))
 }

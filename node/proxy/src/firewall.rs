@@ -5,6 +5,7 @@ mod rules;
 mod selection;
 
 use crate::command::{Error, run};
+use crate::conntrack;
 use crate::nftables::{execute, has_chain, removal};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
@@ -38,6 +39,7 @@ pub async fn start(
 ) -> watch::Receiver<bool> {
     let resolved = Arc::clone(resolved);
     let (is_current, mut receiver) = watch::channel(false);
+    node_sockets::spawn(supervisor, "flows of ended pods", forget_flows(sandboxes.clone()));
     node_sockets::spawn(supervisor, "firewall", async move {
         if timeout(SLOW_UPDATE_THRESHOLD, resolved.synced()).await.is_err() {
             tracing::warn!("the ConfigMaps of NetworkPolicies are not listed yet: new pods wait");
@@ -135,6 +137,20 @@ async fn track<T>(
     };
     is_current.send_replace(outcome.is_ok());
     outcome
+}
+
+/// Calls [`conntrack::forget`] whenever sandboxes have released addresses. Reads the present ones before it returns.
+pub(crate) fn forget_flows(mut sandboxes: watch::Receiver<SandboxAddresses>) -> impl Future<Output = ()> {
+    let mut known = sandboxes.borrow_and_update().clone();
+    async move {
+        while sandboxes.changed().await.is_ok() {
+            let before = std::mem::replace(&mut known, sandboxes.borrow_and_update().clone());
+            if let Err(error) = conntrack::forget(before.released_in(&known)).await {
+                tracing::warn!(%error, "failed to delete the flows of ended pods");
+            }
+            sleep(PAUSE).await;
+        }
+    }
 }
 
 /// Waits until the selection is outdated. Most new sandboxes need no update of the rules.

@@ -1,6 +1,7 @@
 use super::lab::{Lab, until};
 use super::services::Node;
 use crate::{Mode, firewall, host};
+use api_client::isolation::SandboxAddresses;
 use serde_json::{Value, json};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -53,6 +54,32 @@ fn isolate_pods(name: &str, mode: Mode) {
 
     lab.block_on(firewall::remove());
     assert_eq!(lab.get("c", "10.42.0.3:8080"), "b 10.42.0.4");
+}
+
+#[test]
+fn the_flows_of_an_ended_pod_do_not_reach_the_next_pod_with_its_address() {
+    let Some(lab) = Lab::new("ended-flows") else { return };
+    let isolate = |addresses: Value| {
+        let policy = json!({"pods": {"node": addresses}, "ingress": []});
+        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    };
+    // The kernel tracks flows only while there are rules.
+    isolate(json!(["10.42.0.9"]));
+    let [to_ended, to_running] = ["10.42.0.2:8080", "10.42.0.4:8080"].map(|address| lab.flow("b", address));
+    let _ = (until(&to_ended), until(&to_running));
+    isolate(json!(["10.42.0.2", "10.42.0.4"]));
+    until(&to_ended);
+
+    let mut sandboxes = SandboxAddresses::default();
+    sandboxes.set("ended", "n", vec![[10, 42, 0, 2].into()]);
+    sandboxes.set("running", "n", vec![[10, 42, 0, 4].into()]);
+    let (sender, receiver) = tokio::sync::watch::channel(sandboxes);
+    let forgetting = firewall::forget_flows(receiver);
+    sender.send_if_modified(|all| all.remove("ended"));
+    drop(sender);
+    lab.block_on(forgetting);
+    until(|| to_ended().err().ok_or("the flow still gets responses"));
+    until(&to_running);
 }
 
 #[test]
