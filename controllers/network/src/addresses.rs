@@ -19,7 +19,8 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{Patch, PatchParams};
 use kube::core::Request;
 use kube::{Resource, ResourceExt};
-use plan::Nodes;
+use parking_lot::Mutex;
+use plan::{Granted, Nodes};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -51,6 +52,7 @@ struct Controller {
     /// `None` if load balancers are disabled.
     pods: Option<Arc<Informer<Pod>>>,
     host_port_pods: HostPortPods,
+    granted: Mutex<Granted>,
     services: Arc<Informer<Service>>,
     slices: Arc<Informer<EndpointSlice>>,
     ingresses: Arc<Informer<Ingress>>,
@@ -63,6 +65,7 @@ pub fn start(context: &Context, options: Options) {
         context: context.clone(),
         pods: options.has_load_balancer.then(|| informers.informer(term)),
         host_port_pods: HostPortPods::default(),
+        granted: Mutex::default(),
         options,
         nodes: informers.informer(term),
         services: informers.informer(term),
@@ -125,7 +128,7 @@ impl Controller {
         let mut services = services.index().list();
         services.retain(|service| options.has_load_balancer && plan::is_balanced(service));
         let ingress_ports = if ingresses.is_empty() { &[][..] } else { &options.ingress_ports };
-        let assigned = plan::assign_ports(services, &options.reserved_ports, ingress_ports);
+        let assigned = plan::assign_ports(services, &options.reserved_ports, ingress_ports, &mut self.granted.lock());
         let mut occupied = self.occupied(&assigned);
         for (service, mut conflict) in assigned {
             let mut points = Vec::new();

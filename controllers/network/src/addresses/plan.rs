@@ -17,6 +17,10 @@ const ADDRESSES_MAX: usize = 16;
 const PORTS_MAX: usize = 1000;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
+/// The Services that got their ports in the last assignment, by uid. The status shows the ports only while a Service has an address.
+#[derive(Default)]
+pub(super) struct Granted(HashMap<Option<String>, Arc<Service>>);
+
 /// The nodes that can accept connections, in the order of their names.
 pub(super) struct Nodes(Vec<Usable>);
 
@@ -88,17 +92,23 @@ pub(super) fn usable(node: &Node) -> Option<Usable> {
 }
 
 /// Returns each Service with the reason why it cannot have all its ports, if there is one. Reserved ports come first, then
-/// those that a Service already has, those of Ingresses, and those of the other Services by age.
+/// those that a Service already has, those of Ingresses, and those of the other Services by age. Replaces `granted`.
 pub(super) fn assign_ports(
     mut services: Vec<Arc<Service>>,
     reserved: &[u16],
     of_ingresses: &[u16],
+    granted: &mut Granted,
 ) -> Vec<(Arc<Service>, Option<String>)> {
     services.sort_by_key(|service| service.creation_timestamp());
+    let before = std::mem::take(&mut granted.0);
     // The position of the Service that has a port; `None` for the cluster itself.
     let mut owners = HashMap::new();
     let of_cluster = |port: &u16| ((i32::from(*port), "TCP"), None);
     owners.extend(of_ingresses.iter().map(of_cluster));
+    for (position, service) in services.iter().enumerate() {
+        let had: HashSet<_> = before.get(&service.metadata.uid).into_iter().flat_map(|old| ports(old)).collect();
+        owners.extend(ports(service).filter(|port| had.contains(port)).map(|port| (port, Some(position))));
+    }
     for (position, service) in services.iter().enumerate().rev() {
         let held = published(service).iter().take(1).flat_map(|point| &point.ports).flatten();
         owners.extend(held.map(|port| ((port.port, port.protocol.as_str()), Some(position))));
@@ -114,6 +124,7 @@ pub(super) fn assign_ports(
         let taken = ports(service).find(|port| owners.get(port).is_some_and(|owner| *owner != Some(position)));
         if taken.is_none() {
             owners.extend(ports(service).map(|port| (port, Some(position))));
+            granted.0.insert(service.metadata.uid.clone(), Arc::clone(service));
         }
         let conflict = taken.map(|(port, protocol)| format!("Port {port}/{protocol} of the nodes is already in use"));
         outcomes.push((Arc::clone(service), conflict));

@@ -1,5 +1,5 @@
 use super::host_ports::{HostPortPods, Occupied, occupied};
-use super::plan::{Nodes, assign_ports};
+use super::plan::{Granted, Nodes, assign_ports};
 use api_client::{Informer, Key};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::{Value, from_value, json};
@@ -23,8 +23,27 @@ fn a_port_belongs_to_one_service_and_is_never_taken_away() {
             "spec": {"ports": ports(wanted)}, "status": {"loadBalancer": {"ingress": [{"ports": ports(held)}]}}});
         from_value(service).unwrap()
     });
-    let outcomes = assign_ports(services.collect(), &[6443], &[80, 443]);
+    let outcomes = assign_ports(services.collect(), &[6443], &[80, 443], &mut Granted::default());
     assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), rows.map(|row| row.2));
+}
+
+#[test]
+fn a_load_balancer_without_an_address_keeps_its_ports() {
+    let service = |age: usize, port: u16| {
+        let metadata = json!({"uid": age.to_string(), "creationTimestamp": format!("2026-01-01T00:00:0{age}Z")});
+        from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": port}]}})).unwrap()
+    };
+    let mut granted = Granted::default();
+    // The ports of the older and the newer Service, those of Ingresses, and which Services succeed.
+    for (older, newer, of_ingresses, wanted) in [
+        (81, 443, &[][..], [true, true]),
+        (81, 443, &[443], [true, true]),
+        (443, 443, &[], [false, true]),
+        (443, 82, &[], [true, true]),
+    ] {
+        let outcomes = assign_ports(vec![service(0, older), service(1, newer)], &[], of_ingresses, &mut granted);
+        assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), wanted, "{older} {newer}");
+    }
 }
 
 #[test]
@@ -71,7 +90,7 @@ fn the_virtual_address_is_published_if_all_servers_have_a_node() {
 #[test]
 fn reserved_ports_are_also_reserved_for_udp() {
     let service = from_value(json!({"spec": {"ports": [{"port": 8472, "protocol": "UDP"}]}})).unwrap();
-    assert!(assign_ports(vec![service], &[8472], &[])[0].1.is_some());
+    assert!(assign_ports(vec![service], &[8472], &[], &mut Granted::default())[0].1.is_some());
 }
 
 #[test]
@@ -88,7 +107,7 @@ fn the_number_of_ports_is_limited() {
     for (count, is_rejected) in [(1000, false), (1001, true)] {
         let ports = Vec::from_iter((1..=count).map(|port: u16| json!({"port": port})));
         let service = from_value(json!({"spec": {"ports": ports}})).unwrap();
-        assert_eq!(assign_ports(vec![service], &[], &[])[0].1.is_some(), is_rejected);
+        assert_eq!(assign_ports(vec![service], &[], &[], &mut Granted::default())[0].1.is_some(), is_rejected);
     }
 }
 
