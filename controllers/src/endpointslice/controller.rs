@@ -137,10 +137,13 @@ impl Controller {
             && !matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409))
         {
             errors.push(format!("failed to {action} EndpointSlice for Service {key}: {}", error_message(error)));
-            for slice in plan::without_former_addresses(&pods, &slices) {
-                // If this fails too, the next reconciliation repeats it.
-                if let Ok(updated) = api.replace(name(&slice.metadata), &PostParams::default(), &slice).await {
-                    self.writes.record(&key, &updated);
+            // After a brief outage of the server, the smaller slices could leave the Service without endpoints.
+            if matches!(error, kube::Error::Api(status) if !matches!(status.code, 503 | 504)) {
+                for slice in plan::without_former_addresses(&pods, &slices) {
+                    // If this fails too, the next reconciliation repeats it.
+                    if let Ok(updated) = api.replace(name(&slice.metadata), &PostParams::default(), &slice).await {
+                        self.writes.record(&key, &updated);
+                    }
                 }
             }
         }

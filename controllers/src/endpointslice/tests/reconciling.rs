@@ -20,8 +20,12 @@ struct Cluster {
 impl Cluster {
     /// Starts the controller with a pod for each letter of `pods`, on the node of that name. The nodes `a` and `b` exist.
     fn start(service: Service, pods: &str) -> Self {
+        Self::rejecting_with(500, service, pods)
+    }
+
+    fn rejecting_with(code: u16, service: Service, pods: &str) -> Self {
         let server = Server::default();
-        let (context, events) = context_with_events(&rejecting_large_objects(&server));
+        let (context, events) = context_with_events(&rejecting_large_objects(&server, code));
         context.informers.services.apply(service);
         context.informers.nodes.apply(node("a", "4"));
         context.informers.nodes.apply(node("b", "4"));
@@ -49,8 +53,8 @@ impl Cluster {
     }
 }
 
-/// A client whose writes fail above 100 KB, like those above the limit of the store.
-fn rejecting_large_objects(server: &Server) -> Client {
+/// A client whose writes fail with `code` above 100 KB. The store rejects an object above its limit with 500.
+fn rejecting_large_objects(server: &Server, code: u16) -> Client {
     let inner = server.service();
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let inner = inner.clone();
@@ -58,7 +62,7 @@ fn rejecting_large_objects(server: &Server) -> Client {
             let (head, body) = request.into_parts();
             let body = body.collect_bytes().await?;
             if body.len() > 100_000 {
-                return Ok(http::Response::builder().status(500).body(Body::empty())?);
+                return Ok(http::Response::builder().status(code).body(Body::empty())?);
             }
             inner.oneshot(http::Request::from_parts(head, Body::from(body))).await
         }
@@ -141,11 +145,14 @@ async fn a_change_of_a_node_does_not_repeat_the_event_about_missing_hints() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slice_that_cannot_be_updated_loses_the_addresses_of_deleted_pods() {
-    let cluster = Cluster::start(service(), "aa");
-    assert_eq!(cluster.outcome().await.0, "--");
-    let mut large = service();
-    large.metadata.labels = typed(json!({"large": "x".repeat(100_000)}));
-    cluster.context.informers.services.apply(large);
-    cluster.context.informers.pods.delete(&Key::new("a", "p1"));
-    assert_eq!(cluster.outcome().await.0, "-");
+    // After 503, the complete update is repeated instead.
+    for (code, wanted) in [(500, "-"), (429, "-"), (503, "--")] {
+        let cluster = Cluster::rejecting_with(code, service(), "aa");
+        assert_eq!(cluster.outcome().await.0, "--");
+        let mut large = service();
+        large.metadata.labels = typed(json!({"large": "x".repeat(100_000)}));
+        cluster.context.informers.services.apply(large);
+        cluster.context.informers.pods.delete(&Key::new("a", "p1"));
+        assert_eq!(cluster.outcome().await.0, wanted, "{code}");
+    }
 }
