@@ -77,6 +77,18 @@ fn up_reports_immediately_that_the_server_cannot_start() -> Result<()> {
 }
 
 #[test]
+fn tokens_do_not_become_arguments_of_sudo() -> Result<()> {
+    let programs = Programs::new()?;
+    programs.add("id", "echo 1000")?;
+    programs.add("sudo", r#"echo "sudo $*""#)?;
+    for (name, wanted) in [("CARGO_REGISTRY_TOKEN", "sudo env "), ("RAFTSMAN_TOKEN", "use a shell of root")] {
+        let text = text(&programs.script("up").env(name, "hidden-value").output()?);
+        ensure!(text.contains(wanted) && !text.contains("hidden-value"), "{name}: {text}");
+    }
+    Ok(())
+}
+
+#[test]
 fn down_does_not_delete_files_of_mounted_directories() -> Result<()> {
     if containers_are_skipped() {
         return Ok(());
@@ -173,6 +185,16 @@ fn down_of_a_sandbox_never_changes_the_network_of_the_machine() -> Result<()> {
     programs.run_isolated(DOWN_WITHOUT_SANDBOX)
 }
 
+/// Runs commands with a data directory of another user in a shared one.
+const USE_FOREIGN_DIRECTORY: &str = r#"mount -t tmpfs none /run
+mkdir -p shared/data/node/containerd
+chmod 1777 shared
+chown -R 54321 shared/data
+for command in stop-containers kubeconfig 'token list' 'certificate check' support-bundle; do
+    "$2" $command --data-dir shared/data 2>&1 | grep 'belongs to the user 54321' || { echo "$command"; exit 1; }
+done
+"#;
+
 /// Runs `stop-containers` with a broken containerd.
 const STOP_WITHOUT_CONTAINERD: &str = r#"mount -t tmpfs none /run
 mkdir -p store node/containerd/config.toml
@@ -185,6 +207,11 @@ for fault in true "mount --bind /bin/false $(command -v busybox)"; do
     if (nft list tables; ip link) | grep raftsman-; then exit 1; fi
 done
 "#;
+
+#[test]
+fn commands_reject_a_data_directory_that_another_user_has_prepared() -> Result<()> {
+    Programs::new()?.run_isolated(USE_FOREIGN_DIRECTORY)
+}
 
 #[test]
 fn the_network_is_removed_if_containerd_cannot_start() -> Result<()> {

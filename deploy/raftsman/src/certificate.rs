@@ -60,6 +60,7 @@ enum Command {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let data_dir = arguments.data_dir.clone().unwrap_or_else(crate::data_dir::existing);
+    crate::files::check_owner_if_present(&data_dir)?;
     match &arguments.command {
         Command::Check { output } => check(&data_dir, *output),
         Command::Renew { names, lifetime: text } => {

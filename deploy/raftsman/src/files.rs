@@ -49,6 +49,11 @@ pub(crate) fn check_owner(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// As [`check_owner`], but leaves it to the caller to report a path that cannot be read.
+pub(crate) fn check_owner_if_present(path: &Path) -> Result<()> {
+    if path.exists() { check_owner(path) } else { Ok(()) }
+}
+
 /// Creates the data directory, or closes an existing one to other users: below it are the keys of the cluster, and the files that
 /// containers get, which include Secrets.
 ///

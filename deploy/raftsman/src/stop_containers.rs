@@ -36,6 +36,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         // A node with another container runtime has network services, too.
         return if data_dir.join("node").is_dir() { remove_network(has_own_containerd) } else { Ok(()) };
     }
+    // containerd runs as root, with the configuration in this folder.
+    files::check_owner(&directory)?;
     let _lock = wait_for_lock(&data_dir, || std::thread::sleep(LOCK_PERIOD))?;
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
     let has_installed_cni = last_settings.pod_network == Some(PodNetwork::Cni);

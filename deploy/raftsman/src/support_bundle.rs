@@ -52,6 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         let (of_server, of_agent) = (data_dir::existing(), data_dir::of_agent_service());
         if !of_server.join(backup::SETTINGS_FILE).exists() && of_agent.exists() { of_agent } else { of_server }
     });
+    crate::files::check_owner_if_present(&data_dir)?;
     let dated = || format!("{FOLDER}-{}.tar.gz", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S")).into();
     let path = arguments.file.clone().unwrap_or_else(dated);
     let parts = collect(sources(&data_dir), timeout);
