@@ -37,7 +37,7 @@ restart_as_root() {
     local settings
     if [ "$(id -u)" = 0 ] || ! command -v sudo >/dev/null || ! sudo true; then return 0; fi
     # All users can read the arguments of sudo, so they must not contain a token. Cargo can take its own from credentials.toml.
-    [ -z "${RAFTSMAN_TOKEN:-}" ] || fail "sudo would show RAFTSMAN_TOKEN to all users: unset it, or use a shell of root"
+    [ -z "${RAFTSMAN_TOKEN:-}" ] || fail "sudo would show RAFTSMAN_TOKEN to all users: unset it, or run this in a root shell"
     mapfile -t settings < <(env | grep -E '^(PATH|RAFTSMAN_[A-Z_0-9]*|CARGO_[A-Z_]*|RUSTUP_[A-Z_]*|XDG_[A-Z_]*)=' | grep -v '^[^=]*_TOKEN=')
     exec sudo env "${settings[@]}" "RAFTSMAN_HOME=$HOME" "$(realpath "$0")" "$@"
 }

@@ -43,7 +43,7 @@ pub fn request_der(text: &[u8]) -> Result<Vec<u8>, String> {
 /// Parses a request from DER.
 ///
 /// # Errors
-/// The bytes are too many or not a request, there is trailing data, or the names are not strict DER.
+/// The input is too long or not a request, there is trailing data, or the names are not strict DER.
 pub fn parse_request(der: &[u8]) -> Result<X509CertificationRequest<'_>, String> {
     if der.len() > REQUEST_BYTES_MAX {
         return Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"));

@@ -137,7 +137,7 @@ impl Controller {
             && !matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409))
         {
             errors.push(format!("failed to {action} EndpointSlice for Service {key}: {}", error_message(error)));
-            // After a brief outage of the server, the smaller slices could leave the Service without endpoints.
+            // Not after 503 or 504: a retry will succeed, and after a change of the selector this would remove all endpoints.
             if matches!(error, kube::Error::Api(status) if !matches!(status.code, 503 | 504)) {
                 for slice in plan::without_former_addresses(&pods, &slices) {
                     // If this fails too, the next reconciliation repeats it.

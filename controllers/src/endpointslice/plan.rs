@@ -71,7 +71,7 @@ pub(super) fn plan(service: &Service, wanted: Groups, existing: &[Arc<EndpointSl
     plan
 }
 
-/// The slices that have an address of none of the pods, each without those endpoints. These updates fit into the store even if the
+/// Removes the endpoints whose address no running pod has, and returns the changed slices. They fit into the store even if the
 /// labels or ports of the Service do not. The Service would otherwise lead to the next pods with these addresses, in any namespace.
 pub(super) fn without_former_addresses(
     pods: &[Arc<Pod>],

@@ -81,7 +81,7 @@ fn tokens_do_not_become_arguments_of_sudo() -> Result<()> {
     let programs = Programs::new()?;
     programs.add("id", "echo 1000")?;
     programs.add("sudo", r#"echo "sudo $*""#)?;
-    for (name, wanted) in [("CARGO_REGISTRY_TOKEN", "sudo env "), ("RAFTSMAN_TOKEN", "use a shell of root")] {
+    for (name, wanted) in [("CARGO_REGISTRY_TOKEN", "sudo env "), ("RAFTSMAN_TOKEN", "run this in a root shell")] {
         let text = text(&programs.script("up").env(name, "hidden-value").output()?);
         ensure!(text.contains(wanted) && !text.contains("hidden-value"), "{name}: {text}");
     }

@@ -139,7 +139,9 @@ async fn track<T>(
     outcome
 }
 
-/// Calls [`conntrack::forget`] whenever sandboxes have released addresses. Reads the present ones before it returns.
+/// Calls [`conntrack::forget`] whenever sandboxes have released addresses.
+///
+/// This is no `async fn`, so that it also notices addresses that are released before the future is first polled.
 pub(crate) fn forget_flows(mut sandboxes: watch::Receiver<SandboxAddresses>) -> impl Future<Output = ()> {
     let mut known = sandboxes.borrow_and_update().clone();
     async move {

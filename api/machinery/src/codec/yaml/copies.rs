@@ -52,7 +52,7 @@ struct Estimate {
 /// The search ends where the decoder fails anyway: at a syntax error, or at its own limits of nodes and aliases.
 pub(super) fn exceed_limit(text: &str) -> bool {
     let mut estimate = Estimate::default();
-    // As in the decoder. With comments, this parser could fail earlier than that one.
+    // Skip comments as the decoder does. Otherwise many comments would end the estimate with an error, but not the decoding.
     let mut options = Options::default();
     options.set_emit_comments(false);
     for (event, _) in Parser::new_from_str_with_options(text, options).map_while(Result::ok) {
