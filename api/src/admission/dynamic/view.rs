@@ -105,7 +105,7 @@ impl<'a> View<'a> {
             definition.conform(&schema, &mut changed).map_err(Status::internal_error)?;
             if let Some(mut unpruned) = unpruned {
                 unpruned["metadata"] = Value::Null;
-                restore_fields(&mut changed, unpruned);
+                restore_fields(&mut changed, unpruned, &self.object);
             }
             if foreign_body(self.request).is_none() && self.kind.strategy.form().is_none() {
                 self.kind.set_defaults(&mut changed)?;
@@ -145,24 +145,31 @@ impl<'a> View<'a> {
             } else {
                 custom.change_version(registry, user, objects, &own.api_version).await?;
             }
+            // Validation must see the default of a removed field, because it will be stored.
+            if self.kind.api_version != own.api_version {
+                custom.set_defaults(&mut object)?;
+            }
         }
         Ok(object)
     }
 }
 
-/// Adds the fields that pruning has removed, except nulls. The other values stay normalized.
-fn restore_fields(pruned: &mut Value, unpruned: Value) {
+/// Adds the fields that pruning has removed, except nulls that the object lacked `before` the mutation. The other values stay normalized.
+fn restore_fields(pruned: &mut Value, unpruned: Value, before: &Value) {
     match (pruned, unpruned) {
         (Value::Object(fields), Value::Object(all)) => {
-            for (name, value) in all.into_iter().filter(|(_, value)| !value.is_null()) {
+            for (name, value) in all {
                 match fields.get_mut(&name) {
-                    Some(kept) => restore_fields(kept, value),
+                    Some(kept) => restore_fields(kept, value, &before[&name]),
+                    None if value.is_null() && before.get(&name) != Some(&Value::Null) => {}
                     None => drop(fields.insert(name, value)),
                 }
             }
         }
         (Value::Array(items), Value::Array(all)) if items.len() == all.len() => {
-            items.iter_mut().zip(all).for_each(|(kept, value)| restore_fields(kept, value));
+            for (index, (kept, value)) in items.iter_mut().zip(all).enumerate() {
+                restore_fields(kept, value, &before[index]);
+            }
         }
         _ => {}
     }

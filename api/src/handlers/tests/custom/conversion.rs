@@ -249,3 +249,24 @@ async fn a_mutation_in_another_version_is_pruned_only_by_the_storage_version() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_mutation_in_another_version_keeps_nulls_and_hides_no_default() {
+    let mut definition = definition("example.com", "hats");
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["lined"] =
+        json!({"type": "boolean", "nullable": true, "default": true});
+    for (patch, code) in [("op: 'add', path: '/spec/size', value: 2", 201), ("op: 'remove', path: '/spec/lined'", 422)]
+    {
+        let server = Server::start().await;
+        server.define(&definition).await;
+        let mutation =
+            json!({"patchType": "JSONPatch", "jsonPatch": {"expression": format!("[JSONPatch{{{patch}}}]")}});
+        let spec = json!({"matchConstraints": hats_of("v2"), "reinvocationPolicy": "Never", "mutations": [mutation]});
+        server.policy("mutating", spec, json!({})).await;
+        let unlined = json!({"expression": "!has(object.spec.lined) || object.spec.lined != true"});
+        let spec = json!({"matchConstraints": hats_of("v1"), "validations": [unlined]});
+        server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+        let created = server.post(HATS, &hat("a", json!({"lined": null}))).await.expect(code);
+        assert!(code != 201 || created["spec"] == json!({"lined": null, "size": 2}), "{created}");
+    }
+}
