@@ -9,12 +9,12 @@ use api_machinery::status::Status;
 use api_machinery::value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use daemon::certificates::parse_certificate;
 use jiff::Timestamp;
 use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
@@ -123,8 +123,7 @@ fn combined(known: &str, ours: &Certificates, now: Timestamp) -> String {
 }
 
 fn is_valid(certificate: &CertificateDer<'_>, now: Timestamp) -> bool {
-    X509Certificate::from_der(certificate)
-        .is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() > now.as_second())
+    parse_certificate(certificate).is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() > now.as_second())
 }
 
 fn pem(certificate: &CertificateDer<'_>) -> String {

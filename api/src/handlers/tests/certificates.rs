@@ -120,3 +120,19 @@ async fn a_pod_gets_the_zone_of_its_node() {
         assert_eq!(pod["metadata"]["labels"], json!({"topology.kubernetes.io/zone": "z"}), "{name}");
     }
 }
+
+#[tokio::test]
+async fn long_certificates_are_not_parsed() {
+    let server = Server::start().await;
+    server.post(REQUESTS, &request("dev", "example.com/a")).await.expect(201);
+    for (bytes, codes) in [(70_000, (422, 422)), (60_000, (200, 201))] {
+        let mut params = CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.custom_extensions.push(rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![0; bytes]));
+        let pem = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+        let status = json!({"status": {"certificate": STANDARD.encode(&pem)}});
+        server.patch(&format!("{REQUESTS}/a/status"), "merge-patch", &status).await.expect(codes.0);
+        let bundle = json!({"metadata": {"name": "a"}, "spec": {"trustBundle": pem}});
+        server.post("/apis/certificates.k8s.io/v1/clustertrustbundles", &bundle).await.expect(codes.1);
+    }
+}

@@ -6,12 +6,11 @@ use crate::resources::{cells, check};
 use api_machinery::certificates::pem;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
+use daemon::certificates::parse_certificate;
 use jiff::Timestamp;
 use serde_json::Value;
 use smallvec::smallvec;
 use std::collections::BTreeMap;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer;
 
 const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -138,7 +137,7 @@ fn block_problem(block: &pem::Block) -> Option<String> {
     if block.has_headers {
         return Some("has PEM block headers".to_owned());
     }
-    match X509Certificate::from_der(&block.der) {
+    match parse_certificate(&block.der) {
         Ok(([], certificate)) if certificate.is_ca() => None,
         Ok(([], _)) => Some("does not have the CA bit set".to_owned()),
         _ => Some("does not parse as X.509".to_owned()),

@@ -2,7 +2,7 @@
 //!
 //! Unlike Go, webpki ignores the validity, CA flag, path length and key usages of roots, and the key usage of intermediates.
 
-use super::usable_intermediates;
+use super::{parse_certificate, usable_intermediates};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -110,7 +110,7 @@ impl Roots {
             return Err(CertificateError::Expired.into());
         }
         let mut issuers = usable_intermediates(intermediates).to_vec();
-        issuers.retain(|issuer| x509_parser::parse_x509_certificate(issuer).is_ok_and(|(_, parsed)| may_sign(&parsed)));
+        issuers.retain(|issuer| parse_certificate(issuer).is_ok_and(|(_, parsed)| may_sign(&parsed)));
         let usable = self.all.roots.iter().zip(&self.restrictions).filter(|(_, own)| own.allow(leaf, role, now));
         let (valid, future): (Vec<_>, Vec<_>) = usable.partition(|(_, own)| own.start_seconds <= now.as_secs());
         let Err(error) = find_path(&valid, &issuers, &webpki) else { return Ok(()) };
@@ -163,7 +163,7 @@ fn may_sign(certificate: &X509Certificate<'_>) -> bool {
 impl Restrictions {
     /// A root that cannot be parsed allows nothing.
     fn of(root: &CertificateDer<'_>) -> Self {
-        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(root) else { return Self::default() };
+        let Ok((_, parsed)) = parse_certificate(root) else { return Self::default() };
         let (Ok(basic), Ok(extended)) = (parsed.basic_constraints(), parsed.extended_key_usage()) else {
             return Self::default();
         };
@@ -190,6 +190,6 @@ impl Restrictions {
 
 /// The end of a certificate in seconds since the epoch; 0 if it cannot be parsed.
 pub(super) fn end_seconds(certificate: &CertificateDer<'_>) -> u64 {
-    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return 0 };
+    let Ok((_, parsed)) = parse_certificate(certificate) else { return 0 };
     u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default()
 }

@@ -2,6 +2,7 @@
 
 use super::issue::{CLOCK_SKEW, Use};
 use anyhow::{Context, Result};
+use daemon::certificates::parse_certificate;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use x509_parser::certificate::X509Certificate;
@@ -36,7 +37,7 @@ impl Facts {
     /// There is none, or it cannot be parsed.
     pub(crate) fn of(pem: &str) -> Result<Self> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).context("not a PEM certificate")?;
-        let certificate = pem.parse_x509().context("not an X.509 certificate")?;
+        let (_, certificate) = parse_certificate(&pem.contents).context("not an X.509 certificate")?;
         let names = match certificate.subject_alternative_name()? {
             Some(extension) => extension.value.general_names.iter().filter_map(text).collect(),
             None => Vec::new(),

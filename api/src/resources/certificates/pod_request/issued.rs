@@ -4,11 +4,11 @@ use super::{Error, bytes, problem};
 use crate::resources::value::{int, text};
 use api_machinery::certificates::{parse_request, pem};
 use api_machinery::field::{ErrorList, Path};
+use daemon::certificates::parse_certificate;
 use jiff::Timestamp;
 use serde_json::Value;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::FromDer;
 
 const CHAIN_BYTES_MAX: usize = 100 * 1024;
 /// Greatest difference between the beginning of the certificate's validity and the time of the server.
@@ -33,7 +33,7 @@ pub(super) fn validate(status: &Value, spec: &Value, now: Timestamp, errors: &mu
     if blocks.iter().any(|block| block.label != "CERTIFICATE") {
         return invalid("issued certificate chain must consist entirely of CERTIFICATE PEM blocks");
     }
-    let Ok((_, certificate)) = X509Certificate::from_der(&leaf.der) else {
+    let Ok((_, certificate)) = parse_certificate(&leaf.der) else {
         return invalid("leaf certificate does not parse as valid X.509");
     };
     let request = bytes(spec, "stubPKCS10Request");
@@ -42,7 +42,7 @@ pub(super) fn validate(status: &Value, spec: &Value, now: Timestamp, errors: &mu
     if !has_key {
         return invalid("leaf certificate was not issued to the requested public key");
     }
-    if blocks.iter().skip(1).any(|block| X509Certificate::from_der(&block.der).is_err()) {
+    if blocks.iter().skip(1).any(|block| parse_certificate(&block.der).is_err()) {
         return invalid("intermediate certificate does not parse as valid X.509");
     }
     validate_names(&certificate, &path, errors);

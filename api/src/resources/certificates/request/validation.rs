@@ -6,10 +6,9 @@ use crate::resources::check;
 use crate::resources::value::{int, list, text, texts};
 use api_machinery::certificates::{parse_request, pem, request_der};
 use api_machinery::field::{Error, ErrorList, Path};
+use daemon::certificates::parse_certificate;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer;
 
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 /// The signer of the version v1beta1 without a name.
@@ -109,7 +108,7 @@ fn certificate_problem(certificate: &[u8]) -> Option<String> {
         if block.has_headers {
             return Some("no PEM block headers are permitted".to_owned());
         }
-        if let Err(error) = X509Certificate::from_der(&block.der) {
+        if let Err(error) = parse_certificate(&block.der) {
             return Some(format!("x509: malformed certificate: {error}"));
         }
         count += 1;
