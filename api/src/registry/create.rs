@@ -201,7 +201,7 @@ impl Registry {
     ) -> Result<Written, Failure> {
         let store = kind.store()?;
         let (scope, name) = (kind.scope(cx.namespace), &meta::name(object).to_owned());
-        if let Err(full) = self.stored_bytes.check_create(kind, cx, name) {
+        if let Err(full) = self.stored_bytes.check_create(kind, cx, object, owners) {
             // Many programs create their objects at each start, and accept only AlreadyExists as an error.
             let is_taken = store.get(scope, name, ReadRevision::Any).await.is_ok();
             return Err(Failure::from(if is_taken { exists(kind, object) } else { full }));

@@ -15,6 +15,12 @@ use tokio::time::Instant;
 
 /// Growth that the routine updates of one user may cause per [`PERIOD`] above the limit. Further ones get 403.
 const ALLOWANCE_BYTES: usize = 64 * 1024;
+/// The same for a node or bootstrap token. It applies per resource, so that pod statuses cannot block the renewal of certificates.
+const MACHINE_ALLOWANCE_BYTES: usize = 128 * 1024;
+/// Multiple of the limit at which machines lose their allowance. A bootstrap token can get the identities of any number of nodes.
+const MACHINE_FACTOR_MAX: u64 = 2;
+/// Charge for a new object in addition to its JSON, as in the watch caches.
+const CREATE_BYTES: usize = 4096;
 /// Time after which allowances are renewed and the warning is repeated.
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -26,8 +32,8 @@ pub(super) struct Limit {
 #[derive(Default)]
 struct Period {
     start: Option<Instant>,
-    /// Used part of the allowance, by [`UserInfo::owner`].
-    used_bytes: HashMap<String, usize>,
+    /// Used part of the allowance, by [`UserInfo::owner`]. The allowances of machines also have a resource.
+    used_bytes: HashMap<(String, Option<String>), usize>,
 }
 
 impl Limit {
@@ -35,8 +41,23 @@ impl Limit {
         Self { storage: storage.clone(), period: Mutex::default() }
     }
 
-    pub(super) fn check_create(&self, kind: &Kind, cx: &Cx<'_>, name: &str) -> Result<(), Status> {
-        if self.applies(kind, cx) { Err(rejection(kind, name)) } else { Ok(()) }
+    /// `owners` are the encoded `managedFields` that are stored with the object.
+    pub(super) fn check_create(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        object: &Value,
+        owners: Option<&[u8]>,
+    ) -> Result<(), Status> {
+        if !self.applies(kind, cx) {
+            return Ok(());
+        }
+        let bytes = || CREATE_BYTES + codec::encode(object).len() + owners.unwrap_or_default().len();
+        let has_allowance = is_machine(cx.user) && is_infrastructure(kind, cx.namespace) && self.machines_may_add();
+        if has_allowance && self.use_allowance(kind, cx.user, bytes()) {
+            return Ok(());
+        }
+        Err(rejection(kind, meta::name(object)))
     }
 
     pub(super) fn check_update(
@@ -55,12 +76,17 @@ impl Limit {
             || cx.subresource == Some("scale")
             || matches!((resource.group, resource.resource), ("coordination.k8s.io", "leases") | ("", "nodes"))
             || meta::finalizers(new).count() < meta::finalizers(old).count();
-        let is_system = is_component(cx.user);
-        if is_routine && is_system {
+        if is_routine && is_controller(cx.user) {
             return Ok(());
         }
+        let has_allowance = if is_machine(cx.user) {
+            // A node removes a deleted pod only after it has stored the final status.
+            self.machines_may_add() || (resource.resource == "pods" && meta::deletion_timestamp(old).is_some())
+        } else {
+            is_routine || is_controller(cx.user)
+        };
         let growth = codec::encode(new).len().saturating_sub(codec::encode(old).len());
-        if growth == 0 || ((is_routine || is_system) && self.use_allowance(cx.user, growth)) {
+        if growth == 0 || (has_allowance && self.use_allowance(kind, cx.user, growth)) {
             return Ok(());
         }
         Err(rejection(kind, meta::name(old)))
@@ -87,7 +113,7 @@ impl Limit {
                 "the stored objects exceed --max-stored-bytes; rejecting writes that add data"
             );
         }
-        !(is_component(cx.user) && is_infrastructure(kind, cx.namespace))
+        !(is_controller(cx.user) && is_infrastructure(kind, cx.namespace))
     }
 
     /// Begins a new period and returns true, unless one is running.
@@ -100,10 +126,19 @@ impl Limit {
         has_ended
     }
 
-    fn use_allowance(&self, user: &UserInfo, bytes: usize) -> bool {
+    fn machines_may_add(&self) -> bool {
+        self.storage.cached_bytes() <= self.storage.cached_bytes_max().saturating_mul(MACHINE_FACTOR_MAX)
+    }
+
+    fn use_allowance(&self, kind: &Kind, user: &UserInfo, bytes: usize) -> bool {
+        let (resource, bytes_max) = if is_machine(user) {
+            (Some(kind.resource().resource.to_owned()), MACHINE_ALLOWANCE_BYTES)
+        } else {
+            (None, ALLOWANCE_BYTES)
+        };
         let mut period = self.period.lock();
-        let used = period.used_bytes.entry(user.owner().to_owned()).or_default();
-        let fits = *used + bytes <= ALLOWANCE_BYTES;
+        let used = period.used_bytes.entry((user.owner().to_owned(), resource)).or_default();
+        let fits = *used + bytes <= bytes_max;
         if fits {
             *used += bytes;
         }
@@ -117,18 +152,20 @@ impl std::fmt::Debug for Limit {
     }
 }
 
-/// True for nodes, also while they join, the scheduler and the controllers. They are not exempt in general, because they
-/// copy the data of tenants.
-fn is_component(user: &UserInfo) -> bool {
-    user.node_name().is_some()
-        || user.in_group("system:bootstrappers")
-        || matches!(
-            user.owner(),
-            "system:kube-scheduler"
-                | "system:raftsman-network-controller"
-                | "system:kube-controller-manager"
-                | "system:serviceaccount:kube-system"
-        )
+/// True for nodes, also while they join.
+fn is_machine(user: &UserInfo) -> bool {
+    user.node_name().is_some() || user.in_group("system:bootstrappers")
+}
+
+/// True for the scheduler and the controllers. They are not exempt in general, because they copy the data of tenants.
+fn is_controller(user: &UserInfo) -> bool {
+    matches!(
+        user.owner(),
+        "system:kube-scheduler"
+            | "system:raftsman-network-controller"
+            | "system:kube-controller-manager"
+            | "system:serviceaccount:kube-system"
+    )
 }
 
 /// True for the objects that servers and nodes need to start, to be elected and to renew certificates.

@@ -164,3 +164,62 @@ async fn the_labels_in_the_header_of_an_object_count() {
     server.get(MAPS).await.expect(200);
     assert_eq!(storage.cached_bytes(), before);
 }
+
+/// Creates the pod `b` on the node `a`.
+async fn create_pod_on_node(server: &mut Server) {
+    server.user = Arc::new(UserInfo::new("admin", ["system:masters"]));
+    let mut bound = pod("b");
+    bound["spec"]["nodeName"] = json!("a");
+    server.post(PODS, &bound).await.expect(201);
+}
+
+/// Creates a CSR with an annotation of this length. Returns false if the limit rejects it.
+async fn request_certificate(server: &Server, bytes: usize) -> bool {
+    let mut request = certificates::request("dev", "example.com/a");
+    request["metadata"] = json!({"generateName": "a-", "annotations": {"a": "x".repeat(bytes)}});
+    let response = server.post(certificates::REQUESTS, &request).await;
+    if response.code == 201 {
+        return true;
+    }
+    let (code, _, message) = response.rejection();
+    assert!(code == 403 && message.contains("--max-stored-bytes"), "{message}");
+    false
+}
+
+#[tokio::test]
+async fn each_machine_has_an_allowance_per_resource_on_a_full_server() {
+    let mut server = full_server().await;
+    create_pod_on_node(&mut server).await;
+    for (name, group) in [("system:bootstrap:a", "system:bootstrappers"), ("system:node:a", "system:nodes")] {
+        server.user = Arc::new(UserInfo::new(name, [group]));
+        assert!(request_certificate(&server, 80_000).await, "{name}");
+        assert!(!request_certificate(&server, 80_000).await, "{name}");
+    }
+    for (bytes, code) in [(80_000, 200), (160_000, 403)] {
+        let status = json!({"status": {"message": "x".repeat(bytes)}});
+        server.patch(&format!("{PODS}/b/status"), "merge-patch", &status).await.expect(code);
+    }
+    server.user = Arc::new(UserInfo::new("system:node:b", ["system:nodes"]));
+    server.post("/api/v1/nodes", &json!({"metadata": {"name": "b"}})).await.expect(201);
+}
+
+#[tokio::test]
+async fn many_machines_cannot_store_more_than_twice_the_limit() {
+    let mut server = full_server().await;
+    create_pod_on_node(&mut server).await;
+    for number in 0..20 {
+        server.user = Arc::new(UserInfo::new(format!("system:node:n{number}"), ["system:nodes"]));
+        if !request_certificate(&server, 100_000).await {
+            break;
+        }
+        // A list waits for the cache.
+        server.get(certificates::REQUESTS).await.expect(200);
+    }
+    server.user = Arc::new(UserInfo::new("system:node:a", ["system:nodes"]));
+    assert!(!request_certificate(&server, 0).await);
+    // Deleted pods can still end.
+    let status = json!({"status": {"message": "ended"}});
+    server.patch(&format!("{PODS}/b/status"), "merge-patch", &status).await.expect(403);
+    server.delete(&format!("{PODS}/b")).await.expect(200);
+    server.patch(&format!("{PODS}/b/status"), "merge-patch", &status).await.expect(200);
+}
