@@ -185,13 +185,18 @@ fn down_of_a_sandbox_never_changes_the_network_of_the_machine() -> Result<()> {
     programs.run_isolated(DOWN_WITHOUT_SANDBOX)
 }
 
-/// Runs commands with a data directory of another user in a shared one.
+/// Runs commands with data directories that another user has prepared, or could still prepare.
 const USE_FOREIGN_DIRECTORY: &str = r#"mount -t tmpfs none /run
 mkdir -p shared/data/node/containerd
 chmod 1777 shared
 chown -R 54321 shared/data
-for command in stop-containers kubeconfig 'token list' 'certificate check' support-bundle; do
-    "$2" $command --data-dir shared/data 2>&1 | grep 'belongs to the user 54321' || { echo "$command"; exit 1; }
+ln -s shared/data link
+for command in stop-containers kubeconfig 'token list' 'certificate check' support-bundle \
+    'backup save file' 'export out' 'member list' 'member reset' reencrypt status demo; do
+    for case in {shared/data,shared/data/missing,link}':belongs to the user 54321' \
+        'shared/missing:does not exist' 'shared:is shared by all users'; do
+        "$2" $command --data-dir "${case%:*}" 2>&1 | grep "${case#*:}" || { echo "$command, $case"; exit 1; }
+    done
 done
 "#;
 

@@ -61,7 +61,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
 
 impl Save {
     fn run(self) -> Result<()> {
-        let data_dir = self.data_dir.unwrap_or_else(crate::data_dir::existing);
+        let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
         let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
         if archive.manifest().is_some_and(|manifest| !manifest.is_complete) {

@@ -59,8 +59,7 @@ enum Command {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(crate::data_dir::existing);
-    crate::files::check_owner_if_present(&data_dir)?;
+    let data_dir = crate::data_dir::resolve(arguments.data_dir.as_deref())?;
     match &arguments.command {
         Command::Check { output } => check(&data_dir, *output),
         Command::Renew { names, lifetime: text } => {

@@ -1,12 +1,28 @@
-//! Default data directories of commands that work on a server of this machine.
+//! Finds and checks the data directory for commands that work on a server of this machine.
 
 use crate::config::Settings;
-use crate::{local_socket, status};
+use crate::{files, local_socket, status};
+use anyhow::Result;
 use std::path::{Path, PathBuf};
 
 /// Configuration file of the systemd service.
 pub(crate) const SERVICE_FILE: &str = "/etc/raftsman/config.toml";
 pub(crate) const AGENT_SERVICE_FILE: &str = "/etc/raftsman/agent.toml";
+
+/// The directory of `--data-dir`, or the [`existing`] one.
+///
+/// # Errors
+/// Another user could control its content, such as a socket, or a kubeconfig that names a program to run.
+pub(crate) fn resolve(flag: Option<&Path>) -> Result<PathBuf> {
+    resolve_or(flag, existing)
+}
+
+/// Like [`resolve`], with another default.
+pub(crate) fn resolve_or(flag: Option<&Path>, default: impl FnOnce() -> PathBuf) -> Result<PathBuf> {
+    let data_dir = flag.map_or_else(default, Path::to_path_buf);
+    files::check_data_dir(&data_dir)?;
+    Ok(data_dir)
+}
 
 /// The data directory of the systemd service.
 pub(crate) fn of_service() -> PathBuf {

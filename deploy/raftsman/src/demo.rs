@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 async fn demonstrate(arguments: &Arguments) -> Result<()> {
     let deadline = Instant::now() + DEMO_TIMEOUT;
     let (data_dir, _) = status::find(arguments.data_dir.as_deref())?;
-    let client = https::client(kubeconfig::read_of_admin(&data_dir).await?)?;
+    let client = https::client(kubeconfig::read(&kubeconfig::path(&data_dir)).await?)?;
     let nodes: Api<Node> = Api::all(client.clone());
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client);

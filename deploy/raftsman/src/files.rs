@@ -49,9 +49,19 @@ pub(crate) fn check_owner(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// As [`check_owner`], but leaves it to the caller to report a path that cannot be read.
-pub(crate) fn check_owner_if_present(path: &Path) -> Result<()> {
-    if path.exists() { check_owner(path) } else { Ok(()) }
+/// As [`check_owner`], for a data directory that the caller does not create. It may be missing, unless another user could create it
+/// after the check.
+pub(crate) fn check_data_dir(path: &Path) -> Result<()> {
+    let failed = || format!("cannot read {}", path.display());
+    let absolute: PathBuf = std::path::absolute(path).with_context(failed)?.components().collect();
+    let present = absolute.ancestors().find(|entry| entry.symlink_metadata().is_ok()).with_context(failed)?;
+    check_owner(present)?;
+    check_owner(&fs::canonicalize(present).with_context(failed)?)?;
+    let mode = fs::metadata(present).with_context(failed)?.mode() & 0o7777;
+    if present != absolute.as_path() && mode & WRITABLE_BY_ALL != 0 {
+        bail!("{} does not exist", path.display());
+    }
+    check_not_shared(present, mode)
 }
 
 /// Creates the data directory, or closes an existing one to other users: below it are the keys of the cluster, and the files that
@@ -63,9 +73,7 @@ pub(crate) fn claim_data_dir(path: &Path) -> Result<()> {
     create_private_folder(path)?;
     let permissions = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.permissions();
     let mode = permissions.mode() & 0o7777;
-    if mode & STICKY != 0 {
-        bail!("{} is shared by all users (mode {mode:04o}): choose a directory below it", path.display());
-    }
+    check_not_shared(path, mode)?;
     if mode & 0o077 != 0 {
         fs::set_permissions(path, fs::Permissions::from_mode(PRIVATE_FOLDER_MODE))
             .with_context(|| format!("cannot change the mode of {}", path.display()))?;
@@ -116,6 +124,13 @@ pub(crate) fn read_private(path: &Path) -> Result<String> {
 /// Reads a text file.
 pub(crate) fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn check_not_shared(path: &Path, mode: u32) -> Result<()> {
+    if mode & STICKY != 0 {
+        bail!("{} is shared by all users (mode {mode:04o}): choose a directory below it", path.display());
+    }
+    Ok(())
 }
 
 fn write(path: &Path, content: &[u8], mode: u32, replaced: Option<fs::Metadata>) -> Result<()> {

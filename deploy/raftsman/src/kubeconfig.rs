@@ -21,8 +21,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(crate::data_dir::existing);
-    crate::files::check_owner_if_present(&data_dir)?;
+    let data_dir = crate::data_dir::resolve(arguments.data_dir.as_deref())?;
     let written = crate::files::read(&path(&data_dir))?;
     match &arguments.server {
         None => print!("{written}"),
@@ -40,12 +39,6 @@ pub(crate) async fn read(path: &std::path::Path) -> Result<kube::Config> {
         kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &KubeConfigOptions::default()).await?;
     config.proxy_url = None;
     Ok(config)
-}
-
-/// Reads the administrator's kubeconfig, unless another user has prepared the directory: a kubeconfig can name a program to run.
-pub(crate) async fn read_of_admin(data_dir: &std::path::Path) -> Result<kube::Config> {
-    crate::files::check_owner_if_present(data_dir)?;
-    read(&path(data_dir)).await
 }
 
 /// File to which a server writes the administrator's kubeconfig.

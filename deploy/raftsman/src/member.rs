@@ -161,7 +161,7 @@ fn invite(ttl: &str) -> Result<Request> {
 impl Common {
     /// Sends requests to the server, and prints the response to the last one.
     pub(crate) fn send(&self, requests: &[Request]) -> Result<()> {
-        let data_dir = self.data_dir.clone().unwrap_or_else(crate::data_dir::existing);
+        let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
         let mut last = None;
         for request in requests {
             last = Some(socket::request(&data_dir, request)?);
@@ -176,7 +176,7 @@ impl Common {
 impl Common {
     /// Works on the files of a stopped server or store.
     fn reset(&self) -> Result<()> {
-        let data_dir = self.data_dir.clone().unwrap_or_else(crate::data_dir::existing);
+        let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
         crate::restore::finish(&data_dir)?;
         let nested = data_dir.join("store");
         let store_dir = if nested.is_dir() { nested } else { data_dir };

@@ -64,7 +64,7 @@ impl fmt::Display for Resource {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(crate::data_dir::existing);
+    let data_dir = crate::data_dir::resolve(arguments.data_dir.as_deref())?;
     let resources = request(&data_dir)?;
     match arguments.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&resources)?),

@@ -50,7 +50,7 @@ pub(crate) fn find(data_dir: Option<&Path>) -> Result<(PathBuf, Report)> {
     let candidates = data_dir.map_or_else(data_dir::usual, |data_dir| vec![data_dir.to_owned()]);
     let mut failure = None;
     for candidate in &candidates {
-        match receive(candidate) {
+        match data_dir::resolve(Some(candidate.as_path())).and_then(|checked| receive(&checked)) {
             Ok(Some(report)) => return Ok((candidate.clone(), report)),
             Ok(None) => {}
             Err(error) => {

@@ -25,10 +25,10 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(|| {
+    let data_dir = data_dir::resolve_or(arguments.data_dir.as_deref(), || {
         let of_agent = data_dir::of_agent_service();
         if of_agent.join("node").is_dir() { of_agent } else { data_dir::of_service() }
-    });
+    })?;
     let directory = data_dir.join("node/containerd");
     let has_own_containerd = directory.is_dir();
     if !has_own_containerd {

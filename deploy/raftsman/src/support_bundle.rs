@@ -48,11 +48,10 @@ type Part = (&'static str, Result<String>);
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let timeout = config::parse_duration("--timeout", &arguments.timeout)?;
     ensure!(!timeout.is_zero(), "--timeout: must be more than 0");
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(|| {
+    let data_dir = data_dir::resolve_or(arguments.data_dir.as_deref(), || {
         let (of_server, of_agent) = (data_dir::existing(), data_dir::of_agent_service());
         if !of_server.join(backup::SETTINGS_FILE).exists() && of_agent.exists() { of_agent } else { of_server }
-    });
-    crate::files::check_owner_if_present(&data_dir)?;
+    })?;
     let dated = || format!("{FOLDER}-{}.tar.gz", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S")).into();
     let path = arguments.file.clone().unwrap_or_else(dated);
     let parts = collect(sources(&data_dir), timeout);

@@ -79,8 +79,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 async fn execute(arguments: &Arguments) -> Result<()> {
-    let data_dir = arguments.data_dir.clone().unwrap_or_else(data_dir::existing);
-    let cluster = kubeconfig::read_of_admin(&data_dir).await?;
+    let data_dir = data_dir::resolve(arguments.data_dir.as_deref())?;
+    let cluster = kubeconfig::read(&kubeconfig::path(&data_dir)).await?;
     let client = https::client(cluster.clone())?;
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
     let ca_hashes = ca_hashes(&cluster);

@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         Some(file) => Archive::open(file).with_context(|| file.display().to_string())?,
         None => {
             let file = staging.path().join("backup");
-            let archive = backup::save(&arguments.data_dir.unwrap_or_else(crate::data_dir::existing), &file)?;
+            let archive = backup::save(&crate::data_dir::resolve(arguments.data_dir.as_deref())?, &file)?;
             std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
             archive
         }
