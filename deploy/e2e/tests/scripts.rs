@@ -200,6 +200,21 @@ for command in stop-containers kubeconfig 'token list' 'certificate check' suppo
 done
 "#;
 
+/// Sends requests to a socket after an operator has opened it and its directory to all users.
+const USE_OPEN_SOCKET: &str = r#"ip link set lo up
+mkdir data
+cd data
+"$2" store --data-dir "$PWD" &
+trap "kill $!; wait" EXIT
+timeout 60 sh -c 'until "$0" member list --data-dir .; do sleep 0.1; done' "$2"
+chmod 777 . members.sock
+list_as() {
+    setpriv --reuid "$1" perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new("members.sock"); print $s qq("List"\n); print <$s>'
+}
+list_as 0 | grep Ok
+if list_as 54321 | grep Ok; then exit 1; fi
+"#;
+
 /// Runs `stop-containers` with a broken containerd.
 const STOP_WITHOUT_CONTAINERD: &str = r#"mount -t tmpfs none /run
 mkdir -p store node/containerd/config.toml
@@ -216,6 +231,11 @@ done
 #[test]
 fn commands_reject_a_data_directory_that_another_user_has_prepared() -> Result<()> {
     Programs::new()?.run_isolated(USE_FOREIGN_DIRECTORY)
+}
+
+#[test]
+fn the_members_socket_rejects_other_users() -> Result<()> {
+    Programs::new()?.run_isolated(USE_OPEN_SOCKET)
 }
 
 #[test]

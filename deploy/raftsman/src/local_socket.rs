@@ -27,6 +27,14 @@ pub(crate) fn bind(data_dir: &Path, name: &str, mode: u32) -> io::Result<UnixLis
     Ok(listener)
 }
 
+/// Rejects a client unless it is root or the user of this process. The modes of socket and directory ensure this already, unless they
+/// were changed.
+pub(crate) fn check_client(client: &tokio::net::UnixStream) -> anyhow::Result<()> {
+    let (user, own) = (client.peer_cred()?.uid(), rustix::process::geteuid().as_raw());
+    anyhow::ensure!(user == 0 || user == own, "the user {user} may not use this socket");
+    Ok(())
+}
+
 /// Connects to the process that uses the data directory, if there is one.
 ///
 /// # Errors

@@ -134,6 +134,7 @@ async fn accept(listener: UnixListener, keys: &Keys, api: &Handle) {
 }
 
 async fn respond(mut client: UnixStream, keys: &Keys, api: &Handle) -> Result<()> {
+    local_socket::check_client(&client)?;
     let reply = reencrypt(keys, api).await.map_err(|error| format!("{error:#}"));
     let mut line = serde_json::to_vec(&reply)?;
     line.push(b'\n');

@@ -61,11 +61,7 @@ async fn serve_next(listener: &UnixListener, data_dir: &Path, backups: &Backups)
             return Err(error).context("accept");
         }
     };
-    // The modes of socket and directory ensure this already, unless they were changed.
-    let (user, own) = (client.peer_cred()?.uid(), rustix::process::geteuid().as_raw());
-    if user != 0 && user != own {
-        bail!("user {user} may not take backups");
-    }
+    local_socket::check_client(&client)?;
     let client = client.into_std()?;
     client.set_nonblocking(false)?;
     client.set_write_timeout(Some(WRITE_TIMEOUT))?;

@@ -86,6 +86,7 @@ impl Server {
     }
 
     async fn serve(&self, mut client: UnixStream) -> Result<()> {
+        local_socket::check_client(&client)?;
         let mut line = Vec::new();
         let mut reader = tokio::io::BufReader::new((&mut client).take(LINE_BYTES_MAX));
         tokio::time::timeout(CLIENT_TIMEOUT, reader.read_until(b'\n', &mut line)).await??;
