@@ -34,11 +34,18 @@ as_caller() {
 
 # restart_as_root ARGUMENT...: runs the calling script again with sudo and these arguments. Returns if the user may not use sudo.
 restart_as_root() {
-    local settings
+    local setting settings=()
     if [ "$(id -u)" = 0 ] || ! command -v sudo >/dev/null || ! sudo true; then return 0; fi
     # All users can read the arguments of sudo, so they must not contain a token. Cargo can take its own from credentials.toml.
     [ -z "${RAFTSMAN_TOKEN:-}" ] || fail "sudo would show RAFTSMAN_TOKEN to all users: unset it, or run this in a root shell"
-    mapfile -t settings < <(env | grep -E '^(PATH|RAFTSMAN_[A-Z_0-9]*|CARGO_[A-Z_]*|RUSTUP_[A-Z_]*|XDG_[A-Z_]*)=' | grep -v '^[^=]*_TOKEN=')
+    while IFS= read -r setting; do
+        # The URL of a proxy needs no scheme.
+        if [[ $setting == *://*@* || $setting == *_PROXY=*@* ]]; then
+            say "ignoring ${setting%%=*}, because sudo would show its credentials to all users; a root shell can use it" >&2
+        else
+            settings+=("$setting")
+        fi
+    done < <(env | grep -E '^(PATH|RAFTSMAN_[A-Z_0-9]*|CARGO_[A-Z_]*|RUSTUP_[A-Z_]*|XDG_[A-Z_]*)=' | grep -v '^[^=]*_TOKEN=')
     exec sudo env "${settings[@]}" "RAFTSMAN_HOME=$HOME" "$(realpath "$0")" "$@"
 }
 

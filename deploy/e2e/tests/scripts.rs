@@ -89,6 +89,25 @@ fn tokens_do_not_become_arguments_of_sudo() -> Result<()> {
 }
 
 #[test]
+fn passwords_in_urls_do_not_become_arguments_of_sudo() -> Result<()> {
+    let programs = Programs::new()?;
+    programs.add("id", "echo 1000")?;
+    programs.add("sudo", r#"echo "sudo $*""#)?;
+    for (name, value, is_passed) in [
+        ("CARGO_HTTP_PROXY", "http://user:hidden@proxy:3128", false),
+        ("CARGO_HTTP_PROXY", "user:hidden@proxy:3128", false),
+        ("RUSTUP_DIST_SERVER", "https://hidden@mirror", false),
+        ("CARGO_HTTP_PROXY", "http://proxy:3128", true),
+        ("XDG_DATA_DIRS", "/usr/share:/srv/user@example.com", true),
+    ] {
+        let text = text(&programs.script("up").env(name, value).output()?);
+        ensure!(text.contains("sudo env ") && text.contains(name), "{name}: {text}");
+        ensure!(text.contains(value) == is_passed && !text.contains("hidden@"), "{name}: {text}");
+    }
+    Ok(())
+}
+
+#[test]
 fn down_does_not_delete_files_of_mounted_directories() -> Result<()> {
     if containers_are_skipped() {
         return Ok(());
