@@ -5,11 +5,14 @@
 //! not from its name.
 
 use crate::files::by_descriptor;
-use rustix::fs::{CWD, FileType, FsWord, Mode, OFlags, ResolveFlags, fstat, fstatfs, mkdirat, openat, openat2};
+use rustix::fs::{
+    CWD, FileType, FsWord, Mode, OFlags, ResolveFlags, fstat, fstatfs, fstatvfs, mkdirat, openat, openat2,
+};
 use rustix::io::Errno;
 use rustix::mount::mount_bind;
+use sha2::{Digest, Sha256};
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
@@ -24,7 +27,7 @@ const INHERITED_MODE: u32 = 0o2000;
 /// Maximum number of folders that are created for one pod in volumes in memory. Each takes about 1 KB, which counts neither
 /// for the size of the volume nor for the pod's cgroup.
 const MEMORY_FOLDERS_MAX: u64 = 4_096;
-/// File in the pod's folder that has one byte for each such folder.
+/// File in the pod's folder whose length is the number of such folders. `created-folders.HASH` has the share of one volume.
 const MEMORY_FOLDERS_FILE: &str = "created-folders";
 /// The type that `statfs` reports for a tmpfs.
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
@@ -58,7 +61,7 @@ pub fn open(pod_folder: &Path, volume: &Path, path: &str) -> Result<OwnedFd, Err
         match beneath(&root, &done.join(name)) {
             Ok(_) => {}
             Err(Errno::NOENT) => {
-                count_new_folder(pod_folder, &root).map_err(not_made)?;
+                count_new_folder(pod_folder, volume, &root).map_err(not_made)?;
                 make(&root, &done, Path::new(name)).map_err(not_made)?;
             }
             Err(error) => return Err(unprepared(error.into())),
@@ -75,18 +78,32 @@ fn beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     openat2(root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
 }
 
-/// Enforces [`MEMORY_FOLDERS_MAX`]. The count is kept in a file, because the folders outlast restarts of the agent.
-fn count_new_folder(pod_folder: &Path, volume: &OwnedFd) -> io::Result<()> {
-    if fstatfs(volume)?.f_type != TMPFS_MAGIC {
+/// Enforces [`MEMORY_FOLDERS_MAX`]. The counts are kept in files, because the folders outlast restarts of the agent. These files
+/// are sparse, so they need no free blocks.
+fn count_new_folder(pod_folder: &Path, volume: &Path, root: &OwnedFd) -> io::Result<()> {
+    if fstatfs(root)?.f_type != TMPFS_MAGIC {
         return Ok(());
     }
     // A pod with only host paths has no folder yet.
     fs::create_dir_all(pod_folder)?;
-    let mut count = fs::File::options().create(true).append(true).open(pod_folder.join(MEMORY_FOLDERS_FILE))?;
-    if count.metadata()?.len() >= MEMORY_FOLDERS_MAX {
+    let counter = |name: &str| fs::File::options().create(true).append(true).open(pod_folder.join(name));
+    let hash = Sha256::digest(volume.as_os_str().as_encoded_bytes());
+    let (of_pod, of_volume) = (counter(MEMORY_FOLDERS_FILE)?, counter(&format!("{MEMORY_FOLDERS_FILE}.{hash:x}"))?);
+    let counted = of_volume.metadata()?.len();
+    // A missing folder may only have been moved. But each remaining one has an inode.
+    let remaining = used_inodes(root)?.map_or(counted, |inodes| inodes.min(counted));
+    let total = of_pod.metadata()?.len().saturating_sub(counted) + remaining;
+    if total >= MEMORY_FOLDERS_MAX {
         return Err(io::Error::other(format!("the pod has {MEMORY_FOLDERS_MAX} folders for mounts in memory")));
     }
-    count.write_all(b".")
+    of_volume.set_len(remaining + 1)?;
+    of_pod.set_len(total + 1)
+}
+
+/// The number of inodes in a tmpfs, without its top folder. `None` with the option `nr_inodes=0`, which turns off the counting.
+fn used_inodes(root: &OwnedFd) -> io::Result<Option<u64>> {
+    let found = fstatvfs(root)?;
+    Ok(found.f_files.saturating_sub(found.f_ffree).checked_sub(1))
 }
 
 /// Creates a folder with the mode of the volume's folder.
@@ -128,6 +145,7 @@ pub fn bind(source: &OwnedFd, target: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volumes::mounts;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
@@ -143,6 +161,54 @@ mod tests {
         }
         assert_eq!(open("more").unwrap_err().step, "create subPath directory");
         open("0/inner").unwrap();
+    }
+
+    /// A tmpfs with the capacity of one page.
+    struct Memory(PathBuf);
+
+    impl Memory {
+        fn mount(folder: PathBuf) -> Self {
+            fs::create_dir(&folder).unwrap();
+            mounts::memory(&folder, 0o777, None, Some(1)).unwrap();
+            Self(folder)
+        }
+    }
+
+    impl Drop for Memory {
+        fn drop(&mut self) {
+            let _ = mounts::remove(&self.0);
+        }
+    }
+
+    #[test]
+    fn deleted_folders_in_memory_do_not_count_but_moved_ones_do() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let pod = tempfile::tempdir().unwrap();
+        let [first, second] = ["first", "second"].map(|name| Memory::mount(pod.path().join(name)));
+        let open = |volume: &Memory| super::open(pod.path(), &volume.0, "part");
+        for _ in 0..=MEMORY_FOLDERS_MAX {
+            open(&first).unwrap();
+            fs::remove_dir(first.0.join("part")).unwrap();
+        }
+        for number in 0..MEMORY_FOLDERS_MAX {
+            open(&first).unwrap();
+            fs::rename(first.0.join("part"), first.0.join(number.to_string())).unwrap();
+        }
+        assert!(open(&first).is_err());
+        assert!(open(&second).is_err());
+    }
+
+    #[test]
+    fn a_folder_in_memory_is_created_while_the_disk_is_full() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let [disk, volume] = ["disk", "volume"].map(|name| Memory::mount(root.path().join(name)));
+        fs::write(disk.0.join("large"), vec![1_u8; 1 << 20]).unwrap_err();
+        super::open(&disk.0, &volume.0, "part").unwrap();
     }
 
     #[test]
