@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 const HOSTS: [&str; 5] = ["node", "outside", "a", "b", "c"];
 /// Time for a response that is expected, and for one that is not.
 pub(super) const PATIENT: Duration = Duration::from_secs(60);
-const BRIEF: Duration = Duration::from_millis(200);
+pub(super) const BRIEF: Duration = Duration::from_millis(200);
 const REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
 const SETUP: &str = "
@@ -147,7 +147,6 @@ impl Lab {
     }
 
     /// Opens a connection for a later [`request`]. Its host serves no other one until then.
-    #[cfg(feature = "ipvs-tests")]
     pub(super) fn connect(&self, from: &str, to: &str) -> TcpStream {
         self.try_connect(from, to, PATIENT).unwrap()
     }

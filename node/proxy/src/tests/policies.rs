@@ -1,4 +1,4 @@
-use super::lab::{Lab, until};
+use super::lab::{BRIEF, Lab, request, until};
 use super::services::Node;
 use crate::{Mode, firewall, host};
 use api_client::isolation::SandboxAddresses;
@@ -67,6 +67,7 @@ fn the_flows_of_an_ended_pod_do_not_reach_the_next_pod_with_its_address() {
     isolate(json!(["10.42.0.9"]));
     let [to_ended, to_running] = ["10.42.0.2:8080", "10.42.0.4:8080"].map(|address| lab.flow("b", address));
     let _ = (until(&to_ended), until(&to_running));
+    let [tcp_to_ended, tcp_to_running] = ["10.42.0.2:8080", "10.42.0.4:8080"].map(|address| lab.connect("b", address));
     isolate(json!(["10.42.0.2", "10.42.0.4"]));
     until(&to_ended);
 
@@ -80,6 +81,9 @@ fn the_flows_of_an_ended_pod_do_not_reach_the_next_pod_with_its_address() {
     lab.block_on(forgetting);
     until(|| to_ended().err().ok_or("the flow still gets responses"));
     until(&to_running);
+    tcp_to_ended.set_read_timeout(Some(BRIEF)).unwrap();
+    assert_eq!(request(tcp_to_ended).ok(), None);
+    assert_eq!(request(tcp_to_running).unwrap(), "c 10.42.0.3");
 }
 
 #[test]
