@@ -1,11 +1,13 @@
 //! Enforces NetworkPolicies for the pods of this node, with nftables in every mode of the proxy.
 
 mod allowing;
+mod flows;
 mod rules;
 mod selection;
 
+pub(crate) use flows::forget_flows;
+
 use crate::command::{Error, run};
-use crate::conntrack;
 use crate::nftables::{execute, has_chain, removal};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
@@ -137,22 +139,6 @@ async fn track<T>(
     };
     is_current.send_replace(outcome.is_ok());
     outcome
-}
-
-/// Calls [`conntrack::forget`] whenever sandboxes have released addresses.
-///
-/// This is no `async fn`, so that it also notices addresses that are released before the future is first polled.
-pub(crate) fn forget_flows(mut sandboxes: watch::Receiver<SandboxAddresses>) -> impl Future<Output = ()> {
-    let mut known = sandboxes.borrow_and_update().clone();
-    async move {
-        while sandboxes.changed().await.is_ok() {
-            let before = std::mem::replace(&mut known, sandboxes.borrow_and_update().clone());
-            if let Err(error) = conntrack::forget(before.released_in(&known)).await {
-                tracing::warn!(%error, "failed to delete the flows of ended pods");
-            }
-            sleep(PAUSE).await;
-        }
-    }
 }
 
 /// Waits until the selection is outdated. Most new sandboxes need no update of the rules.
