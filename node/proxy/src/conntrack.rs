@@ -55,9 +55,6 @@ pub(crate) async fn clean(changes: &[RouteChange]) -> io::Result<()> {
 /// Deletes the flows from and to addresses that pods have released. The firewall lets known flows pass, so a client that keeps
 /// sending would reach the next pod with the address.
 pub(crate) async fn forget(released: HashSet<IpAddr>) -> io::Result<()> {
-    if released.is_empty() {
-        return Ok(());
-    }
     delete(move |entry| {
         // The source of replies is the destination after its translation.
         let source = |direction| ip(tuple(entry, direction)?, SOURCE);
