@@ -8,9 +8,13 @@ use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Namespace and addresses, by the UID of the pod.
 #[derive(Clone, Debug, Default)]
-pub struct SandboxAddresses(BTreeMap<String, (String, Vec<IpAddr>)>);
+pub struct SandboxAddresses {
+    /// Namespace and addresses, by the UID of the pod.
+    pods: BTreeMap<String, (String, Vec<IpAddr>)>,
+    /// The namespaces that have an address.
+    owners: BTreeMap<IpAddr, Vec<String>>,
+}
 
 impl SandboxAddresses {
     /// Replaces the addresses of a pod. Returns true if they have changed.
@@ -19,39 +23,41 @@ impl SandboxAddresses {
             return self.remove(uid);
         }
         let entry = (namespace.to_owned(), addresses);
-        self.0.insert(uid.to_owned(), entry.clone()) != Some(entry)
+        let is_changed = self.pods.insert(uid.to_owned(), entry.clone()) != Some(entry);
+        if is_changed {
+            self.index_owners();
+        }
+        is_changed
     }
 
     /// Returns true if the pod had addresses.
     pub fn remove(&mut self, uid: &str) -> bool {
-        self.0.remove(uid).is_some()
+        let is_changed = self.pods.remove(uid).is_some();
+        if is_changed {
+            self.index_owners();
+        }
+        is_changed
     }
 
     /// True if a sandbox of another namespace has the address, and none of this one.
     pub fn is_foreign(&self, address: IpAddr, namespace: &str) -> bool {
-        let mut owners = self.0.values().filter(|(_, addresses)| addresses.contains(&address)).peekable();
-        owners.peek().is_some() && owners.all(|(owner, _)| owner != namespace)
+        self.owners.get(&address).is_some_and(|owners| owners.iter().all(|owner| owner != namespace))
     }
 
     /// The addresses that their pods no longer have in `later`.
     pub fn released_in(&self, later: &Self) -> HashSet<IpAddr> {
-        let is_kept = |uid: &str, address: &IpAddr| later.0.get(uid).is_some_and(|(_, kept)| kept.contains(address));
-        let all = self.0.iter().flat_map(|(uid, (_, addresses))| addresses.iter().map(move |address| (uid, *address)));
+        let is_kept = |uid: &str, address: &IpAddr| later.pods.get(uid).is_some_and(|(_, kept)| kept.contains(address));
+        let all =
+            self.pods.iter().flat_map(|(uid, (_, addresses))| addresses.iter().map(move |address| (uid, *address)));
         all.filter(|(uid, address)| !is_kept(uid, address)).map(|(_, address)| address).collect()
     }
 
     /// Removes from each policy the pod addresses that only sandboxes of other namespaces have. Addresses without a known sandbox stay,
     /// because the firewall starts before the agent.
     pub fn without_foreign_addresses(&self, mut policies: Vec<Arc<Policy>>) -> Vec<Arc<Policy>> {
-        let mut owners: BTreeMap<IpAddr, Vec<&str>> = BTreeMap::new();
-        for (namespace, addresses) in self.0.values() {
-            for address in addresses {
-                owners.entry(*address).or_default().push(namespace.as_str());
-            }
-        }
         for policy in &mut policies {
             let namespace = policy.namespace.clone();
-            let may_select = |address: &IpAddr| owners.get(address).is_none_or(|all| all.contains(&namespace.as_str()));
+            let may_select = |address: &IpAddr| !self.is_foreign(*address, &namespace);
             if !policy.pods.values().flatten().all(may_select) {
                 for addresses in Arc::make_mut(policy).pods.values_mut() {
                     addresses.retain(may_select);
@@ -59,5 +65,14 @@ impl SandboxAddresses {
             }
         }
         policies
+    }
+
+    fn index_owners(&mut self) {
+        self.owners.clear();
+        for (namespace, addresses) in self.pods.values() {
+            for address in addresses {
+                self.owners.entry(*address).or_default().push(namespace.clone());
+            }
+        }
     }
 }
