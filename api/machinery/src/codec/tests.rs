@@ -327,3 +327,12 @@ fn the_deepest_object_can_be_in_a_table_in_yaml() {
     let pieces: Result<Vec<_>, _> = YamlList::new(table.into(), "rows").unwrap().collect();
     assert_eq!(pieces.unwrap().concat(), whole);
 }
+
+#[test]
+fn a_duplicate_yaml_key_is_reported_in_one_short_line() {
+    let body = format!("a: &k \"x{}\"\nb: {{{}}}\n", r"\n  ".repeat(5000), "*k : 1, ".repeat(11));
+    let decoded = decode(Format::Yaml, body.as_bytes()).unwrap();
+    let lines: Vec<&str> = decoded.duplicates[0].lines().skip(1).collect();
+    assert_eq!(lines.len(), 10);
+    assert!(lines.iter().all(|line| line.len() < 500 && line.contains(r#"key "x\n  \n"#)), "{lines:?}");
+}

@@ -11,8 +11,9 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 use serde_saphyr::{FlowMap, FlowSeq, Options, alias_limits, budget, options};
 
 use super::budget::Budget;
-use super::build::{Findings, Stop};
+use super::build::{Findings, Stop, append_name};
 use super::{DecodeError, Decoded, PROBLEMS_MAX};
+use crate::gotext::quote;
 use std::cell::RefCell;
 use std::collections::HashSet;
 
@@ -59,7 +60,8 @@ pub(super) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeErro
     match parsed {
         Ok(value) => {
             let duplicates = duplicates(text, findings.into_duplicates());
-            Ok(Decoded { value, duplicates, memory_bytes: budget.used() })
+            let memory_bytes = budget.used() + duplicates.iter().map(String::capacity).sum::<usize>();
+            Ok(Decoded { value, duplicates, memory_bytes })
         }
         Err(error) => Err(match findings.stopped() {
             Some(Stop::Depth) => DecodeError::Yaml("exceeded max depth".into()),
@@ -154,20 +156,21 @@ fn duplicates(text: &str, paths: Vec<String>) -> Vec<String> {
         Lines(&repeated).deserialize(de)
     });
     let problems: Vec<String> = match walked {
-        Ok(()) => {
-            repeated.into_inner().into_iter().map(|(line, key)| format!("line {line}: {}", set_twice(&key))).collect()
-        }
+        Ok(()) => repeated.into_inner(),
         Err(_) => paths.iter().map(|path| set_twice(path.rsplit('.').next().unwrap_or(path))).collect(),
     };
     vec![format!("yaml: unmarshal errors:\n  {}", problems.join("\n  "))]
 }
 
+/// The message for one key. Line breaks are escaped, because each line becomes a warning.
 fn set_twice(key: &str) -> String {
-    format!("key \"{key}\" already set in map")
+    let mut shown = String::new();
+    append_name(&mut shown, key);
+    format!("key {} already set in map", quote(&shown))
 }
 
-/// Finds the lines of duplicate keys. Runs only if the document has any.
-struct Lines<'a>(&'a RefCell<Vec<(u64, String)>>);
+/// Collects a message with the line of each duplicate key. Runs only if the document has any.
+struct Lines<'a>(&'a RefCell<Vec<String>>);
 
 impl<'de> DeserializeSeed<'de> for Lines<'_> {
     type Value = ();
@@ -191,7 +194,7 @@ impl<'de> Visitor<'de> for Lines<'_> {
         let mut seen = HashSet::new();
         while let Some(key) = fields.next_key::<serde_saphyr::Spanned<String>>()? {
             if seen.contains(&key.value) && self.0.borrow().len() < PROBLEMS_MAX {
-                self.0.borrow_mut().push((key.referenced.line(), key.value.clone()));
+                self.0.borrow_mut().push(format!("line {}: {}", key.referenced.line(), set_twice(&key.value)));
             }
             seen.insert(key.value);
             fields.next_value_seed(Lines(self.0))?;
