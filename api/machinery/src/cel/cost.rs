@@ -34,7 +34,7 @@ impl Budget {
         Self { limit, spent: AtomicU64::new(0), height: AtomicUsize::new(0), is_strict: false }
     }
 
-    /// A budget for expressions that any user can write. It charges the worst cases of regular expressions and URLs in full.
+    /// A budget for expressions that any user can write. It charges the worst cases of regular expressions and parsers in full.
     pub fn strict(cost_max: u64) -> Self {
         Self { is_strict: true, ..Self::new(cost_max) }
     }

@@ -197,6 +197,21 @@ fn a_strict_budget_charges_a_unit_per_byte_of_a_url() {
 }
 
 #[test]
+fn a_strict_budget_charges_a_unit_per_byte_unless_a_string_is_only_copied_or_compared() {
+    let is_affordable = |expression, budget: Budget| {
+        let program = Program::compile(expression, &[("text", Type::String)]).unwrap();
+        program.eval(&[Val::Str(&"a".repeat(1001))], &budget).is_ok()
+    };
+    for expression in ["isIP(text)", "isCIDR(text)", "isSemver(text)", "isQuantity(text)", "strings.quote(text)"] {
+        assert!(is_affordable(expression, Budget::new(1000)), "{expression}");
+        assert!(!is_affordable(expression, Budget::strict(1000)), "{expression}");
+    }
+    for expression in ["text + 'a'", "text.contains('a')", "text.startsWith(text)", "text.endsWith(text)"] {
+        assert!(is_affordable(expression, Budget::strict(1000)), "{expression}");
+    }
+}
+
+#[test]
 fn the_message_of_an_error_does_not_grow_with_its_value() {
     let long = format!("'é'{}", ".replace('é', 'éééééééééé')".repeat(5));
     for expression in [format!("{{'a': 1}}[{long}]"), format!("ip({long})"), format!("timestamp(0).getHours({long})")] {

@@ -19,7 +19,7 @@ pub(super) const TABLE: Table = &[
         float(&a.values[0]).map(Val::Double).ok_or_else(no_overload)
     }),
     ("double(string) double", |a| a.str(0)?.parse().map(Val::Double).map_err(|_| unconvertible("double"))),
-    ("bytes(string) bytes", |a| Ok(Val::Bytes(a.str(0)?.as_bytes().into()))),
+    ("bytes(string) bytes", |a| Ok(Val::Bytes(a.cheap_str(0)?.as_bytes().into()))),
     ("bool(string) bool", |a| match a.str(0)? {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true.into()),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false.into()),

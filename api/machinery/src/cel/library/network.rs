@@ -2,11 +2,14 @@
 
 use super::{Args, Opaque, Table};
 use crate::cel::{Outcome, failed, no_overload};
+use crate::gotext::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr};
 
 pub(super) const IP: &str = "net.IP";
 pub(super) const CIDR: &str = "net.CIDR";
+/// Maximum length of an invalid address in an error. Quoting is slow, and `isIP` discards the error.
+const SHOWN_BYTES_MAX: usize = 256;
 
 pub(super) const TABLE: Table = &[
     ("ip(string) IP", |a| Ok(Opaque::Ip(ip(a, 0)?).into())),
@@ -50,10 +53,11 @@ fn cidr(a: &Args<'_, '_>, at: usize) -> Outcome<IpNet> {
 }
 
 fn parse_ip(text: &str) -> Outcome<IpAddr> {
+    let shown = || quote(&text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]);
     match text.parse::<IpAddr>() {
         Ok(ip) if ip.to_canonical() == ip => Ok(ip),
-        Ok(_) => Err(failed(format!("IPv4-mapped IPv6 address {text:?} is not allowed"))),
-        Err(_) => Err(failed(format!("IP Address {text:?} parse error during conversion from string"))),
+        Ok(_) => Err(failed(format!("IPv4-mapped IPv6 address {} is not allowed", shown()))),
+        Err(_) => Err(failed(format!("IP Address {} parse error during conversion from string", shown()))),
     }
 }
 

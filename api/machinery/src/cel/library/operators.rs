@@ -19,7 +19,7 @@ pub(super) const TABLE: Table = &[
     ("_+_|_-_|_*_|_/_(double, double) double; _+_|_-_(duration, duration) duration", calculate),
     ("_+_|_-_(timestamp, duration) timestamp; _+_(duration, timestamp) timestamp", calculate),
     ("_-_(timestamp, timestamp) duration", calculate),
-    ("_+_(string, string) string", |a| Ok(Val::string([a.str(0)?, a.str(1)?].concat()))),
+    ("_+_(string, string) string", |a| Ok(Val::string([a.cheap_str(0)?, a.cheap_str(1)?].concat()))),
     ("_+_(bytes, bytes) bytes", |a| {
         let parts: Vec<&[u8]> = a.values.iter().filter_map(content).collect();
         a.meter.bytes(parts.iter().map(|part| part.len()).sum())?;

@@ -4,11 +4,11 @@ use super::{Args, Table};
 use crate::cel::{Outcome, Val, failed};
 
 pub(super) const TABLE: Table = &[
-    ("string.contains(string) bool", |a| Ok(a.str(0)?.contains(a.str(1)?).into())),
-    ("string.startsWith(string) bool", |a| Ok(a.uncharged_str(0)?.starts_with(a.str(1)?).into())),
-    ("string.endsWith(string) bool", |a| Ok(a.uncharged_str(0)?.ends_with(a.str(1)?).into())),
-    ("string.lowerAscii() string", |a| Ok(Val::string(a.str(0)?.to_ascii_lowercase()))),
-    ("string.upperAscii() string", |a| Ok(Val::string(a.str(0)?.to_ascii_uppercase()))),
+    ("string.contains(string) bool", |a| Ok(a.cheap_str(0)?.contains(a.cheap_str(1)?).into())),
+    ("string.startsWith(string) bool", |a| Ok(a.uncharged_str(0)?.starts_with(a.cheap_str(1)?).into())),
+    ("string.endsWith(string) bool", |a| Ok(a.uncharged_str(0)?.ends_with(a.cheap_str(1)?).into())),
+    ("string.lowerAscii() string", |a| Ok(Val::string(a.cheap_str(0)?.to_ascii_lowercase()))),
+    ("string.upperAscii() string", |a| Ok(Val::string(a.cheap_str(0)?.to_ascii_uppercase()))),
     ("string.trim() string", |a| Ok(Val::string(a.str(0)?.trim()))),
     ("string.charAt(int) string", |a| {
         let text = a.str(0)?;

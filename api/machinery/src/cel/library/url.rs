@@ -9,11 +9,11 @@ pub(super) const TYPE: &str = "kubernetes.URL";
 
 pub(super) const TABLE: Table = &[
     ("url(string) URL", |a| {
-        let url = Url::parse(charged_text(a, 0)?)
+        let url = Url::parse(a.str(0)?)
             .map_err(|error| failed(format!("URL parse error during conversion from string: {error}")))?;
         Ok(Opaque::Url(Box::new(url)).into())
     }),
-    ("isURL(string) bool", |a| Ok(Url::parse_request(charged_text(a, 0)?).is_ok().into())),
+    ("isURL(string) bool", |a| Ok(Url::parse_request(a.str(0)?).is_ok().into())),
     ("URL.getScheme() string", |a| Ok(Val::string(&url(a)?.scheme))),
     ("URL.getHost() string", |a| Ok(Val::string(&url(a)?.host))),
     ("URL.getHostname() string", |a| Ok(Val::string(split_port(&url(a)?.host).0.trim_matches(['[', ']'])))),
@@ -21,12 +21,6 @@ pub(super) const TABLE: Table = &[
     ("URL.getEscapedPath() string", |a| Ok(Val::string(&url(a)?.path))),
     ("URL.getQuery() {string}", query),
 ];
-
-/// The text of a URL, after the cost of parsing it has been charged.
-fn charged_text<'c>(a: &Args<'c, '_>, at: usize) -> Outcome<&'c str> {
-    let text = a.uncharged_str(at)?;
-    a.meter.parse(text.len()).map(|()| text)
-}
 
 fn url<'c>(a: &Args<'c, '_>) -> Outcome<&'c Url> {
     if let Opaque::Url(url) = a.opaque(0)? { Ok(url) } else { Err(no_overload()) }
