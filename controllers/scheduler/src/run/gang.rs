@@ -11,7 +11,7 @@ mod tests;
 
 use super::attempt::{Attempt, Work};
 use super::state::is_finished;
-use super::{BINDER, Scheduler};
+use super::{BINDER, SLOW_DECISION, Scheduler};
 use crate::algorithm::Algorithm;
 use crate::decide::Decision;
 use crate::framework::{ClusterEvent, Cycle, Profile, Remedy, Unschedulable};
@@ -29,11 +29,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::AcquireError;
 use tokio::time::Instant;
 
 /// After a failed trial a gang pauses this many times as long as the trial took, which leaves the scheduler to other pods.
 const PAUSE_FACTOR: u32 = 10;
+/// Time limit of a trial. Until `minCount` is reached, only failed placements count, so that a large gang is also placed on a slow
+/// machine.
+const TRIAL_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Gangs {
     groups: Arc<Informer<PodGroup>>,
@@ -89,14 +93,23 @@ impl Scheduler {
             Plan::Later => self.postpone(queued.pod.uid()),
             Plan::TooFew => self.reject_members(vec![untried(self.attempt_of(queued, snapshot))], &message("exist")),
             Plan::Trial { others, needed } => {
-                let tried = self.try_members(self.pop_members(queued, &others), needed, snapshot, algorithm).await;
+                let members = self.pop_members(&key, queued, &others);
+                let (tried, is_interrupted) = self.try_members(&key, members, needed, snapshot, algorithm).await;
                 let failure = (self.count_placed(&tried) < needed).then(|| message("can be placed"));
                 match &failure {
                     None => self.bind_members(tried).await,
                     Some(message) => {
                         self.reject_members(tried, message);
                         self.gangs.members.lock().pause(&key, Instant::now() + start.elapsed() * PAUSE_FACTOR);
+                        if is_interrupted {
+                            return true;
+                        }
                     }
+                }
+                self.gangs.members.lock().clear_skipped(&key);
+                if failure.is_none() {
+                    // Skipped members are now scheduled alone, and may preempt.
+                    self.change(|state| state.handle_event(&ClusterEvent::PodGroup(key)));
                 }
                 let (client, writes) = (self.client.clone(), Arc::clone(&self.writes));
                 self.supervisor.spawn(BINDER, async move {
@@ -131,27 +144,41 @@ impl Scheduler {
         }
     }
 
-    /// Takes the other members from the queue. Returns all, ordered by priority, age and name.
-    fn pop_members(&self, first: &Queued, others: &[String]) -> Vec<Queued> {
+    /// Takes the other members from the queue. Returns all that are not skipped, ordered by priority, age and name.
+    fn pop_members(&self, key: &Key, first: &Queued, others: &[String]) -> Vec<Queued> {
         let mut members: Vec<Queued> =
             others.iter().filter_map(|uid| self.state.lock().queue.pop_member(uid)).collect();
-        members.push(first.clone());
+        if self.gangs.members.lock().is_skipped(key, first.pod.uid()) {
+            // The pod may fit by now, so it stays in the queue until it is no longer skipped.
+            self.postpone(first.pod.uid());
+        } else {
+            members.push(first.clone());
+        }
         members.sort_by_cached_key(|Queued { pod, .. }| {
             (Reverse(pod.priority()), pod.pod.metadata.creation_timestamp.clone(), pod.name().to_owned())
         });
         members
     }
 
-    /// Reserves a node for one member after another, until `needed` can no longer be reached.
+    /// Reserves a node for one member after another, until `needed` can no longer be reached. Also returns true if the trial was
+    /// interrupted; the remaining members are then back in the queue.
     async fn try_members(
         self: &Arc<Self>,
+        key: &Key,
         members: Vec<Queued>,
         needed: usize,
         snapshot: &mut Snapshot,
         algorithm: &mut Algorithm,
-    ) -> Tried {
+    ) -> (Tried, bool) {
         let (mut possible, mut tried) = (members.len(), Tried::new());
+        let (start, mut wasted, mut placed, mut is_interrupted) = (Instant::now(), Duration::ZERO, 0, false);
         for queued in members {
+            let used = if placed < needed { wasted } else { start.elapsed() };
+            if possible >= needed && used >= TRIAL_TIME_MAX {
+                is_interrupted = true;
+                self.postpone(queued.pod.uid());
+                continue;
+            }
             self.state.lock().cache.refresh(snapshot);
             let attempt = self.attempt_of(&queued, snapshot);
             if possible < needed {
@@ -160,10 +187,20 @@ impl Scheduler {
             }
             let decision = self.decide(algorithm, Cycle::new(&attempt.profile, snapshot, &attempt.pod, None)).await;
             let work = decision.map_or_else(Work::Fail, |decision| attempt.begin(without_preemption(decision)));
-            possible -= usize::from(!matches!(work, Work::Bind(..)));
+            let duration = attempt.since.elapsed();
+            if matches!(work, Work::Bind(..)) {
+                placed += 1;
+            } else {
+                possible -= 1;
+                wasted += duration;
+                self.gangs.members.lock().skip(key, queued.pod.uid());
+            }
             tried.push((attempt, work));
+            if duration > SLOW_DECISION {
+                tokio::task::yield_now().await;
+            }
         }
-        tried
+        (tried, is_interrupted)
     }
 
     /// Members that were deleted during the trial do not count.

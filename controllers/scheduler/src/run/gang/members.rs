@@ -2,7 +2,7 @@
 
 use crate::run::state::State;
 use api_client::Key;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use tokio::time::Instant;
 
 /// Groups that have pods. The PodGroup itself need not exist.
@@ -15,6 +15,9 @@ struct Group {
     pods: BTreeMap<String, bool>,
     /// End of the pause after a failed trial.
     paused_until: Option<Instant>,
+    /// Uids of the members that did not fit in interrupted trials. They are skipped until a trial places the gang or fails
+    /// without an interruption.
+    skipped: HashSet<String>,
 }
 
 /// The next step for a member of a gang that the queue has returned.
@@ -38,6 +41,7 @@ impl Members {
     pub(super) fn remove(&mut self, key: &Key, uid: &str) {
         let Some(group) = self.0.get_mut(key) else { return };
         group.pods.remove(uid);
+        group.skipped.remove(uid);
         if group.pods.is_empty() {
             self.0.remove(key);
         }
@@ -46,6 +50,22 @@ impl Members {
     pub(super) fn pause(&mut self, key: &Key, until: Instant) {
         if let Some(group) = self.0.get_mut(key) {
             group.paused_until = Some(until);
+        }
+    }
+
+    pub(super) fn skip(&mut self, key: &Key, uid: &str) {
+        if let Some(group) = self.0.get_mut(key).filter(|group| group.pods.contains_key(uid)) {
+            group.skipped.insert(uid.to_owned());
+        }
+    }
+
+    pub(super) fn is_skipped(&self, key: &Key, uid: &str) -> bool {
+        self.0.get(key).is_some_and(|group| group.skipped.contains(uid))
+    }
+
+    pub(super) fn clear_skipped(&mut self, key: &Key) {
+        if let Some(group) = self.0.get_mut(key) {
+            group.skipped.clear();
         }
     }
 
@@ -59,7 +79,7 @@ impl Members {
         for (uid, is_bound) in group.pods.iter().filter(|(uid, _)| uid.as_str() != own) {
             if *is_bound || state.cache.is_assumed(uid) {
                 needed = needed.saturating_sub(1);
-            } else {
+            } else if !group.skipped.contains(uid) {
                 others.push(uid);
             }
             if needed == 0 {

@@ -1,5 +1,6 @@
 //! Tests of a running scheduler. They apply objects to its informers and read its requests.
 
+use crate::config::Connect;
 use crate::testing::{node, object, pod};
 use crate::{Config, start};
 use api_client::leader::Fence;
@@ -34,6 +35,22 @@ impl Cluster {
     /// A cluster with one node that has 4 CPUs. Its API server accepts bindings, except that of the pod `forbidden`, and has no
     /// objects. Requests for a single ResourceClaim hang.
     async fn start() -> Self {
+        Self::with(Config::default()).await
+    }
+
+    /// A cluster in which each decision takes one second, because it reads the pod for an extender. Names of pods must begin with `s`.
+    async fn slow() -> Self {
+        let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
+            "extenders": [{"urlPrefix": "http://unused"}]});
+        let connect: Connect = |_| {
+            let offline = |_: http::Request<Body>| async { Err::<http::Response<Body>, _>("offline") };
+            Ok(kube::Client::new(tower::service_fn(offline), "a"))
+        };
+        let config = Config::parse(&file.to_string(), connect).await.unwrap();
+        Self::with(config).await
+    }
+
+    async fn with(config: Config) -> Self {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&requests);
         let server = tower::service_fn(move |request: http::Request<Body>| {
@@ -44,6 +61,10 @@ impl Cluster {
                 log.lock().push(format!("{} {path} {}", head.method, String::from_utf8_lossy(&body)));
                 if path.contains("/resourceclaims/") {
                     std::future::pending::<()>().await;
+                }
+                if head.method == http::Method::GET && path.contains("/pods/s") {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    return Ok(http::Response::new(Body::from(serde_json::to_vec(&Pod::default()).unwrap())));
                 }
                 let code: u16 = match path.strip_suffix("/binding") {
                     Some(target) if target.ends_with("/forbidden") => 403,
@@ -57,7 +78,7 @@ impl Cluster {
         });
         let (client, term) = (kube::Client::new(server, "a"), Supervisor::new());
         let informers = InformerFactory::new(client.clone());
-        start(client.into(), Fence::open(), &informers, Config::default(), &term).await;
+        start(client.into(), Fence::open(), &informers, config, &term).await;
         let nodes = informers.informer::<Node>(&term);
         nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
         let class = json!({"metadata": {"name": "c"}, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer"});
@@ -198,6 +219,31 @@ async fn a_gang_is_retried_when_labels_or_taints_move_a_member_that_fitted() {
         cluster.set_node(changed, 3);
         assert_eq!(cluster.settle().await.0, "g1 g2", "{changed}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_members_that_do_not_fit_block_neither_other_pods_nor_their_gang() {
+    let cluster = Cluster::slow().await;
+    cluster.gang("s", 2);
+    cluster.join("s00 s99", "cpu=1");
+    (10..50).for_each(|number| cluster.join(&format!("s{number}"), "cpu=9"));
+    cluster.add("single");
+    assert_eq!(cluster.settle().await.0, "single");
+    // Enough for one trial per member, with its pause and backoff.
+    tokio::time::sleep(SETTLE * 50).await;
+    assert_eq!(cluster.settle().await.0, "s00 s99");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_trial_ends_when_enough_members_fit() {
+    let cluster = Cluster::slow().await;
+    cluster.gang("s", 5);
+    (10..50).for_each(|number| cluster.join(&format!("s{number}"), ""));
+    cluster.add("single");
+    let (first, _) = cluster.settle().await;
+    assert!(first.starts_with("s10 s11 s12 s13 s14") && first.ends_with("single"), "{first}");
+    let (rest, _) = cluster.settle().await;
+    assert_eq!(first.split_whitespace().chain(rest.split_whitespace()).count(), 41);
 }
 
 #[tokio::test(start_paused = true)]
