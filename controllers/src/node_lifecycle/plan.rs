@@ -5,6 +5,7 @@ use api_client::taints::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use std::collections::HashSet;
 
 /// Taint of a node that reports that it is not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -92,6 +93,9 @@ pub fn taints(node: &Node, now: Timestamp, evicts: impl FnOnce(bool) -> bool) ->
     // nodes, then the `NoExecute` taint.
     let mut wanted: Vec<(&str, &str)> =
         conditions(node).iter().filter_map(key).map(|key| (key, "NoSchedule")).collect();
+    // A node can repeat a condition thousands of times, and each entry is compared with all taints.
+    let mut seen = HashSet::new();
+    wanted.retain(|entry| seen.insert(*entry));
     if node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false) {
         wanted.push((UNSCHEDULABLE, "NoSchedule"));
     }
@@ -263,6 +267,24 @@ mod tests {
             (NOT_READY, "NoExecute"),
         ];
         assert_eq!(keys, expected);
+    }
+
+    /// Takes many minutes if each condition is compared with all taints.
+    #[test]
+    fn repeated_conditions_are_converted_to_taints_in_linear_time() {
+        const COUNT: usize = 300_000;
+        let mut node = node("True");
+        let pressures = PRESSURES.iter().cycle().take(COUNT).map(|&(type_, _)| NodeCondition {
+            type_: type_.into(),
+            status: "True".into(),
+            ..NodeCondition::default()
+        });
+        node.status.as_mut().unwrap().conditions = Some(pressures.collect());
+        let foreign = (0..COUNT).map(|key| Taint { key: key.to_string(), ..Taint::default() });
+        node.spec.as_mut().unwrap().taints = Some(foreign.collect());
+        let new = taints(&node, now(), |_| true).unwrap();
+        let added: Vec<_> = new[COUNT..].iter().map(|taint| taint.key.as_str()).collect();
+        assert_eq!(added, PRESSURES.map(|(_, key)| key));
     }
 
     #[test]
