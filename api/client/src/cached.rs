@@ -41,7 +41,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 /// Types of the pod conditions that controllers and scheduler read.
-const POD_CONDITIONS: [&str; 4] = ["DisruptionTarget", "PodResizePending", "PodScheduled", "Ready"];
+const POD_CONDITIONS: [&str; 5] =
+    ["DisruptionTarget", "PodResizeInProgress", "PodResizePending", "PodScheduled", "Ready"];
 
 /// A kind that informers keep.
 pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static {

@@ -91,6 +91,15 @@ pub(super) fn is_recounted(old: &Pod, new: &Pod) -> bool {
     is_over(old) != is_over(new)
         || was.active_deadline_seconds.is_some() != is.active_deadline_seconds.is_some()
         || was.resources != is.resources
+        || resize_progress(old) != resize_progress(new)
         || !was.containers.iter().zip(&is.containers).all(is_same)
         || !was.init_containers.iter().flatten().zip(is.init_containers.iter().flatten()).all(is_same)
+}
+
+/// The generation that the node has seen, and true while it has not finished a resize. Informers keep the generation only in
+/// the conditions.
+fn resize_progress(pod: &Pod) -> (i64, bool) {
+    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let seen = conditions.iter().find(|one| one.type_ == "Ready").and_then(|one| one.observed_generation);
+    (seen.unwrap_or(1), conditions.iter().any(|one| one.type_.starts_with("PodResize")))
 }

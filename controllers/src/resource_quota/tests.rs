@@ -143,3 +143,18 @@ async fn the_pods_of_a_quota_are_read_in_pieces() {
     testing::assert_reads_in_pieces(&server, "/api/v1/namespaces/a/pods", controller.work(&key)).await.unwrap();
     assert_eq!(server.get(QUOTA).unwrap()["status"]["used"]["pods"], "64");
 }
+
+#[test]
+fn the_end_of_a_resize_is_recounted() {
+    let pod = |generation: i64, kinds: &[&str]| -> Pod {
+        let conditions: Value = kinds
+            .iter()
+            .map(|kind| json!({"type": kind, "status": "True", "observedGeneration": generation}))
+            .collect();
+        testing::typed(json!({"metadata": {}, "spec": {"containers": []}, "status": {"conditions": conditions}}))
+    };
+    let resized = pod(2, &["Ready"]);
+    assert!(plan::is_recounted(&pod(1, &["Ready"]), &resized));
+    assert!(plan::is_recounted(&pod(2, &["Ready", "PodResizeInProgress"]), &resized));
+    assert!(!plan::is_recounted(&pod(1, &[]), &pod(1, &["Ready"])));
+}

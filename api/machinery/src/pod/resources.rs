@@ -29,6 +29,12 @@ pub fn resources(pod: &Value, key: &str, basis: Basis) -> Amounts {
     total.extend(whole.into_iter().filter(|(name, _)| is_pod_resource(name, basis)));
     if basis == Basis::Charged {
         add_overhead(&mut total, &read(spec, &["overhead"]), key);
+        if needs_pod_status(pod, statuses.len()) {
+            // These amounts include the overhead.
+            let mut applied = read(pod, &["status", "resources", key]);
+            applied.retain(|name, _| total.contains_key(name));
+            raise(&mut total, &applied);
+        }
     }
     total
 }
@@ -79,6 +85,19 @@ fn statuses(pod: &Value) -> HashMap<&str, &Value> {
         .filter(|status| get(status, &["resources"]).is_some())
         .map(|status| (str_or_empty(status, &["name"]), status))
         .collect()
+}
+
+/// True if the pod may still have old resources that only `status.resources` shows. That field is ignored otherwise, because the
+/// kubelet fills it with the rounded values of the cgroup. `reported` is the number of container statuses with resources.
+fn needs_pod_status(pod: &Value, reported: usize) -> bool {
+    let mut conditions = items_at(pod, &["status", "conditions"]).iter();
+    if conditions.any(|it| it["type"] == "PodResizePending" || it["type"] == "PodResizeInProgress") {
+        return true;
+    }
+    // The node has not seen the newest spec. A pod can delay that, for example with a hook.
+    let is_outdated = pod["status"]["observedGeneration"].as_i64() < pod["metadata"]["generation"].as_i64();
+    let containers = items_at(pod, &["spec", "containers"]).len() + items_at(pod, &["spec", "initContainers"]).len();
+    is_outdated && (is_whole_pod_limited(pod) || reported < containers)
 }
 
 fn is_resize_infeasible(pod: &Value) -> bool {
@@ -151,6 +170,43 @@ mod tests {
         pod["spec"]["resources"] = json!({"requests": {"cpu": "5", "example.com/x": "1"}});
         assert_eq!(of(&pod, "requests"), "cpu=5100m,memory=1Mi");
         assert!(is_whole_pod_limited(&pod));
+    }
+
+    fn assert_charged(pod: &Value, expected: &str) {
+        for key in ["requests", "limits"] {
+            assert_eq!(text(&resources(pod, key, Basis::Charged)), expected, "{key} of {pod}");
+        }
+    }
+
+    #[test]
+    fn a_whole_pod_is_charged_until_it_has_shrunk() {
+        let cpu = |amount: &str| container(amount)["resources"].clone();
+        let mut pod = json!({"metadata": {"generation": 2},
+            "spec": {"containers": [{"name": "c"}], "resources": cpu("1"), "overhead": {"cpu": "100m"}},
+            "status": {"observedGeneration": 1, "resources": cpu("8100m"), "containerStatuses": [{"name": "c", "resources": {}}]}});
+        assert_charged(&pod, "cpu=8100m");
+        assert_eq!(text(&resources(&pod, "limits", Basis::Spec)), "cpu=1");
+        pod["status"]["observedGeneration"] = json!(2);
+        for kind in ["PodResizePending", "PodResizeInProgress"] {
+            pod["status"]["conditions"] = json!([{"type": kind, "status": "True"}]);
+            assert_charged(&pod, "cpu=8100m");
+        }
+        // The kubelet reports the rounded values of the cgroup.
+        pod["status"]["resources"] = cpu("1101m");
+        pod["status"]["conditions"] = json!([]);
+        assert_charged(&pod, "cpu=1100m");
+    }
+
+    #[test]
+    fn a_container_without_reported_resources_is_charged_until_it_has_shrunk() {
+        let cpu = |amount: &str| container(amount)["resources"].clone();
+        let mut pod = json!({"metadata": {"generation": 2}, "spec": {"containers": [container("1")]},
+            "status": {"observedGeneration": 1, "resources": cpu("8"), "containerStatuses": [{"name": "c1"}]}});
+        assert_charged(&pod, "cpu=8");
+        // An ordinary pod on a kubelet, after a change of its image.
+        pod["status"]["resources"] = cpu("1001m");
+        pod["status"]["containerStatuses"] = json!([container("1")]);
+        assert_charged(&pod, "cpu=1");
     }
 
     #[test]
