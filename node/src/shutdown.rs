@@ -86,6 +86,7 @@ async fn stop_pods(roster: &Roster, stages: &[Stage]) {
                 message: MESSAGE.into(),
                 event: MESSAGE.into(),
                 grace_seconds,
+                is_disruption: true,
             };
             stops.push(roster.terminate(uid(pod), failure));
         }

@@ -9,7 +9,6 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use std::collections::BTreeMap;
 
 pub(super) use monitor::MEASURED_PODS_MAX;
-pub use monitor::Monitor;
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 

@@ -143,7 +143,13 @@ impl Shortage {
             true => grace(pod, None).as_secs().cast_signed().min(policy.pod_grace_seconds_max),
             false => EVICTION_GRACE_SECONDS,
         };
-        PodFailure { reason: EVICTED.to_owned(), event: message.clone(), message, grace_seconds: Some(seconds) }
+        PodFailure {
+            reason: EVICTED.to_owned(),
+            event: message.clone(),
+            message,
+            grace_seconds: Some(seconds),
+            is_disruption: true,
+        }
     }
 }
 

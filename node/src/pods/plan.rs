@@ -83,6 +83,16 @@ pub struct PodFailure {
     pub event: String,
     /// Overrides the pod's grace period.
     pub grace_seconds: Option<i64>,
+    /// True if the cause is outside of the pod, which then gets the condition `DisruptionTarget`.
+    pub is_disruption: bool,
+}
+
+impl PodFailure {
+    /// The eviction of a pod that exceeds one of its storage limits.
+    pub(super) fn storage_limit(message: String) -> Self {
+        let grace_seconds = Some(EVICTION_GRACE_SECONDS);
+        Self { reason: EVICTED.to_owned(), event: message.clone(), message, grace_seconds, is_disruption: false }
+    }
 }
 
 /// Inputs of the plan besides the runtime's state, such as the results of probes.
@@ -97,9 +107,7 @@ pub struct Health {
     pub replaced: BTreeSet<String>,
     /// Set if admission rejected the pod.
     pub rejection: Option<Rejection>,
-    /// Message of the eviction, if the pod exceeds its storage limits.
-    pub evicted: Option<String>,
-    /// Set if the node ends the pod for reasons outside of the pod, such as a shortage of memory.
+    /// Set if the node ends the pod, for example because of its storage limits or a shortage of memory.
     pub termination: Option<PodFailure>,
     /// IDs of containers that have to be replaced to get their new resources.
     pub resized: BTreeSet<String>,
@@ -395,18 +403,11 @@ fn failure(pod: &Pod, health: &Health, now: Timestamp) -> Option<PodFailure> {
             message: format!("Pod was rejected: {message}"),
             event: message,
             grace_seconds: None,
+            is_disruption: false,
         });
     }
     if health.termination.is_some() {
         return health.termination.clone();
-    }
-    if let Some(message) = &health.evicted {
-        return Some(PodFailure {
-            reason: EVICTED.to_owned(),
-            message: message.clone(),
-            event: message.clone(),
-            grace_seconds: Some(EVICTION_GRACE_SECONDS),
-        });
     }
     let message = "Pod was active on the node longer than the specified deadline".to_owned();
     (deadline_seconds(pod, now)? <= 0).then(|| PodFailure {
@@ -414,6 +415,7 @@ fn failure(pod: &Pod, health: &Health, now: Timestamp) -> Option<PodFailure> {
         message: message.clone(),
         event: message,
         grace_seconds: None,
+        is_disruption: false,
     })
 }
 

@@ -144,7 +144,8 @@ fn the_restart_policy_of_a_container_overrides_that_of_its_pod() {
 
 #[test]
 fn a_pod_that_exceeds_its_storage_limits_is_evicted() {
-    let health = Health { evicted: Some("Too much. ".to_owned()), ..Health::default() };
+    let termination = Some(plan::PodFailure::storage_limit("Too much. ".to_owned()));
+    let health = Health { termination, ..Health::default() };
     let (pod, running) = (pod(json!({})), observed(true, "c:0:running"));
     let plan = plan::plan(&pod, &running, &Backoff::default(), &health, now());
     assert_eq!(describe(&plan.actions), "stop pod");

@@ -11,6 +11,7 @@ mod resizing;
 mod runtime_features;
 mod starting;
 mod stopping;
+mod storage_limits;
 mod user_namespace;
 mod volumes;
 mod written;
@@ -23,7 +24,7 @@ use super::roster::Roster;
 use super::unsupported::Rejection;
 use super::{config, status};
 use crate::cgroups::Cgroups;
-use crate::container_setup::{API_MAX, ContainerSetup, network, storage, usage};
+use crate::container_setup::{API_MAX, ContainerSetup, network, storage};
 use crate::events::Recorder;
 use crate::node::firewall;
 use crate::node::state::State;
@@ -132,7 +133,6 @@ pub struct Worker {
     stopping: BTreeSet<String>,
     /// Containers that were in back-off at the last sync.
     backing_off: BTreeSet<String>,
-    usage: usage::Monitor,
     is_failure_recorded: bool,
     /// The limits that this worker has last given to the pod's cgroup.
     cgroup_size: Option<Size>,
@@ -173,7 +173,6 @@ impl Worker {
             environments: environments::LastEnvironments::default(),
             stopping: BTreeSet::new(),
             backing_off: BTreeSet::new(),
-            usage: usage::Monitor::default(),
             is_failure_recorded: false,
             cgroup_size: None,
         }
@@ -181,6 +180,19 @@ impl Worker {
 
     /// Runs until the pod is gone or the agent stops. A stopping agent leaves the pod running.
     pub async fn run(mut self, token: CancellationToken) {
+        let (shared, pod_uid) = (Arc::clone(&self.shared), uid(&self.pod.borrow()).to_owned());
+        let limits = async {
+            // Boxed, so that a pod without limits does not keep the memory of a measurement.
+            Box::pin(storage_limits::enforce(&shared, &pod_uid)).await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = self.keep_syncing(token) => {}
+            () = limits => {}
+        }
+    }
+
+    async fn keep_syncing(&mut self, token: CancellationToken) {
         let mut previous: Option<Arc<Pod>> = None;
         while !token.is_cancelled() {
             let woken = Arc::clone(&self.wake);
@@ -251,7 +263,6 @@ impl Worker {
         if let Some(sandbox) = observed.sandbox().filter(|sandbox| !sandbox.ips.is_empty()) {
             self.context.ips.clone_from(&sandbox.ips);
         }
-        self.check_usage(pod, &observed);
         self.resize(pod, &observed).await;
         let now = Timestamp::now();
         let is_stopped_by_worker =
@@ -327,8 +338,7 @@ impl Worker {
         let again = plan.recheck_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0) + 1));
         let refresh = self.shared.setup.as_ref().and_then(|_| self.volumes.refresh_in(pod));
         let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
-        let usage = self.next_usage_check(pod);
-        Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).chain(usage).min()))
+        Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).min()))
     }
 
     /// True if the pod is deleted or evicted, even if that happened during the current sync.
@@ -490,7 +500,9 @@ impl Worker {
     /// Records an event when the pod as a whole fails, but only once.
     fn record_failure(&mut self, pod: &Pod, plan: &Plan) {
         let is_known = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Failed");
-        let Some(failure) = plan.failure.as_ref().filter(|_| !is_known && !self.is_failure_recorded) else { return };
+        // The plan of a deleted pod has no failure, but an eviction still shortens its grace period.
+        let failure = plan.failure.as_ref().or(self.health.termination.as_ref());
+        let Some(failure) = failure.filter(|_| !is_known && !self.is_failure_recorded) else { return };
         let is_warning = failure.reason != plan::DEADLINE_EXCEEDED;
         self.shared.recorder.pod(pod, None, is_warning, &failure.reason, failure.event.clone());
         self.is_failure_recorded = true;

@@ -117,3 +117,44 @@ async fn an_eviction_frees_empty_dirs_while_image_volumes_are_unmounted() {
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
     until(|| runtime.was_called("unmount_image") && !empty_dir.exists()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn storage_limits_apply_during_hooks_and_grace_periods() {
+    let mut times = Vec::new();
+    // A container with another image is replaced.
+    for (hook, image, is_deleted) in
+        [("postStart", None, false), ("preStop", Some("old"), false), ("preStop", Some("web"), true)]
+    {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["containers"][0]["lifecycle"] = json!({hook: {"sleep": {"seconds": 500}}});
+        pod["spec"]["terminationGracePeriodSeconds"] = json!(600);
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {"sizeLimit": "64Ki"}}]);
+        pod["status"] = json!({"containerStatuses": [{"name": "c"}]});
+        if is_deleted {
+            delete(&mut pod);
+        }
+        if let Some(image) = image {
+            run_containers(&runtime, "p", &["c"], image).await;
+        }
+        let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+        let options = options(folder.path()).0;
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        let reason = if image.is_some() { "Killing" } else { "Started" };
+        until(|| api.writes().iter().any(|write| write.body["reason"] == reason)).await;
+
+        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+        std::fs::create_dir_all(&empty_dir).unwrap();
+        std::fs::write(empty_dir.join("file"), vec![1; 1 << 20]).unwrap();
+        let time = tokio::time::timeout(Duration::from_secs(60), time_until_end(&runtime, "c")).await;
+        if time.is_ok() {
+            until(|| api.writes().iter().any(|write| write.body["reason"] == "Evicted")).await;
+        }
+        if time.is_ok() && !is_deleted {
+            until(|| api.writes().iter().any(|write| write.body["status"]["reason"] == "Evicted")).await;
+            assert!(api.writes().iter().all(|write| condition(write, "DisruptionTarget").is_none()));
+        }
+        times.push(time.ok());
+    }
+    assert!(times.iter().all(Option::is_some), "{times:?}");
+}

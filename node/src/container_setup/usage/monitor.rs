@@ -14,75 +14,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot::error::TryRecvError;
-use tokio::sync::{Notify, oneshot};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two measurements of a pod, as in the kubelet's eviction manager.
-const PERIOD: Duration = Duration::from_secs(10);
 /// Pods that are measured at the same time; each occupies a thread.
 pub(in crate::container_setup) const MEASURED_PODS_MAX: usize = 2;
 /// Longest measurement. With millions of files it ends early, and the result is too low.
 const MEASUREMENT_MAX: Duration = Duration::from_secs(10);
-/// The pause after a measurement is at least this many times as long as the measurement.
-const PAUSE_FACTOR: u32 = 10;
-
-/// Measures one pod periodically.
-#[derive(Default)]
-pub struct Monitor {
-    due_at: Option<Instant>,
-    /// Receives the result of the current measurement.
-    running: Option<oneshot::Receiver<(Usage, Duration)>>,
-    /// Owns its task, which ends with the monitor.
-    tasks: JoinSet<()>,
-}
-
-impl Monitor {
-    /// The time until the next measurement; `None` while one runs.
-    pub fn next_in(&self) -> Option<Duration> {
-        let left = || self.due_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()));
-        self.running.is_none().then(left)
-    }
-
-    /// Skips the measurement that is due.
-    pub fn skip(&mut self) {
-        self.due_at = Some(Instant::now() + PERIOD);
-    }
-
-    /// Returns the result of a measurement that has ended.
-    pub fn outcome(&mut self) -> Option<Usage> {
-        let (usage, took) = match self.running.as_mut()?.try_recv() {
-            Err(TryRecvError::Empty) => return None,
-            ended => ended.unwrap_or_default(),
-        };
-        self.running = None;
-        self.due_at = Some(Instant::now() + PERIOD.max(took * PAUSE_FACTOR));
-        Some(usage)
-    }
-
-    /// Starts a measurement and notifies `wake` when it ends.
-    pub fn begin(
-        &mut self,
-        setup: Arc<ContainerSetup>,
-        pod: &Pod,
-        observed: &Observed,
-        runtime: Arc<dyn Runtime>,
-        wake: Arc<Notify>,
-    ) {
-        let containers = observed.running().map(|one| (one.name.clone(), one.id.clone())).collect();
-        let folders = Folders::of(&setup, pod);
-        let (sender, receiver) = oneshot::channel();
-        self.running = Some(receiver);
-        while self.tasks.try_join_next().is_some() {}
-        self.tasks.spawn(async move {
-            // Sending fails only if the monitor was dropped.
-            let _ = sender.send(setup.measure(folders, containers, runtime).await);
-            wake.notify_one();
-        });
-    }
-}
 
 /// The paths of a pod's files.
 struct Folders {
@@ -116,6 +54,17 @@ impl ContainerSetup {
             reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
         ids.extend(listed.into_iter().map(|one| (one.name, one.id)));
         self.measure(Folders::of(self, pod), Vec::from_iter(ids), Arc::clone(runtime)).await.0
+    }
+
+    /// Measures a pod with its running containers. Also returns the duration of the measurement.
+    pub(crate) async fn measure_running(
+        &self,
+        pod: &Pod,
+        observed: &Observed,
+        runtime: &Arc<dyn Runtime>,
+    ) -> (Usage, Duration) {
+        let containers = observed.running().map(|one| (one.name.clone(), one.id.clone())).collect();
+        self.measure(Folders::of(self, pod), containers, Arc::clone(runtime)).await
     }
 
     /// Measures a pod and returns its usage with the duration of the measurement. Parts that cannot be measured, such as
@@ -166,7 +115,7 @@ mod tests {
     use std::fs;
 
     #[tokio::test(start_paused = true)]
-    async fn a_pod_has_one_measurement_at_a_time_in_the_background() {
+    async fn a_measurement_counts_the_bytes_and_inodes_of_a_pod() {
         let root = tempfile::tempdir().unwrap();
         let (options, real) = options(root.path());
         let setup = Arc::new(ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real));
@@ -178,19 +127,9 @@ mod tests {
         fs::write(folder.join("file"), vec![1; 1 << 20]).unwrap();
         fs::write(pod_folder(root.path(), "u").join(HOSTS_FILE), vec![1; 1 << 20]).unwrap();
 
-        let (runtime, wake) = (FaultyRuntime::new(), Arc::new(Notify::new()));
-        let mut monitor = Monitor::default();
-        let begin = |monitor: &mut Monitor| {
-            let runtime = Arc::new(runtime.clone());
-            monitor.begin(Arc::clone(&setup), &pod, &Observed::default(), runtime, Arc::clone(&wake));
-        };
-        assert_eq!(monitor.next_in(), Some(Duration::ZERO));
-        begin(&mut monitor);
-        assert_eq!((monitor.next_in(), monitor.outcome()), (None, None));
-        wake.notified().await;
-        let usage = monitor.outcome().unwrap();
+        let runtime: Arc<dyn Runtime> = Arc::new(FaultyRuntime::new());
+        let (usage, _) = setup.measure_running(&pod, &Observed::default(), &runtime).await;
         assert!(usage.volumes["v"] >= 1 << 20 && usage.files >= 1 << 20, "{usage:?}");
         assert_eq!(usage.inodes, 1);
-        assert!(monitor.next_in().unwrap() >= PERIOD - Duration::from_secs(1));
     }
 }

@@ -105,7 +105,8 @@ impl StatusBuilder<'_> {
             _ => ("False", None, None),
         };
         let restarting = can_restart_all(self.pod).then_some(("AllContainersRestarting", restarting));
-        let termination = self.health.termination.as_ref().map(|it| ("TerminationByKubelet", it.message.clone()));
+        let disruption = self.health.termination.as_ref().filter(|it| it.is_disruption);
+        let termination = disruption.map(|it| ("TerminationByKubelet", it.message.clone()));
         let temporary = [
             ("DisruptionTarget", termination),
             ("PodResizePending", self.context.resize_pending.clone()),

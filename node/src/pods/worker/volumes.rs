@@ -1,14 +1,13 @@
-//! Handles a pod's volumes, termination messages and storage usage.
+//! Handles a pod's volumes and termination messages.
 
 use super::{Failure, Worker};
 use crate::container_setup::fields::find;
-use crate::container_setup::{storage, usage};
+use crate::container_setup::storage;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::plan::Plan;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::ContainerState;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Time that work in volumes gets after the deletion or eviction of its pod. Work that does not hang ends within it, and is
@@ -88,29 +87,5 @@ impl Worker {
                 one.message = setup.termination_message_from_log(&one.log_path).await.unwrap_or_default();
             }
         }
-    }
-
-    /// Evicts the pod if the last measurement exceeds its limits, and starts the next measurement when it is due.
-    pub(super) fn check_usage(&mut self, pod: &Pod, observed: &Observed) {
-        let Some(setup) = self.shared.setup.clone() else { return };
-        let is_running = observed.running().next().is_some() && pod.metadata.deletion_timestamp.is_none();
-        if let Some(used) = self.usage.outcome().filter(|_| is_running) {
-            self.health.evicted = usage::eviction_message(pod, &used);
-        }
-        match self.next_usage_check(pod) {
-            Some(Duration::ZERO) if is_running => {
-                self.usage.begin(setup, pod, observed, Arc::clone(&self.shared.runtime), Arc::clone(&self.wake));
-            }
-            Some(Duration::ZERO) => self.usage.skip(),
-            _ => {}
-        }
-    }
-
-    /// The time until the next measurement; `None` for a pod without limits, or one that is already evicted.
-    pub(super) fn next_usage_check(&self, pod: &Pod) -> Option<Duration> {
-        if self.health.evicted.is_some() || self.shared.setup.is_none() || !usage::is_limited(pod) {
-            return None;
-        }
-        self.usage.next_in()
     }
 }
