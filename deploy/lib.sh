@@ -39,7 +39,7 @@ restart_as_root() {
     # All users can read the arguments of sudo, so they must not contain a token. Cargo can take its own from credentials.toml.
     [ -z "${RAFTSMAN_TOKEN:-}" ] || fail "sudo would show RAFTSMAN_TOKEN to all users: unset it, or run this in a root shell"
     while IFS= read -r setting; do
-        # The URL of a proxy needs no scheme.
+        # The URL of a proxy can omit the scheme, as in user:password@host.
         if [[ $setting == *://*@* || $setting == *_PROXY=*@* ]]; then
             say "ignoring ${setting%%=*}, because sudo would show its credentials to all users; a root shell can use it" >&2
         else

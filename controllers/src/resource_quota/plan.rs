@@ -96,8 +96,8 @@ pub(super) fn is_recounted(old: &Pod, new: &Pod) -> bool {
         || !was.init_containers.iter().flatten().zip(is.init_containers.iter().flatten()).all(is_same)
 }
 
-/// The generation that the node has seen, and true while it has not finished a resize. Informers keep the generation only in
-/// the conditions.
+/// Returns the generation that the node has observed, and true if a resize is unfinished. Reads the Ready condition, because
+/// informers drop `status.observedGeneration`.
 fn resize_progress(pod: &Pod) -> (i64, bool) {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let seen = conditions.iter().find(|one| one.type_ == "Ready").and_then(|one| one.observed_generation);

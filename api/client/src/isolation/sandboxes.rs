@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub struct SandboxAddresses {
     /// Namespace and addresses, by the UID of the pod.
     pods: BTreeMap<String, (String, Vec<IpAddr>)>,
-    /// The namespaces that have an address.
+    /// For each address, the namespaces of the sandboxes that use it.
     owners: BTreeMap<IpAddr, Vec<String>>,
 }
 
@@ -37,6 +37,10 @@ impl SandboxAddresses {
             self.index_owners();
         }
         is_changed
+    }
+
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.owners.contains_key(&address)
     }
 
     /// True if a sandbox of another namespace has the address, and none of this one.

@@ -154,7 +154,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Adds the fields that pruning has removed, except nulls that the object lacked `before` the mutation. The other values stay normalized.
+/// Adds the fields that pruning has removed. A null is added only if it existed `before` the mutation. The other values stay normalized.
 fn restore_fields(pruned: &mut Value, unpruned: Value, before: &Value) {
     match (pruned, unpruned) {
         (Value::Object(fields), Value::Object(all)) => {

@@ -37,8 +37,8 @@ fn follow<F: Future<Output = io::Result<()>>>(
             }
             let before = mem::replace(&mut known, sandboxes.borrow_and_update().clone());
             released.extend(before.released_in(&known));
-            let in_use = known.released_in(&SandboxAddresses::default());
-            if released.is_empty() || (Instant::now() < due && released.is_disjoint(&in_use)) {
+            let is_reused = released.iter().any(|address| known.contains(*address));
+            if released.is_empty() || (Instant::now() < due && !is_reused) {
                 continue;
             }
             if let Err(error) = forget(mem::take(&mut released)).await {
