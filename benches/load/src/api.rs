@@ -1,6 +1,6 @@
 //! `load api`: measures GET, create, apply and LIST requests in a closed loop: each client sends its next request after the
 //! response to the last one. CPU times are those of the whole server process, including work of its controllers that a
-//! request causes. With `--kube-apiserver`, each phase runs against both servers, one after the other.
+//! request causes. With `--kube-apiserver` or `--baseline`, each phase runs against all servers, one after the other.
 
 mod compare;
 
@@ -30,6 +30,8 @@ const POD_KILOBYTES_GOAL: f64 = 25.0;
 const CONTROLLERS: [&str; 5] = ["controllers", "scheduler", "load-balancer", "ingress", "network-policy"];
 /// Resources that admission reads, and that controllers usually watch.
 const ADMISSION_PATHS: [&str; 2] = ["/api/v1/namespaces", "/api/v1/serviceaccounts"];
+/// Name of the server that the goals for ratios refer to.
+const KUBE_APISERVER: &str = "kube-apiserver and etcd";
 /// The phase whose memory is measured.
 const CREATE_POD: &str = "create Pod";
 /// Time for which the CPU use of the idle server is measured.
@@ -49,6 +51,12 @@ pub(crate) struct Arguments {
     /// Program of etcd, for kube-apiserver
     #[arg(long, default_value = "/usr/bin/etcd")]
     etcd: PathBuf,
+    /// Another build of the server, against which each phase is repeated; may be given several times
+    #[arg(long)]
+    baseline: Vec<PathBuf>,
+    /// Rounds per phase, in which the servers take turns, so that changes of the machine's speed affect all alike
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
     /// Concurrent clients; each waits for the response to its last request
     #[arg(long, default_value_t = 16)]
     clients: usize,
@@ -80,15 +88,16 @@ pub(crate) struct Arguments {
 
 /// A server that is measured.
 struct Subject {
-    /// Prefix of its results.
-    label: &'static str,
+    /// Name in the results. Empty for the server under test.
+    name: String,
     server: Server,
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let has_controllers = !arguments.no_controllers && arguments.kube_apiserver.is_none();
     let disabled = CONTROLLERS.map(|name| format!("--disable={name}"));
-    let server = Server::start_with(&arguments.server, if has_controllers { &[] } else { &disabled }).await?;
+    let flags: &[String] = if has_controllers { &[] } else { &disabled };
+    let server = Server::start_with(&arguments.server, flags).await?;
     println!(
         "api: 1 member, fsync on, TLS, HTTP/2, client certificate, {} controllers; values of {} bytes, {} clients on {} connections",
         if has_controllers { "with" } else { "without" },
@@ -97,32 +106,63 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         arguments.connections
     );
     println!("server pid {}", server.pid().unwrap_or_default());
-    let own = Subject::new("", server, arguments).await?;
-    let other = match &arguments.kube_apiserver {
-        Some(program) => {
-            let server = own.server.start_kube_apiserver(&arguments.server, program, &arguments.etcd).await?;
-            Some(Subject::new("  kube-apiserver and etcd: ", server, arguments).await?)
-        }
-        None => None,
-    };
+    let mut subjects = vec![Subject::new(String::new(), server, arguments).await?];
+    for (number, program) in (0..).zip(&arguments.baseline) {
+        let server = Server::start_with(&arguments.server.for_other(program, number), flags).await?;
+        subjects.push(Subject::new(program.display().to_string(), server, arguments).await?);
+    }
+    if let Some(program) = &arguments.kube_apiserver {
+        let server = subjects[0].server.start_kube_apiserver(&arguments.server, program, &arguments.etcd).await?;
+        subjects.push(Subject::new(KUBE_APISERVER.to_owned(), server, arguments).await?);
+    }
 
     let mut whole = true;
     for (phase, ratio_goal) in phases(arguments) {
-        let outcome = own.run(&phase, arguments).await?;
-        whole &= outcome.is_whole();
-        let Some(other) = &other else { continue };
-        let others = other.run(&phase.without_goal(), arguments).await?;
-        whole &= others.is_whole();
-        let ratio = others.cpu_microseconds() / outcome.cpu_microseconds();
-        let verdict = |goal| if ratio.is_finite() && ratio >= goal { "met" } else { "MISSED" };
-        let goal = ratio_goal.map(|goal| format!(" (goal 1/{goal:.0}, {})", verdict(goal)));
-        println!("  CPU time compared with kube-apiserver and etcd: 1/{ratio:.1}{}", goal.unwrap_or_default());
+        whole &= measure(&subjects, &phase, ratio_goal, arguments).await?;
     }
-    whole &= compare::run(&own, arguments).await?;
-    for subject in other.into_iter().chain([own]) {
+    whole &= compare::run(&subjects[0], arguments).await?;
+    for subject in subjects.into_iter().rev() {
         subject.server.stop().await?;
     }
     Ok(whole)
+}
+
+/// Runs a phase against all servers, and compares the first with the others. Returns false if a request failed.
+async fn measure(subjects: &[Subject], phase: &Phase, ratio_goal: Option<f64>, arguments: &Arguments) -> Result<bool> {
+    let rss_before = subjects.iter().map(|subject| subject.server.rss_bytes()).collect::<Result<Vec<_>>>()?;
+    let outcomes = run_in_turns(subjects, phase, arguments).await?;
+    let (whole, own_microseconds) = (outcomes.iter().all(Outcome::is_whole), outcomes[0].cpu_microseconds());
+    for ((subject, outcome), rss_before) in subjects.iter().zip(outcomes).zip(rss_before) {
+        let outcome = if subject.name.is_empty() { outcome } else { outcome.without_goal() };
+        println!("{}{outcome}", subject.label());
+        if outcome.name == CREATE_POD {
+            let kilobytes =
+                subject.server.rss_bytes()?.saturating_sub(rss_before) as f64 / 1000.0 / arguments.pods as f64;
+            println!("{}resident KB per pod: {}", subject.label(), compared_with_goal(kilobytes, POD_KILOBYTES_GOAL));
+        }
+        let ratio = outcome.cpu_microseconds() / own_microseconds;
+        if subject.name == KUBE_APISERVER {
+            let verdict = |goal| if ratio.is_finite() && ratio >= goal { "met" } else { "MISSED" };
+            let goal = ratio_goal.map(|goal| format!(" (goal 1/{goal:.0}, {})", verdict(goal)));
+            println!("  CPU time compared with {KUBE_APISERVER}: 1/{ratio:.1}{}", goal.unwrap_or_default());
+        } else if !subject.name.is_empty() {
+            println!("  CPU time compared with {}: {:+.0} %", subject.name, 100.0 / ratio - 100.0);
+        }
+    }
+    Ok(whole)
+}
+
+/// Returns the total of each server. Each round begins with another one.
+async fn run_in_turns(subjects: &[Subject], phase: &Phase, arguments: &Arguments) -> Result<Vec<Outcome>> {
+    let mut outcomes: Vec<Vec<Outcome>> = subjects.iter().map(|_| Vec::new()).collect();
+    for (round, part) in phase.split(arguments.rounds).iter().enumerate() {
+        for turn in 0..subjects.len() {
+            let at = (round + turn) % subjects.len();
+            let (connections, _drivers) = connect(&subjects[at].server, arguments).await?;
+            outcomes[at].push(part.run(&subjects[at].server, &connections, arguments.value_bytes).await?);
+        }
+    }
+    Ok(outcomes.into_iter().filter_map(|rounds| rounds.into_iter().reduce(Outcome::merged)).collect())
 }
 
 /// The phases, each with the goal for the CPU time of kube-apiserver and etcd divided by that of the server.
@@ -200,7 +240,7 @@ async fn connect(server: &Server, arguments: &Arguments) -> Result<(Vec<Connecti
 
 impl Subject {
     /// Connects, creates the objects that the phases need, and measures the idle server.
-    async fn new(label: &'static str, server: Server, arguments: &Arguments) -> Result<Self> {
+    async fn new(name: String, server: Server, arguments: &Arguments) -> Result<Self> {
         let (connections, _drivers) = connect(&server, arguments).await?;
         let mut connection = connections[0].clone();
         for definition in
@@ -220,20 +260,13 @@ impl Subject {
         let before = server.cpu_seconds()?;
         tokio::time::sleep(Duration::from_secs(IDLE_SECONDS)).await;
         let idle = (server.cpu_seconds()? - before) / IDLE_SECONDS as f64;
-        println!("{label}idle: {:.1} ms of CPU a second", idle * 1000.0);
-        Ok(Self { label, server })
+        let subject = Self { name, server };
+        println!("{}idle: {:.1} ms of CPU a second", subject.label(), idle * 1000.0);
+        Ok(subject)
     }
 
-    /// Runs a phase and prints its result.
-    async fn run(&self, phase: &Phase, arguments: &Arguments) -> Result<Outcome> {
-        let (connections, _drivers) = connect(&self.server, arguments).await?;
-        let rss_before = self.server.rss_bytes()?;
-        let outcome = phase.run(&self.server, &connections, arguments.value_bytes).await?;
-        println!("{}{outcome}", self.label);
-        if outcome.name == CREATE_POD {
-            let kilobytes = self.server.rss_bytes()?.saturating_sub(rss_before) as f64 / 1000.0 / arguments.pods as f64;
-            println!("{}resident KB per pod: {}", self.label, compared_with_goal(kilobytes, POD_KILOBYTES_GOAL));
-        }
-        Ok(outcome)
+    /// Prefix of its results.
+    fn label(&self) -> String {
+        if self.name.is_empty() { String::new() } else { format!("  {}: ", self.name) }
     }
 }

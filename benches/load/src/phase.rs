@@ -31,6 +31,7 @@ pub(crate) struct Request {
 }
 
 /// One kind of request and the number of repetitions.
+#[derive(Clone)]
 pub(crate) struct Phase {
     name: &'static str,
     count: u64,
@@ -90,8 +91,11 @@ impl Phase {
         Self { accepts_gzip: true, ..self }
     }
 
-    pub(crate) fn without_goal(self) -> Self {
-        Self { goal: None, ..self }
+    /// Divides the requests into at most `rounds` phases. All but the last have a request for each client.
+    pub(crate) fn split(&self, rounds: u64) -> Vec<Self> {
+        let each = self.count.div_ceil(rounds).max(self.clients as u64).max(1);
+        let part = |done: u64| Self { first: self.first + done, count: each.min(self.count - done), ..self.clone() };
+        (0..self.count.max(1)).step_by(each as usize).map(part).collect()
     }
 
     /// Sends all requests.
@@ -149,6 +153,20 @@ impl Phase {
 }
 
 impl Outcome {
+    /// Adds the result of another round of the same phase.
+    pub(crate) fn merged(mut self, other: Self) -> Self {
+        self.latencies.merge(&other.latencies);
+        self.bytes += other.bytes;
+        self.failures += other.failures;
+        self.elapsed += other.elapsed;
+        self.cpu_seconds += other.cpu_seconds;
+        self
+    }
+
+    pub(crate) fn without_goal(self) -> Self {
+        Self { goal: None, ..self }
+    }
+
     /// True if every request succeeded and there was at least one.
     pub(crate) fn is_whole(&self) -> bool {
         self.failures == 0 && self.latencies.len() > 0
@@ -178,5 +196,23 @@ impl std::fmt::Display for Outcome {
             cpu,
             self.failures,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_have_each_request_once() {
+        let request = Request { method: Method::GET, path: String::new(), accept: "", body: |_, _| Bytes::new() };
+        let parts = |count, rounds| -> Vec<(u64, u64)> {
+            let phase = Phase::new("", count, 2, request.clone()).starting_at(100);
+            phase.split(rounds).iter().map(|part| (part.first, part.count)).collect()
+        };
+        assert_eq!(parts(10, 1), [(100, 10)]);
+        assert_eq!(parts(10, 3), [(100, 4), (104, 4), (108, 2)]);
+        assert_eq!(parts(3, 20), [(100, 2), (102, 1)]);
+        assert_eq!(parts(0, 20), [(100, 0)]);
     }
 }

@@ -61,6 +61,11 @@ pub(crate) struct ServerArguments {
 }
 
 impl ServerArguments {
+    /// The flags for another program that runs at the same time. Each `number` has its own port, after those of kube-apiserver.
+    pub(crate) fn for_other(&self, program: &Path, number: u16) -> Self {
+        Self { server: program.to_owned(), secure_port: self.secure_port + 4 + number, scratch: self.scratch.clone() }
+    }
+
     fn data_directory(&self) -> Result<TempDir> {
         std::fs::create_dir_all(&self.scratch)?;
         Ok(tempfile::Builder::new().prefix("raftsman-load-").tempdir_in(&self.scratch)?)
