@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use daemon::Supervisor;
 use kube::config::AuthInfo;
+use kube::core::Status;
 use rcgen::{KeyPair, PublicKeyData};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -164,7 +165,7 @@ impl Certificates {
                 }
                 Ok(Outcome::Pending(_)) => {}
                 Err(error) => match error.downcast_ref() {
-                    Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
+                    Some(kube::Error::Api(status)) if is_permanent(status) => {
                         // An agent with an expired certificate and no token sends no credentials.
                         if status.code == 403 && !status.message.contains("\"system:anonymous\"") {
                             bail!("the certificate signing request is forbidden: {}", status.message);
@@ -216,6 +217,11 @@ pub(super) fn authorities(text: &str) -> Vec<Vec<u8>> {
     pem::blocks(text.as_bytes()).map(|block| block.der).collect()
 }
 
+/// True if a retry cannot help. A server above `--max-stored-bytes` also responds with 403, but renews its allowances every minute.
+fn is_permanent(status: &Status) -> bool {
+    matches!(status.code, 401 | 403) && !status.message.contains("--max-stored-bytes")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,11 +240,11 @@ mod tests {
     /// Responds to each request with the ConfigMap.
     async fn serve(listener: &TcpListener, pki: &Pki, published: &str) -> Infallible {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"ca.crt": published}});
-        respond(listener, pki, 200, map).await
+        respond(listener, pki, vec![(200, map)]).await
     }
 
-    /// Sends the certificate chain of an API server, and the same response to each request.
-    async fn respond(listener: &TcpListener, pki: &Pki, code: u16, body: Value) -> Infallible {
+    /// Sends the certificate chain of an API server, and one response per connection. The last one is repeated.
+    async fn respond(listener: &TcpListener, pki: &Pki, mut responses: Vec<(u16, Value)>) -> Infallible {
         let serving = pki.pair("a.apiserver").unwrap();
         let chain = authorities(&(serving.certificate + &pki.ca_certificate().unwrap()));
         let key = PrivateKeyDer::from_pem_slice(serving.key.as_bytes()).unwrap();
@@ -248,6 +254,7 @@ mod tests {
         loop {
             let (connection, _) = listener.accept().await.unwrap();
             let Ok(connection) = acceptor.accept(connection).await else { continue };
+            let (code, body) = if responses.len() > 1 { responses.remove(0) } else { responses[0].clone() };
             let service = hyper::service::service_fn(|_: http::Request<hyper::body::Incoming>| {
                 std::future::ready(http::Response::builder().status(code).body(body.to_string()))
             });
@@ -317,9 +324,33 @@ mod tests {
             let status = json!({"status": "Failure", "code": code, "message": message});
             let error = tokio::select! {
                 renewed = agent.renew(Identity::Node) => renewed.unwrap_err().to_string(),
-                never = respond(&listener, &pki, code, status) => match never {},
+                never = respond(&listener, &pki, vec![(code, status)]) => match never {},
             };
             assert_eq!((error.contains("token"), error.contains(message)), (is_blamed, true), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_joining_agent_repeats_a_request_that_a_full_server_rejects() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        pki.ensure_server("a", &[]).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let agent = agent_of(&listener, &pki.ca_certificate().unwrap(), folder.path());
+        let missing = json!({"status": "Failure", "code": 404, "reason": "NotFound"});
+        let message = "the stored objects of the cluster exceed the server's --max-stored-bytes";
+        let full = json!({"status": "Failure", "code": 403, "message": message});
+        let decided = json!({
+            "metadata": {},
+            "spec": {"request": "", "signerName": ""},
+            "status": {"conditions": [{"type": "Denied", "status": "True"}]},
+        });
+        let responses = vec![(404, missing.clone()), (403, full), (404, missing), (201, decided)];
+        let error = tokio::select! {
+            renewed = agent.renew(Identity::Node) => renewed.unwrap_err().to_string(),
+            never = respond(&listener, &pki, responses) => match never {},
+        };
+        assert_eq!(error, "Denied");
     }
 }
