@@ -183,9 +183,11 @@ impl Webhook {
         let (queue, since) = (client.map(|address| network(address).to_string()).unwrap_or_default(), Instant::now());
         let status = match self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await {
             Ok(_turn) => self.remote.review(&review, WEBHOOK_TIMEOUT.saturating_sub(since.elapsed())).await,
-            Err(_) => Err(outbound::Error::Timeout.to_string()),
+            Err(_) => Err(outbound::Error::Timeout),
         };
-        let status = status.inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
+        let status = status
+            .map_err(|error| error.to_string())
+            .inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
         if status["authenticated"] != true || user.username.is_empty() {
             self.rejected.put(&review, (), WEBHOOK_CACHE_TIME);

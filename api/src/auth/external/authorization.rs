@@ -218,7 +218,14 @@ impl Webhook {
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
         }
-        let status = self.remote.review(&review, self.timeout).await?;
+        let status = match self.remote.review(&review, self.timeout).await {
+            Ok(status) => status,
+            // The failure policy does not apply: many webhooks repeat the review, so a long selector could hide a denial.
+            Err(error) if error.is_too_large() => {
+                return Ok(Opinion { allows: Some(false), reason: String::new(), error: error.to_string() });
+            }
+            Err(error) => return Err(error.to_string()),
+        };
         self.responses.fetch_add(1, Relaxed);
         let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
         let reason = str_or_empty(&status, &["reason"]).chars().take(REASON_CHARS_MAX).collect();

@@ -1,8 +1,8 @@
 //! A webhook that a kubeconfig describes.
 
 use super::Files;
-use crate::outbound::Client;
 use crate::outbound::credentials::{Credentials, file_or_data};
+use crate::outbound::{Client, Error};
 use ::http::Request;
 use api_machinery::value::{items_at, str_or_empty};
 use base64::Engine;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 
-/// A larger response is a failed call.
+/// A larger response rejects the token or denies the request.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
@@ -45,16 +45,11 @@ impl Remote {
     }
 
     /// Posts a review and returns its status.
-    pub(super) async fn review(&self, review: &str, timeout: Duration) -> Result<Value, String> {
-        let request =
-            Request::post(self.client.path()).body(review.to_owned().into()).map_err(|error| error.to_string())?;
-        let bytes =
-            self.client.call(None, request, timeout, RESPONSE_BYTES_MAX).await.map_err(|error| error.to_string())?;
-        let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
-        review
-            .get_mut("status")
-            .map(Value::take)
-            .filter(Value::is_object)
-            .ok_or_else(|| "the response has no status".to_owned())
+    pub(super) async fn review(&self, review: &str, timeout: Duration) -> Result<Value, Error> {
+        let request = Request::post(self.client.path()).body(review.to_owned().into())?;
+        let bytes = self.client.call(None, request, timeout, RESPONSE_BYTES_MAX).await?;
+        let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| Error::Body(error.into()))?;
+        let status = review.get_mut("status").map(Value::take).filter(Value::is_object);
+        status.ok_or_else(|| Error::Body("it has no status".into()))
     }
 }

@@ -421,3 +421,14 @@ async fn the_authorization_webhook_is_asked_about_impersonation_in_version_v1() 
         assert_eq!(review["spec"]["resourceAttributes"]["version"], "v1");
     }
 }
+
+#[tokio::test]
+async fn a_long_selector_does_not_skip_an_authorization_webhook_that_repeats_the_review() {
+    let server = Server::start(|_, review| json!({"spec": review["spec"], "status": {"denied": true}})).await;
+    let authorizer = Authorizer::default();
+    add_webhook(&authorizer, &server);
+    // Each of these characters takes six bytes in JSON.
+    let (user, selector) = (UserInfo::new("jane", ["dev"]), format!("metadata.name!={}", "\x01".repeat(50_000)));
+    let list = Attributes { field_selector: &selector, ..Attributes::on_object(&user, "list", "", "pods", "") };
+    assert!(authorizer.decide(&list).await.denied);
+}
