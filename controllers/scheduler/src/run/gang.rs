@@ -38,6 +38,8 @@ const PAUSE_FACTOR: u32 = 10;
 /// Time limit of a trial. Until `minCount` is reached, only failed placements count, so that a large gang is also placed on a slow
 /// machine.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(1);
+/// After this time in total, a trial is interrupted as soon as another pod waits, even if all members have fitted so far.
+const BLOCKING_TIME_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Gangs {
     groups: Arc<Informer<PodGroup>>,
@@ -95,7 +97,8 @@ impl Scheduler {
             Plan::Trial { others, needed } => {
                 let members = self.pop_members(&key, queued, &others);
                 let (tried, is_interrupted) = self.try_members(&key, members, needed, snapshot, algorithm).await;
-                let failure = (self.count_placed(&tried) < needed).then(|| message("can be placed"));
+                let lack = if is_interrupted { "were placed within the time limit" } else { "can be placed" };
+                let failure = (self.count_placed(&tried) < needed).then(|| message(lack));
                 match &failure {
                     None => self.bind_members(tried).await,
                     Some(message) => {
@@ -174,7 +177,8 @@ impl Scheduler {
         let (start, mut wasted, mut placed, mut is_interrupted) = (Instant::now(), Duration::ZERO, 0, false);
         for queued in members {
             let used = if placed < needed { wasted } else { start.elapsed() };
-            if possible >= needed && used >= TRIAL_TIME_MAX {
+            let is_blocking = start.elapsed() >= BLOCKING_TIME_MAX && self.state.lock().queue.has_due(Instant::now());
+            if possible >= needed && (is_interrupted || is_blocking || used >= TRIAL_TIME_MAX) {
                 is_interrupted = true;
                 self.postpone(queued.pod.uid());
                 continue;

@@ -247,6 +247,20 @@ async fn a_slow_trial_ends_when_enough_members_fit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_trial_of_members_that_fit_is_interrupted_only_for_other_pods() {
+    let cluster = Cluster::slow().await;
+    cluster.gang("s", 40);
+    (10..50).for_each(|number| cluster.join(&format!("s{number}"), ""));
+    cluster.add("single");
+    let (bound, requests) = cluster.settle().await;
+    assert_eq!(bound, "single");
+    assert!(requests.contains("fewer were placed within the time limit"), "{requests}");
+    // Enough for the pause and a whole trial.
+    tokio::time::sleep(SETTLE * 10).await;
+    assert_eq!(cluster.settle().await.0.split_whitespace().count(), 40);
+}
+
+#[tokio::test(start_paused = true)]
 async fn slow_writes_of_resource_claims_do_not_delay_other_pods() {
     let cluster = Cluster::start().await;
     for number in 0..crate::run::WRITES_IN_FLIGHT_MAX {
