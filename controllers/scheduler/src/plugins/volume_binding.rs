@@ -11,8 +11,8 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
 use api_client::volumes::{
-    BOUND_BY_CONTROLLER, SELECTED_NODE, annotation, belongs_to, claims_of_pod, fits_node, is_bound, reference_to,
-    volume_name,
+    BOUND_BY_CONTROLLER, SELECTED_NODE, annotation, belongs_to, claim_of, claims_of_pod, fits_node, is_bound,
+    reference_to, volume_name,
 };
 use choice::{Choice, Objects};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -96,7 +96,8 @@ impl Objects for Known<'_> {
         });
         let promised: HashMap<_, _> = promised.collect();
         let mut volumes = self.shared.listers.volumes.index().list();
-        for volume in &mut volumes {
+        // Another claim may have got a volume since the promise. Hiding that would let the next pod overwrite its binding.
+        for volume in volumes.iter_mut().filter(|volume| claim_of(volume).is_none()) {
             if let Some(claim) = promised.get(volume.metadata.name.as_deref().unwrap_or_default()) {
                 Arc::make_mut(volume).spec.get_or_insert_default().claim_ref = Some(reference_to(claim));
             }

@@ -1,7 +1,9 @@
 //! Tests of the filters for volumes.
 
 use crate::testing::{Bench, node, object, pod};
+use api_client::Key;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 fn using(claim: &str) -> String {
     format!("spec={}", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]}))
@@ -140,4 +142,18 @@ fn only_the_first_claims_of_a_running_pod_are_read() {
         bench.listers.csi_nodes.apply(object(json!({"metadata": {"name": "a"}, "spec": {"drivers": drivers}})));
         assert_eq!(bench.feasible(&format!("p {}", using("new"))), feasible);
     }
+}
+
+#[test]
+fn a_promised_volume_is_not_taken_from_a_claim_that_got_it_first() {
+    let mut bench = with_local_volumes();
+    put_shared_claim(&bench, &json!({}), "");
+    bench.profiles[0].reserve(&pod(&format!("p {}", using("shared"))), "a").unwrap();
+    let mut volume = Arc::unwrap_or_clone(bench.listers.volumes.index().get(&Key::new("", "a")).unwrap());
+    volume.metadata.resource_version = Some("2".to_owned());
+    volume.spec.as_mut().unwrap().claim_ref = Some(object(json!({"namespace": "other", "name": "data", "uid": "o"})));
+    bench.listers.volumes.apply(volume);
+    bench.listers.classes.apply(object(json!({"metadata": {"name": "c", "resourceVersion": "3"},
+        "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"})));
+    assert_eq!(bench.feasible(&format!("q {}", using("shared"))), "b");
 }

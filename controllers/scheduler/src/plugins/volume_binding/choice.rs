@@ -49,7 +49,7 @@ pub trait Objects {
     fn class(&self, name: &str) -> Option<Arc<StorageClass>>;
     /// Free storage of a class; `None` if its driver does not report it.
     fn capacities(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>>;
-    /// All volumes. Those that are promised to the claims of other pods refer to these claims.
+    /// All volumes. Free ones that are promised to the claims of other pods refer to these claims.
     fn volumes(&self) -> Vec<Arc<PersistentVolume>>;
 }
 
