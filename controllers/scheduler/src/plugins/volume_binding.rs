@@ -138,7 +138,8 @@ impl Plugin for VolumeBinding {
         let claims = self.read(pod).map_err(Rejection::unresolvable)?;
         let node = self.shared.listers.nodes.index().get(&Key::new("", node));
         let node = node.ok_or_else(|| Rejection::unresolvable("the selected node no longer exists"))?;
-        let choices = claims.choose(&node).map_err(|reasons| Rejection::unresolvable(reasons.join(", ")))?;
+        let mut choices = claims.choose(&node).map_err(|reasons| Rejection::unresolvable(reasons.join(", ")))?;
+        choices.iter_mut().for_each(Choice::trim_claim);
         if !choices.is_empty() {
             self.shared.choices.lock().insert(pod.uid().to_owned(), choices);
         }

@@ -157,3 +157,16 @@ fn a_promised_volume_is_not_taken_from_a_claim_that_got_it_first() {
         "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"})));
     assert_eq!(bench.feasible(&format!("q {}", using("shared"))), "b");
 }
+
+#[test]
+fn a_pod_that_waits_for_volumes_does_not_keep_its_claims_in_memory() {
+    for annotations in [json!({}), json!({"volume.kubernetes.io/selected-node": "a"})] {
+        let (bench, pod) = (with_local_volumes(), pod(&format!("p {}", using("shared"))));
+        put_shared_claim(&bench, &annotations, "");
+        let claim = bench.listers.claims.index().get(&Key::new("a", "shared")).unwrap();
+        let references = Arc::strong_count(&claim);
+        bench.profiles[0].reserve(&pod, "a").unwrap();
+        let waiting = bench.profiles[0].permit(&pod, "a").unwrap();
+        assert_eq!((waiting.len(), Arc::strong_count(&claim)), (1, references), "{annotations}");
+    }
+}

@@ -9,6 +9,7 @@ use api_client::volumes::{
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::sync::Arc;
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
@@ -40,6 +41,24 @@ pub enum Choice {
     Volume(Arc<PersistentVolumeClaim>, Arc<PersistentVolume>),
     /// To a volume that a provisioner creates for the selected node.
     Provision(Arc<PersistentVolumeClaim>),
+}
+
+impl Choice {
+    /// Keeps only the fields of the claim that the binding needs. A binding can wait for minutes, and each waiting pod could
+    /// otherwise hold another old state of a large claim.
+    pub fn trim_claim(&mut self) {
+        let (Self::Volume(claim, _) | Self::Provision(claim)) = self;
+        let selected = annotation::<PersistentVolumeClaim>(claim, SELECTED_NODE);
+        let metadata = ObjectMeta {
+            namespace: claim.metadata.namespace.clone(),
+            name: claim.metadata.name.clone(),
+            uid: claim.metadata.uid.clone(),
+            resource_version: claim.metadata.resource_version.clone(),
+            annotations: selected.map(|node| [(SELECTED_NODE.to_owned(), node.to_owned())].into()),
+            ..ObjectMeta::default()
+        };
+        *claim = Arc::new(PersistentVolumeClaim { metadata, ..PersistentVolumeClaim::default() });
+    }
 }
 
 /// Access to the known objects.
