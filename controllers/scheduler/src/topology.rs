@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 /// Queries whose counts are kept; the least recently used one is dropped. Each takes up to 37 bytes per node.
 const QUERIES_MAX: usize = 128;
-/// Largest [`Query::size`] that is kept. A query has copies of parts of a pod, and would outlive it.
-const KEPT_SIZE_MAX: usize = 10_000;
+/// Largest [`Query::bytes`] that is kept. A query has copies of parts of a pod, and would outlive it.
+const KEPT_BYTES_MAX: usize = 512 * 1024;
 /// Limit for the [`selector_size`] of all terms and constraints of a pod, which are matched against all other pods.
 pub(crate) const SELECTOR_SIZE_MAX: usize = 1000;
 
@@ -32,6 +32,7 @@ pub(crate) struct Registry(VecDeque<Arc<Counts>>);
 impl Registry {
     pub(crate) fn get(&mut self, query: Query, snapshot: &Snapshot) -> Arc<Counts> {
         let known = self.0.iter().position(|counts| counts.query == query).and_then(|at| self.0.remove(at));
+        let is_kept = known.is_some() || query.bytes() <= KEPT_BYTES_MAX;
         let mut counts = known.unwrap_or_else(|| {
             let same_key = self.0.iter().find(|counts| counts.query.key == query.key);
             let domains = same_key.map(|counts| Arc::clone(&counts.domains));
@@ -40,7 +41,7 @@ impl Registry {
         });
         // Cycles release their counts before the snapshot changes, so this does not copy.
         Arc::make_mut(&mut counts).update(snapshot);
-        if counts.query.size() > KEPT_SIZE_MAX {
+        if !is_kept {
             return counts;
         }
         self.0.push_front(Arc::clone(&counts));

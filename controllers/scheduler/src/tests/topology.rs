@@ -226,6 +226,21 @@ fn large_queries_are_not_kept() {
 }
 
 #[test]
+fn queries_with_long_texts_are_not_kept() {
+    let snapshot = Snapshot::default();
+    let query = |key: &str| Query::new(key, Pods::Spread { namespace: "a".to_owned(), selector: None });
+    let with_nodes = |nodes: Nodes| Query { nodes: Arc::new(nodes), ..query("zone") };
+    let long = "k".repeat(1 << 20);
+    let labels = Some((0..4000).map(|number| (format!("{number:0250}/k"), String::new())).collect());
+    let queries = [
+        query(&long),
+        with_nodes(Nodes { keys: vec![long], ..Nodes::default() }),
+        with_nodes(Nodes { labels, ..Nodes::default() }),
+    ];
+    assert_eq!(queries.map(|query| Arc::strong_count(&snapshot.counts(query))), [1; 3]);
+}
+
+#[test]
 fn other_labels_and_taints_of_a_node_discard_only_the_counts_of_topologies_in_which_it_moves() {
     let mut bench = Bench::new(NODES, &["w label=app:web node=a", "v label=app:web node=c"]);
     let selector = Some(object(json!({"matchLabels": {"app": "web"}})));

@@ -11,6 +11,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// Estimated memory of a string or list, without its content.
+const ITEM_BYTES: usize = 32;
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
     /// Label of nodes that defines the domains. Without one, the cluster is one domain.
@@ -59,18 +62,17 @@ impl Query {
         Self { key: Some(key.to_owned()), pods, nodes: Arc::default() }
     }
 
-    /// Number of labels, requirements, values and other items, as a measure of the memory.
-    pub(super) fn size(&self) -> usize {
-        let of_term = |term: &Term| term.namespaces.len() + term.selector_size();
+    /// Estimated memory of the parts that are copied from a pod.
+    pub(super) fn bytes(&self) -> usize {
+        let of_term =
+            |term: &Term| term.key.len() + text_bytes(&term.namespaces) + selector_bytes(term.selector.as_ref());
         let of_pods: usize = match &self.pods {
             Pods::Matching(terms) => terms.iter().map(of_term).sum(),
-            Pods::Spread { selector, .. } => selector_size(selector.as_ref()),
-            Pods::Repelling(subject) | Pods::Weighting { subject, .. } => {
-                subject.labels.as_ref().map_or(0, Labels::len)
-            }
-            Pods::UsingClaims { claims, .. } => claims.len(),
+            Pods::Spread { selector, .. } => selector_bytes(selector.as_ref()),
+            Pods::Repelling(subject) | Pods::Weighting { subject, .. } => label_bytes(subject.labels.as_ref()),
+            Pods::UsingClaims { claims, .. } => text_bytes(claims),
         };
-        of_pods + self.nodes.size()
+        text_bytes(&self.key) + of_pods + self.nodes.bytes()
     }
 
     /// The labels that counted pods must have. For a query about the terms of pods, the labels of the subject.
@@ -131,14 +133,16 @@ pub(crate) fn selector_size(selector: Option<&LabelSelector>) -> usize {
 }
 
 impl Nodes {
-    fn size(&self) -> usize {
+    fn bytes(&self) -> usize {
         let terms = self.selector.iter().flat_map(|selector| &selector.node_selector_terms);
         let requirements =
             terms.clone().flat_map(|term| term.match_expressions.iter().chain(&term.match_fields).flatten());
-        self.labels.as_ref().map_or(0, Labels::len)
-            + self.tolerations.as_ref().map_or(0, Vec::len)
-            + terms.count()
-            + requirements.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len)).sum::<usize>()
+        let of_toleration = |one: &Toleration| size_of::<Toleration>() + text_bytes(&one.key) + text_bytes(&one.value);
+        text_bytes(&self.keys)
+            + label_bytes(self.labels.as_ref())
+            + self.tolerations.iter().flatten().map(of_toleration).sum::<usize>()
+            + terms.count() * 2 * ITEM_BYTES
+            + text_bytes(requirements.flat_map(|one| one.values.iter().flatten().chain([&one.key, &one.operator])))
     }
 
     pub(super) fn include(&self, node: &NodeInfo) -> bool {
@@ -148,6 +152,21 @@ impl Nodes {
             && self.selector.as_ref().is_none_or(|selector| selector.node_selector_terms.iter().any(matches))
             && self.tolerations.as_ref().is_none_or(|tolerations| tolerates_all(tolerations, node.taints()))
     }
+}
+
+fn selector_bytes(selector: Option<&LabelSelector>) -> usize {
+    let Some(selector) = selector else { return 0 };
+    let requirements = selector.match_expressions.iter().flatten();
+    label_bytes(selector.match_labels.as_ref())
+        + text_bytes(requirements.flat_map(|one| one.values.iter().flatten().chain([&one.key, &one.operator])))
+}
+
+fn label_bytes(labels: Option<&Labels>) -> usize {
+    labels.map_or(0, |labels| text_bytes(labels.keys().chain(labels.values())))
+}
+
+fn text_bytes<'a>(texts: impl IntoIterator<Item = &'a String>) -> usize {
+    texts.into_iter().map(|text| ITEM_BYTES + text.len()).sum()
 }
 
 #[cfg(test)]
