@@ -107,24 +107,24 @@ impl<K: Cached> Index<K> {
 
     /// The objects of a namespace whose controller reference has this uid. Users of other namespaces can write the same reference.
     pub fn owned_by(&self, namespace: &str, uid: &str) -> Vec<Arc<K>> {
-        self.inner.read().find(&[Property::Owner(namespace, uid)])
+        self.find(&[Property::Owner(namespace, uid)])
     }
 
     /// The objects of a namespace without a controller reference, in name order.
     pub fn orphans_in(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.inner.read().find(&[Property::Orphan(namespace)])
+        self.find(&[Property::Orphan(namespace)])
     }
 
     /// The objects that are bound to a node.
     pub fn on_node(&self, node: &str) -> Vec<Arc<K>> {
-        self.inner.read().find(&[Property::Node(node)])
+        self.find(&[Property::Node(node)])
     }
 
     /// The objects of a namespace that have all of these labels, in name order. Without labels there are none.
     pub fn labelled(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Arc<K>> {
         const { assert!(K::HAS_LABEL_INDEX, "the kind has no index by label") };
         let wanted: Vec<_> = labels.iter().map(|(key, value)| Property::Label(namespace, key, value)).collect();
-        self.inner.read().find(&wanted)
+        self.find(&wanted)
     }
 
     pub fn len(&self) -> usize {
@@ -153,6 +153,17 @@ impl<K: Cached> Index<K> {
     pub(crate) fn missing_from(&self, listed: &BTreeSet<Key>) -> Vec<Key> {
         self.list().iter().map(|object| Key::of(object.as_ref())).filter(|key| !listed.contains(key)).collect()
     }
+
+    /// The objects with all of these properties, in key order. They are compared and sorted without the lock, because each change
+    /// waits for it on the thread that all informers share.
+    fn find(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
+        let candidates = self.inner.read().candidates(wanted);
+        let has_all = |object: &&Arc<K>| wanted.iter().all(|one| has_property(object.as_ref(), *one));
+        let objects = candidates.iter().filter(has_all);
+        let mut objects: Vec<_> = objects.map(|object| (namespace_and_name(object.as_ref()), object)).collect();
+        objects.sort_unstable_by_key(|(key, _)| *key);
+        objects.into_iter().map(|(_, object)| Arc::clone(object)).collect()
+    }
 }
 
 impl<K: Cached> Inner<K> {
@@ -160,15 +171,11 @@ impl<K: Cached> Inner<K> {
         self.slots[slot].as_ref().expect("only used slots are referred to")
     }
 
-    /// The objects with all of these properties, in key order. Searches those with the rarest one.
-    fn find(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
+    /// The objects with the hash of the rarest of these properties.
+    fn candidates(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
         let found = wanted.iter().map(|property| self.by_property.get(&self.hasher.hash_one(property)));
         let Some(Some(slots)) = found.min_by_key(|slots| slots.map_or(0, BTreeSet::len)) else { return Vec::new() };
-        let has_all = |object: &&Arc<K>| wanted.iter().all(|one| has_property(object.as_ref(), *one));
-        let objects = slots.iter().map(|slot| self.object(*slot)).filter(has_all);
-        let mut objects: Vec<_> = objects.map(|object| (namespace_and_name(object.as_ref()), object)).collect();
-        objects.sort_unstable_by_key(|(key, _)| *key);
-        objects.into_iter().map(|(_, object)| Arc::clone(object)).collect()
+        slots.iter().map(|slot| Arc::clone(self.object(*slot))).collect()
     }
 
     fn slot(&self, namespace: &str, name: &str) -> Option<Slot> {
@@ -236,7 +243,10 @@ fn namespace_and_name<K: Cached>(object: &K) -> (&str, &str) {
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::Pod;
+    use kube::Resource;
     use serde_json::{Value, json};
+    use std::borrow::Cow;
+    use std::sync::LazyLock;
 
     fn pod(namespace: &str, name: &str, version: &str, more: Value) -> Arc<Pod> {
         let mut object = json!({"metadata": {"namespace": namespace, "name": name, "resourceVersion": version}});
@@ -331,5 +341,52 @@ mod tests {
         let index = Index::default();
         index.apply(&pod("a", "x", "1", json!(labels)));
         assert_eq!(keys(&index.labelled("a", &labels)), ["a/x"]);
+    }
+
+    static PROBES: LazyLock<Index<Probe>> = LazyLock::new(Index::default);
+
+    /// An object that panics if it is read while a reader holds the lock of [`PROBES`].
+    #[derive(Clone, Debug, serde::Deserialize)]
+    struct Probe(ObjectMeta);
+
+    impl Cached for Probe {
+        const HAS_LABEL_INDEX: bool = true;
+    }
+
+    impl Resource for Probe {
+        type DynamicType = ();
+        type Scope = <Pod as Resource>::Scope;
+
+        fn kind(kind: &()) -> Cow<'_, str> {
+            Pod::kind(kind)
+        }
+
+        fn group(kind: &()) -> Cow<'_, str> {
+            Pod::group(kind)
+        }
+
+        fn version(kind: &()) -> Cow<'_, str> {
+            Pod::version(kind)
+        }
+
+        fn plural(kind: &()) -> Cow<'_, str> {
+            Pod::plural(kind)
+        }
+
+        fn meta(&self) -> &ObjectMeta {
+            assert!(!PROBES.inner.is_locked() || PROBES.inner.is_locked_exclusive(), "the informer would have to wait");
+            &self.0
+        }
+
+        fn meta_mut(&mut self) -> &mut ObjectMeta {
+            &mut self.0
+        }
+    }
+
+    #[test]
+    fn a_lookup_compares_objects_without_the_lock() {
+        let labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
+        PROBES.apply(&Arc::new(Probe(pod("a", "x", "1", json!(labels)).metadata.clone())));
+        assert_eq!(PROBES.labelled("a", &labels).len(), 1);
     }
 }
