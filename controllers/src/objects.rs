@@ -10,6 +10,9 @@ use kube::{Api, Resource};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+/// Labels of an object that take one unit of a task's budget in tokio. A task yields after 128 units.
+const LABELS_PER_UNIT: usize = 64;
+
 pub(crate) type Labels = BTreeMap<String, String>;
 
 /// Message of an error, as the server sent it if it sent one.
@@ -56,15 +59,23 @@ pub(crate) async fn delete_exactly<K: Cached>(api: &Api<K>, meta: &ObjectMeta) -
 }
 
 /// The objects for which `selects` is true. Other tasks run meanwhile, because a selector can have tens of thousands of requirements.
-pub(crate) async fn selected<K>(objects: Vec<Arc<K>>, selects: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
+pub(crate) async fn selected<K: Resource>(objects: Vec<Arc<K>>, selects: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
     let mut kept = Vec::new();
     for object in objects {
-        tokio::task::coop::consume_budget().await;
+        charge_comparison(object.meta()).await;
         if selects(object.as_ref()) {
             kept.push(object);
         }
     }
     kept
+}
+
+/// Lets other tasks run between comparisons with a selector, which can name each of the object's labels.
+pub(crate) async fn charge_comparison(meta: &ObjectMeta) {
+    let labels = meta.labels.as_ref().map_or(0, Labels::len);
+    for _ in 0..=labels / LABELS_PER_UNIT {
+        tokio::task::coop::consume_budget().await;
+    }
 }
 
 /// A number, or a percentage of `total`.

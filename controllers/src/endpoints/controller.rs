@@ -54,7 +54,7 @@ pub fn start(context: &Context) {
                 return Ok(Next::Wait);
             }
             let existing = informers.endpoints.index().get(&key);
-            let pods = pods_of(&informers.pods, &service);
+            let pods = pods_of(&informers.pods, &service).await;
             let changed = tracker.last_change(&key, &service, &pods);
             if let Some(endpoints) = plan::plan(&service, &pods, existing.as_deref(), changed)
                 && let Some(written) = write(&api, &endpoints, &recorder).await?

@@ -117,7 +117,7 @@ impl Controller {
         if !has_endpoints(&service) {
             return Ok(Next::Wait);
         }
-        let mut pods = pods_of(&self.informers.pods, &service);
+        let mut pods = pods_of(&self.informers.pods, &service).await;
         let changed = self.tracker.last_change(&key, &service, &pods);
         let mut errors = self.skip_pods_without_node(&key, &service, &mut pods);
         let next = if errors.is_empty() { Next::Wait } else { Next::Retry };

@@ -1,17 +1,26 @@
 //! Finds the pods that a Service selects, and the Services that select a pod.
 
 use crate::Context;
-use crate::objects::Labels;
+use crate::objects::{Labels, selected};
 use crate::search::Search;
-use api_client::selector::may_have_all;
+use api_client::selector::{has_all, may_have_all};
 use api_client::{Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use std::sync::Arc;
 
-pub fn pods_of(pods: &Informer<Pod>, service: &Service) -> Vec<Arc<Pod>> {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+/// Labels of a selector that are passed to the index, which compares them without yielding.
+const INDEXED_LABELS_MAX: usize = 8;
+
+pub async fn pods_of(pods: &Informer<Pod>, service: &Service) -> Vec<Arc<Pod>> {
+    let Some(selector) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { return Vec::new() };
     let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
-    selector.map(|selector| pods.index().labelled(namespace, selector)).unwrap_or_default()
+    if selector.len() <= INDEXED_LABELS_MAX {
+        return pods.index().labelled(namespace, selector);
+    }
+    let first: Labels =
+        selector.iter().take(INDEXED_LABELS_MAX).map(|(key, value)| (key.clone(), value.clone())).collect();
+    let candidates = pods.index().labelled(namespace, &first);
+    selected(candidates, |pod| has_all(pod.metadata.labels.as_ref(), selector.iter())).await
 }
 
 /// Queues a Service when it changes, or when a pod that it selects changes.

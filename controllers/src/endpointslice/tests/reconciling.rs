@@ -156,3 +156,21 @@ async fn a_slice_that_cannot_be_updated_loses_the_addresses_of_deleted_pods() {
         assert_eq!(cluster.outcome().await.0, wanted, "{code}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_tasks_run_while_a_service_selects_pods_with_many_labels() {
+    let labels: crate::objects::Labels = (0..4096).map(|number| (format!("k{number}"), String::new())).collect();
+    let mut service = service();
+    service.spec.as_mut().unwrap().selector = Some(labels.clone());
+    let cluster = Cluster::start(service, "");
+    for number in 0..64 {
+        let metadata = json!({"namespace": "a", "name": number.to_string(), "labels": labels});
+        cluster.context.informers.pods.apply(typed(json!({"metadata": metadata})));
+    }
+    let mut turns = 0;
+    while cluster.server.writes().is_empty() {
+        turns += 1;
+        tokio::task::yield_now().await;
+    }
+    assert!(turns > 20, "{turns}");
+}

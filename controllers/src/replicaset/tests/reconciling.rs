@@ -210,3 +210,24 @@ async fn an_owner_that_does_not_exist_is_not_queued() {
     context.informers.replica_sets.apply(testing::typed(set("s", 1)));
     assert_eq!(controller.queue.len(), 1);
 }
+
+#[tokio::test]
+async fn other_tasks_run_while_a_set_reads_pods_with_many_labels() {
+    let server = Server::with([(SET, set("s", 0))]);
+    let context = testing::context(&server.client());
+    context.informers.replica_sets.apply(serde_json::from_value(set("s", 0)).unwrap());
+    let labels: crate::objects::Labels = (0..4096).map(|number| (format!("k{number}"), String::new())).collect();
+    for number in 0..64 {
+        let metadata = json!({"namespace": "a", "name": number.to_string(), "labels": labels});
+        show(&context.informers.pods, json!({"metadata": metadata}));
+    }
+    let controller = Controller::<ReplicaSet>::new(&context);
+    let mut reconciling = std::pin::pin!(controller.reconcile(key()));
+    let mut polls = 0;
+    let counting = std::future::poll_fn(|task| {
+        polls += 1;
+        reconciling.as_mut().poll(task)
+    });
+    counting.await.unwrap();
+    assert!(polls > 20, "{polls}");
+}
