@@ -52,6 +52,8 @@ struct Resolver<'a> {
     cluster: &'a Cluster<'a>,
     namespace: &'a str,
     selected: Vec<Arc<Pod>>,
+    /// The results of [`Self::addressed`].
+    by_namespace: BTreeMap<Option<String>, Vec<Arc<Pod>>>,
     named: NamedPorts,
     bytes_left: usize,
     steps_left: usize,
@@ -78,7 +80,15 @@ impl Cluster<'_> {
             isolated.extend(addresses(pod).take(capacity));
         }
         let (named, bytes_left) = (NamedPorts::new(), free_bytes(&policy));
-        let mut resolver = Resolver { cluster: self, namespace, selected, named, bytes_left, steps_left: STEPS_MAX };
+        let mut resolver = Resolver {
+            cluster: self,
+            namespace,
+            selected,
+            by_namespace: BTreeMap::new(),
+            named,
+            bytes_left,
+            steps_left: STEPS_MAX,
+        };
         let is_cut = sources(spec).any(|source| {
             let rules = if source.is_egress { &mut policy.egress } else { &mut policy.ingress };
             rules.as_mut().is_some_and(|rules| resolver.add(&source, rules).is_none())
@@ -133,7 +143,7 @@ impl Resolver<'_> {
     }
 
     fn find_named(&mut self, source: &Source, name: &str, protocol: &str, rule: Position) -> Option<()> {
-        for pod in self.destinations(source)?.into_iter().filter(|pod| addresses(pod).next().is_some()) {
+        for pod in self.destinations(source)? {
             let size: usize = containers(&pod).map(|one| 1 + one.ports.as_ref().map_or(0, Vec::len)).sum();
             self.steps_left = self.steps_left.checked_sub(size / SEARCHES_PER_STEP)?;
             let numbers = port_numbers(&pod, name, protocol).take(PORTS_PER_NAME_MAX);
@@ -159,28 +169,40 @@ impl Resolver<'_> {
         if !source.is_egress {
             self.counted(self.selected.clone())
         } else if source.has_any_destination {
-            self.counted(self.cluster.pods.list())
+            let all = self.addressed(None);
+            self.counted(all)
         } else {
             source.peers.iter().map(|peer| self.pods(peer)).collect::<Option<Vec<_>>>().map(|pods| pods.concat())
         }
     }
 
     fn pods(&mut self, peer: &NetworkPolicyPeer) -> Option<Vec<Arc<Pod>>> {
-        let Cluster { pods, namespaces } = self.cluster;
         let candidates = match &peer.namespace_selector {
-            None => pods.in_namespace(self.namespace),
+            None => self.addressed(Some(self.namespace)),
             Some(selector) => {
-                let all = namespaces.list();
+                let all = self.cluster.namespaces.list();
                 self.count_matching(Some(selector), all.len())?;
                 let matching = all.iter().filter(|namespace| selects(Some(selector), &namespace.metadata));
                 matching
                     .flat_map(|namespace| &namespace.metadata.name)
-                    .flat_map(|name| pods.in_namespace(name))
+                    .flat_map(|name| self.addressed(Some(name.as_str())))
                     .collect()
             }
         };
         self.count_matching(peer.pod_selector.as_ref(), candidates.len())?;
         Some(candidates.into_iter().filter(|pod| selects(peer.pod_selector.as_ref(), &pod.metadata)).collect())
+    }
+
+    /// The pods with an address, of one namespace or of all. The others are read only once and do not count as steps, because
+    /// another tenant can create any number of them.
+    fn addressed(&mut self, namespace: Option<&str>) -> Vec<Arc<Pod>> {
+        let index = self.cluster.pods;
+        let pods = self.by_namespace.entry(namespace.map(str::to_owned)).or_insert_with(|| {
+            let mut pods = namespace.map_or_else(|| index.list(), |name| index.in_namespace(name));
+            pods.retain(|pod| addresses(pod).next().is_some());
+            pods
+        });
+        pods.clone()
     }
 
     /// Counts the comparisons of objects with a selector.

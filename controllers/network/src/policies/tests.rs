@@ -177,7 +177,7 @@ fn the_labels_of_a_selector_count_for_the_limit() {
         let rule = json!({"to": [{"podSelector": {"matchLabels": labels}}], "ports": ports});
         resolve(json!({"policyTypes": ["Egress"], "egress": [rule]})).1
     };
-    assert_eq!((is_cut(10), is_cut(1000)), (false, true));
+    assert_eq!((is_cut(10), is_cut(2000)), (false, true));
 }
 
 #[test]
@@ -286,4 +286,21 @@ fn rules_within_the_limit_keep_their_named_ports() {
     let rules = vec![json!({"ports": [{"port": "db"}]}); 499];
     let (policy, is_cut) = resolve(json!({"policyTypes": ["Ingress"], "ingress": rules}));
     assert_eq!((serde_json::to_string(&policy).unwrap().matches("10.0.0.1:8001").count(), is_cut), (499, false));
+}
+
+#[test]
+fn pods_without_an_address_do_not_count_for_the_limit() {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    namespaces.apply(from_value(json!({"metadata": {"name": "hostile"}})).unwrap());
+    for number in 0..5000 {
+        pods.apply(from_value(json!({"metadata": {"namespace": "hostile", "name": number.to_string()}})).unwrap());
+    }
+    let cluster = Cluster { pods: pods.index(), namespaces: namespaces.index() };
+    let peer = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": "web"}}});
+    for rule in [json!({"to": vec![peer; 500]}), json!({"ports": vec![json!({"port": "web"}); 500]})] {
+        let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule, {"ports": [{"port": 53}]}]});
+        let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+        let (resolved, is_cut) = cluster.resolve(&policy);
+        assert_eq!((resolved.egress.unwrap().len(), is_cut), (2, false));
+    }
 }
