@@ -5,6 +5,7 @@ mod eviction;
 mod images;
 mod isolation;
 mod readiness;
+mod resize;
 mod restarts;
 mod runtime_features;
 mod status;

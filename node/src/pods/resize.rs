@@ -4,11 +4,13 @@
 //! desired (spec) --PodResizePending--> allocated (roster) --PodResizeInProgress--> applied (runtime, status)
 //! ```
 //!
-//! The agent writes no checkpoint: after a restart, the pod's status has the applied resources.
+//! The agent writes no checkpoint: after a restart, the pod's status has the applied resources. The exception is a higher
+//! pod-level limit, which is reported before it is applied.
 
 use super::observed::containers;
 use super::resources::{self, List, Size};
 use crate::options::Capacity;
+use api_machinery::amounts::Amounts;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
@@ -81,6 +83,22 @@ pub(crate) fn as_reported(pod: &Pod) -> Pod {
         restore(&mut own.limits, &reported.limits);
     }
     pod
+}
+
+/// The limits of a pod with pod-level resources that are higher than in its status.
+pub(crate) fn raised_limits(pod: &Pod) -> Amounts {
+    let Some(spec) = pod.spec.as_ref().filter(|spec| spec.resources.is_some()) else { return Amounts::new() };
+    let reported = resources::read(pod.status.as_ref().and_then(|status| status.resources.as_ref()?.limits.as_ref()));
+    let mut limits = resources::limits(spec);
+    limits.retain(|name, limit| reported.get(name).is_some_and(|old| *old < *limit));
+    limits
+}
+
+/// True if the status may show [`raised_limits`] that the containers do not have yet.
+pub(crate) fn may_report_unapplied_limits(pod: &Pod) -> bool {
+    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return false };
+    let is_resizing = status.conditions.iter().flatten().any(|one| one.type_.starts_with("PodResize"));
+    spec.resources.is_some() && (is_resizing || status.observed_generation < pod.metadata.generation)
 }
 
 pub(crate) fn requests(pod: &Pod) -> Requests {

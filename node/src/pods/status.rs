@@ -60,11 +60,14 @@ impl Context {
 pub(crate) struct Applied {
     resources: ResourceRequirements,
     pub(crate) size: Size,
+    /// True if the container may have lower limits, because a restart of the agent has interrupted a resize.
+    pub(crate) is_uncertain: bool,
 }
 
 impl Applied {
     pub(crate) fn of(pod: &Pod, container: &Container) -> Self {
-        Self { resources: container.resources.clone().unwrap_or_default(), size: Size::of_container(pod, container) }
+        let resources = container.resources.clone().unwrap_or_default();
+        Self { resources, size: Size::of_container(pod, container), is_uncertain: false }
     }
 }
 

@@ -4,12 +4,14 @@ use super::Worker;
 use crate::container_setup::fields::find;
 use crate::container_setup::security;
 use crate::memory::{self, swap::Behavior};
-use crate::pods::observed::{Observed, reported};
+use crate::pods::observed::{Observed, reported, uid};
 use crate::pods::resize;
 use crate::pods::resources::Size;
 use crate::pods::status::Applied;
+use api_machinery::amounts::to_value;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::ContainerState;
+use serde_json::json;
 
 impl Worker {
     /// Resizes the pod, and marks the containers that need a restart for it. An error only becomes a condition of the pod,
@@ -39,6 +41,7 @@ impl Worker {
         let wanted = Size::of_pod(pod);
         let present = self.cgroup_size.unwrap_or_else(|| Size::of_pod(&resize::as_reported(pod)));
         self.adopt_containers(pod, observed);
+        self.report_raised_limits(pod).await?;
         self.set_cgroup(pod, wanted.widened(present)).await?;
         let (mut is_complete, mut has_changed) = (true, wanted != present);
         for one in observed.running().filter(|one| one.state == ContainerState::Running) {
@@ -54,7 +57,7 @@ impl Worker {
             // The limit of swap follows the memory request, which the kernel does not know otherwise.
             let has_other_swap = from.memory_request != to.size.memory_request
                 && self.shared.options.real.as_ref().is_some_and(|real| real.kubelet.swap == Behavior::LimitedSwap);
-            if has_other_swap || from.for_kernel() != to.size.for_kernel() {
+            if applied.is_uncertain || has_other_swap || from.for_kernel() != to.size.for_kernel() {
                 self.check_memory(pod, Some(&one.id), from, to.size)
                     .map_err(|error| format!("container {:?}: {error}", one.name))?;
                 let mut resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
@@ -77,6 +80,20 @@ impl Worker {
         Ok(true)
     }
 
+    /// Writes higher pod-level limits to the status before they are applied, so that quotas count them even if the spec is lowered
+    /// again. A pod can keep its resize from finishing, and delay later reports with a hook.
+    async fn report_raised_limits(&mut self, pod: &Pod) -> Result<(), String> {
+        let raised = resize::raised_limits(pod);
+        if raised.is_empty() {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"uid": uid(pod)}, "status": {"resources": {"limits": to_value(&raised)}}});
+        let failed = |cause: &str| format!("failed to write the new limits to the pod's status: {cause}");
+        let response = self.patch_status(pod, patch).await.map_err(|error| failed(&error.message()))?;
+        self.written.record(response.ok_or_else(|| failed("the pod was changed or deleted"))?);
+        Ok(())
+    }
+
     /// Takes the resources of containers that an earlier run of the agent has started from the pod's status.
     fn adopt_containers(&mut self, pod: &Pod, observed: &Observed) {
         let mut as_reported = None;
@@ -88,8 +105,10 @@ impl Worker {
                 true => as_reported.get_or_insert_with(|| resize::as_reported(pod)),
                 false => pod,
             };
-            let applied = find(source, &one.name).map(|container| (one.id.clone(), Applied::of(source, container)));
-            self.context.applied.extend(applied);
+            let Some(container) = find(source, &one.name) else { continue };
+            let mut applied = Applied::of(source, container);
+            applied.is_uncertain = resize::may_report_unapplied_limits(pod);
+            self.context.applied.insert(one.id.clone(), applied);
         }
     }
 
