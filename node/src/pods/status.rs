@@ -45,6 +45,8 @@ pub struct Context {
     pub(crate) applied: BTreeMap<String, Applied>,
     pub(crate) resize_pending: Option<Obstacle>,
     pub(crate) resize_in_progress: Option<Obstacle>,
+    /// True if the app containers have succeeded before any eviction or shutdown. As with the kubelet, the pod keeps that result.
+    pub(crate) has_succeeded: bool,
 }
 
 impl Context {
@@ -103,7 +105,7 @@ fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context:
         // No container was started, or an earlier run of the agent has reported and removed them.
         return Value::Object(status);
     }
-    let (reason, message) = match &plan.failure {
+    let (reason, message) = match plan.failure.as_ref().filter(|_| !context.has_succeeded) {
         Some(failure) => (json!(failure.reason), json!(failure.message)),
         None if phase == "Failed" => (json!(old.reason), json!(old.message)),
         None => (Value::Null, Value::Null),
@@ -318,7 +320,7 @@ impl StatusBuilder<'_> {
             _ => {}
         }
         if self.plan.failure.is_some() {
-            return "Failed";
+            return if self.context.has_succeeded { "Succeeded" } else { "Failed" };
         }
         if is_done(self.spec, self.observed, self.health) {
             return if plan::has_succeeded(self.spec, self.observed, self.health) { "Succeeded" } else { "Failed" };

@@ -270,6 +270,10 @@ impl Worker {
         self.health.replaced.retain(|name| is_stopped_by_worker(name));
         plan::restart_rules::set_round(pod, &mut observed, &self.health, now);
         let plan = plan::plan(pod, &observed, &self.backoff, &self.health, now);
+        if self.health.termination.is_none() {
+            self.context.has_succeeded = plan.failure.is_none()
+                && pod.spec.as_ref().is_some_and(|spec| plan::has_succeeded(spec, &observed, &self.health));
+        }
         let is_running = |name: &str| observed.newest(name).is_some_and(|one| one.state == ContainerState::Running);
         let started = plan.started_names();
         // Until its replacement exists, the status must not take the end of a container for the end of the pod.

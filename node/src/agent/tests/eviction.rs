@@ -158,3 +158,32 @@ async fn storage_limits_apply_during_hooks_and_grace_periods() {
     }
     assert!(times.iter().all(Option::is_some), "{times:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_has_succeeded_keeps_its_result_if_it_is_evicted_while_its_sidecars_stop() {
+    for (exit_code, phase, reason) in [(0, "Succeeded", None), (1, "Failed", Some("Evicted"))] {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        let hook = json!({"preStop": {"sleep": {"seconds": 5000}}});
+        pod["spec"]["initContainers"] =
+            json!([{"name": "s", "image": "web", "restartPolicy": "Always", "lifecycle": hook}]);
+        pod["spec"]["restartPolicy"] = json!("Never");
+        pod["spec"]["terminationGracePeriodSeconds"] = json!(6000);
+        pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {"sizeLimit": "64Ki"}}]);
+        pod["status"] = json!({"containerStatuses": [{"name": "c"}]});
+        run_containers(&runtime, "p", &["s", "c"], "web").await;
+        let containers = runtime.inner.list_containers(Some("p")).await.unwrap();
+        runtime.inner.crash(&containers.iter().find(|one| one.name == "c").unwrap().id, exit_code);
+        let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+        start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+        until(|| api.writes().iter().any(|write| write.body["reason"] == "Killing")).await;
+
+        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+        std::fs::create_dir_all(&empty_dir).unwrap();
+        std::fs::write(empty_dir.join("file"), vec![1; 1 << 20]).unwrap();
+        let is_final = |write: &Write| matches!(write.body["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        until(|| api.writes().iter().any(is_final)).await;
+        let write = api.writes().into_iter().find(is_final).unwrap();
+        let status = &write.body["status"];
+        assert_eq!((status["phase"].as_str(), status["reason"].as_str()), (Some(phase), reason));
+    }
+}
