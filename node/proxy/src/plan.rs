@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 /// Label of Services that another proxy serves.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
+/// Annotation that preceded `loadBalancerSourceRanges`. The ranges are separated by commas.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const WELL_KNOWN_PORT_MAX: u16 = 1023;
 const DEFAULT_AFFINITY_SECONDS: u32 = 3 * 60 * 60;
 /// Limit for the cost of one Service in the kernel, counted in elements of maps. A Service multiplies addresses, ports and
@@ -187,9 +189,18 @@ impl Planner<'_> {
     }
 
     fn sources(&self, family: Family) -> Option<Vec<IpNet>> {
-        let ranges = self.spec.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty())?;
+        let ranges: Vec<&str> = match &self.spec.load_balancer_source_ranges {
+            Some(ranges) if !ranges.is_empty() => ranges.iter().map(String::as_str).collect(),
+            _ => self.annotated_sources()?.split(',').collect(),
+        };
         let networks = ranges.iter().filter_map(|range| range.trim().parse::<IpNet>().ok());
         Some(IpNet::aggregate(&networks.filter(|network| Family::of(network.addr()) == family).collect()))
+    }
+
+    /// kube-proxy leaves this annotation to the load balancer. For Services without a class, this proxy is the load balancer.
+    fn annotated_sources(&self) -> Option<&str> {
+        let ranges = self.service.metadata.annotations.as_ref()?.get(SOURCE_RANGES)?.trim();
+        (self.spec.load_balancer_class.is_none() && !ranges.is_empty()).then_some(ranges)
     }
 
     fn affinity_seconds(&self) -> Option<u32> {

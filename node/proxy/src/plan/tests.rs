@@ -54,6 +54,22 @@ fn other_proxies_keep_their_services_and_addresses() {
 }
 
 #[test]
+fn the_annotation_for_source_ranges_applies_unless_the_field_is_set() {
+    let sources = |annotation: &str, mut spec: Value| {
+        spec["type"] = json!("LoadBalancer");
+        let metadata = json!({"annotations": {"service.beta.kubernetes.io/load-balancer-source-ranges": annotation}});
+        let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+        let plan = planned(json!({"metadata": metadata, "spec": spec, "status": status}), &[]);
+        plan.routes.into_values().find(|route| route.origin == Origin::LoadBalancer).unwrap().sources
+    };
+    let [first, second] = ["10.1.0.0/16", "10.3.0.0/16"].map(|range| range.parse::<IpNet>().unwrap());
+    assert_eq!(sources("10.1.0.0/16, 10.3.0.0/16", json!({})), Some(vec![first, second]));
+    assert_eq!(sources("10.1.0.0/16", json!({"loadBalancerSourceRanges": ["10.3.0.0/16"]})), Some(vec![second]));
+    assert_eq!(sources(" ", json!({})), None);
+    assert_eq!(sources("10.1.0.0/16", json!({"loadBalancerClass": "example.com/other"})), None);
+}
+
+#[test]
 fn a_huge_service_is_cut() {
     let ips: Vec<_> = (0..2000).map(|number| format!("10.1.{}.{}", number / 250, number % 250)).collect();
     let plan = planned(json!({"spec": {"externalIPs": ips}}), &[&json!({}); 198]);
