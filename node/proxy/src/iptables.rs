@@ -14,6 +14,12 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, RandomStat
 const PREFIX: &str = "RAFTS-SVC-";
 const SERVICES: &str = "RAFTS-SVC-ALL";
 const MASQUERADE: &str = "RAFTS-SVC-MASQUERADE";
+/// Limit for the [`cost`] of one namespace. A Service that does not fit is not served.
+///
+/// The time of `iptables-restore` grows with the product of chains and rules. If it is killed for taking too long, every retry is, too.
+pub(crate) const NAMESPACE_COST_MAX: usize = 400_000;
+/// Cost of a chain, compared with a backend or source range.
+const CHAIN_COST: usize = 25;
 
 /// The rules of one family.
 pub(crate) struct Iptables {
@@ -45,8 +51,8 @@ impl Iptables {
         let mut is_list_changed = !self.is_installed;
         let [mut nat, mut filter] = if self.is_installed { Default::default() } else { base(self.family).await? };
         self.is_installed = true;
-        for RouteChange { frontend, new, .. } in changes {
-            for part in ["", "A", "E"] {
+        for RouteChange { frontend, old, new } in changes {
+            for part in old.as_deref().map(parts).unwrap_or_default() {
                 nat.chains.insert(self.chain(*frontend, part), false);
             }
             if let Some(route) = new {
@@ -103,6 +109,11 @@ impl Iptables {
     }
 }
 
+/// The share of a route in [`NAMESPACE_COST_MAX`].
+pub(crate) fn cost(route: &Route) -> usize {
+    parts(route).len() * CHAIN_COST + route.all_backends().count() + route.sources.as_ref().map_or(0, Vec::len)
+}
+
 pub(crate) async fn is_available() -> bool {
     run("iptables --wait -t nat -S OUTPUT", "").await.is_ok()
 }
@@ -147,6 +158,14 @@ async fn base(family: Family) -> Result<[Script; 2], Error> {
 async fn restore(family: Family, nat: &Script, filter: &Script) -> Result<(), Error> {
     let input = nat.render("nat") + &filter.render("filter");
     run(&format!("{family}tables-restore --wait --noflush"), &input).await.map(drop)
+}
+
+/// The suffixes of the chains that [`Iptables::add_route`] creates.
+fn parts(route: &Route) -> Vec<&'static str> {
+    [Some(""), route.sources.is_some().then_some("A"), route.external.is_some().then_some("E")]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Rules that select a backend: for clients with an affinity, then by chance.

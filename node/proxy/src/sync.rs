@@ -6,7 +6,7 @@ use crate::plan::{NAMESPACE_BYTES_MAX, Plan, plan};
 use crate::route::{Frontend, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
-use crate::{Mode, Options, affinity, metrics};
+use crate::{Mode, Options, affinity, iptables, metrics};
 use api_client::{Budget, Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
@@ -57,6 +57,7 @@ pub(crate) struct Proxy {
     pending: Arc<Pending>,
     pub(crate) table: Table,
     memory: Budget<NAMESPACE_BYTES_MAX>,
+    iptables: Budget<{ iptables::NAMESPACE_COST_MAX }>,
     affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
     listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
@@ -103,6 +104,7 @@ impl Proxy {
             pending,
             table: Table::default(),
             memory: Budget::default(),
+            iptables: Budget::default(),
             affinity: Budget::default(),
             listeners: Budget::default(),
             sockets,
@@ -207,6 +209,11 @@ impl Proxy {
         let mode = self.kernel.mode;
         if !self.pending.reserve(&mut self.memory, key, plan.memory_bytes()) {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints in the namespace: this Service is not served");
+            plan.routes.clear();
+        }
+        let cost = if mode == Mode::Iptables { plan.routes.values().map(iptables::cost).sum() } else { 0 };
+        if !self.pending.reserve(&mut self.iptables, key, cost) {
+            tracing::warn!(service = %key, "too many rules of iptables in the namespace: this Service is not served");
             plan.routes.clear();
         }
         let sets = plan.routes.values().map(|route| affinity::sets(route, mode)).sum();

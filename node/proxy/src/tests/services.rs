@@ -70,6 +70,18 @@ fn the_routes_of_a_namespace_are_limited() {
 }
 
 #[test]
+fn the_iptables_chains_of_a_namespace_are_limited() {
+    let Some(lab) = Lab::new("chains") else { return };
+    let mut node = Node::new(&lab, Mode::Iptables);
+    let ports: Vec<_> = (1..=100).map(|port| json!({"port": port})).collect();
+    for (number, namespace, served) in [(1, "a", 10_000), (2, "a", 0), (3, "b", 10_000)] {
+        let addresses: Vec<_> = (1..100).map(|host| format!("198.18.{number}.{host}")).collect();
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});
+        assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), json!({"spec": spec})), served, "{number}");
+    }
+}
+
+#[test]
 fn the_service_of_the_api_is_served_in_a_namespace_without_free_sockets() {
     let Some(lab) = Lab::new("api-listeners") else { return };
     let mut node = Node::new(&lab, Mode::Userspace);
