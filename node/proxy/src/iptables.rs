@@ -14,10 +14,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, RandomStat
 const PREFIX: &str = "RAFTS-SVC-";
 const SERVICES: &str = "RAFTS-SVC-ALL";
 const MASQUERADE: &str = "RAFTS-SVC-MASQUERADE";
-/// Limit for the [`cost`] of one namespace. A Service that does not fit is not served.
-///
-/// The time of `iptables-restore` grows with the product of chains and rules. If it is killed for taking too long, every retry is, too.
-pub(crate) const NAMESPACE_COST_MAX: usize = 400_000;
 /// Cost of a chain, compared with a backend or source range.
 const CHAIN_COST: usize = 25;
 
@@ -109,7 +105,7 @@ impl Iptables {
     }
 }
 
-/// The share of a route in [`NAMESPACE_COST_MAX`].
+/// The share of a route in [`crate::cost::NAMESPACE_MAX`].
 pub(crate) fn cost(route: &Route) -> usize {
     parts(route).len() * CHAIN_COST + route.all_backends().count() + route.sources.as_ref().map_or(0, Vec::len)
 }

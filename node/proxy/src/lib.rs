@@ -6,6 +6,7 @@
 mod affinity;
 mod command;
 mod conntrack;
+mod cost;
 pub mod firewall;
 pub mod host;
 mod iptables;

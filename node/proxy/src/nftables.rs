@@ -13,7 +13,7 @@ use crate::table::RouteChange;
 use ipnet::IpNet;
 use items::Items;
 use sources::SourceSets;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
 
 const TABLE: &str = "raftsman-services";
@@ -88,6 +88,15 @@ impl Nftables {
         }
         self.base.take().unwrap_or_default() + &old.commands_to_become(&new, &format!("{} {TABLE}", self.family))
     }
+}
+
+/// The number of elements for the routes of one Service. Its routes share hairpins and sets of source ranges.
+pub(crate) fn cost<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> usize {
+    let hairpins: HashSet<_> = routes.clone().flat_map(local_ips).collect();
+    let ranges: HashSet<_> = routes.clone().flat_map(|route| route.sources.iter().flatten()).collect();
+    let own = |route: &Route| 2 + usize::from(route.external.is_some()) + route.all_backends().count();
+    // A range has an element for each end.
+    routes.map(own).sum::<usize>() + hairpins.len() + 2 * ranges.len()
 }
 
 pub(crate) async fn is_available() -> bool {

@@ -6,7 +6,7 @@ use crate::plan::{NAMESPACE_BYTES_MAX, Plan, plan};
 use crate::route::{Frontend, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
-use crate::{Mode, Options, affinity, iptables, metrics};
+use crate::{Mode, Options, affinity, cost, metrics};
 use api_client::{Budget, Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
@@ -57,7 +57,7 @@ pub(crate) struct Proxy {
     pending: Arc<Pending>,
     pub(crate) table: Table,
     memory: Budget<NAMESPACE_BYTES_MAX>,
-    iptables: Budget<{ iptables::NAMESPACE_COST_MAX }>,
+    rules: Budget<{ cost::NAMESPACE_MAX }>,
     affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
     listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
@@ -104,7 +104,7 @@ impl Proxy {
             pending,
             table: Table::default(),
             memory: Budget::default(),
-            iptables: Budget::default(),
+            rules: Budget::default(),
             affinity: Budget::default(),
             listeners: Budget::default(),
             sockets,
@@ -211,9 +211,8 @@ impl Proxy {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints in the namespace: this Service is not served");
             plan.routes.clear();
         }
-        let cost = if mode == Mode::Iptables { plan.routes.values().map(iptables::cost).sum() } else { 0 };
-        if !self.pending.reserve(&mut self.iptables, key, cost) {
-            tracing::warn!(service = %key, "too many rules of iptables in the namespace: this Service is not served");
+        if !self.pending.reserve(&mut self.rules, key, cost::of(plan, mode)) {
+            tracing::warn!(service = %key, "too many rules in the namespace: this Service is not served");
             plan.routes.clear();
         }
         let sets = plan.routes.values().map(|route| affinity::sets(route, mode)).sum();

@@ -70,6 +70,23 @@ fn the_routes_of_a_namespace_are_limited() {
 }
 
 #[test]
+fn the_nftables_elements_of_a_namespace_are_limited() {
+    let Some(lab) = Lab::new("elements") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let ports: Vec<_> = (1..=750).map(|port| json!({"port": port})).collect();
+    let endpoints: Vec<_> = (1..=200).map(|host| json!({"addresses": [format!("10.42.1.{host}")]})).collect();
+    for (number, namespace, served) in [(1, "a", 750), (2, "a", 750), (3, "a", 0), (4, "b", 750)] {
+        let name = format!("web-{number}");
+        let metadata = json!({"namespace": namespace, "name": name, "labels": {"kubernetes.io/service-name": name}});
+        let slice =
+            json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": endpoints});
+        node.informers.slices.apply(from_value(slice).unwrap());
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
+        assert_eq!(node.changed_routes(namespace, &name, json!({"spec": spec})), served, "{name}");
+    }
+}
+
+#[test]
 fn the_iptables_chains_of_a_namespace_are_limited() {
     let Some(lab) = Lab::new("chains") else { return };
     let mut node = Node::new(&lab, Mode::Iptables);
