@@ -49,12 +49,13 @@ impl Sockets {
     pub(crate) fn new(options: &Options, supervisor: &Supervisor) -> Self {
         let local = [IpAddr::V4(host::LOCAL_V4), IpAddr::V6(host::LOCAL_V6)];
         let own = options.node_addresses.iter().copied().chain(local).map(IpNet::from);
+        let internal: Arc<[IpNet]> = own.chain(options.pod_cidrs.iter().copied()).collect();
         Self {
             listeners: HashMap::new(),
             waiting: BTreeMap::new(),
-            internal: own.chain(options.pod_cidrs.iter().copied()).collect(),
-            tcp_quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
-            udp_quota: Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX),
+            tcp_quota: flow_quota(options, Arc::clone(&internal)),
+            udp_quota: flow_quota(options, Arc::clone(&internal)),
+            internal,
             supervisor: supervisor.clone(),
         }
     }
@@ -97,6 +98,18 @@ impl Sockets {
     }
 }
 
+/// A quota in which an IPv6 /64 is one client, except for the addresses of this node and its pods.
+fn flow_quota(options: &Options, internal: Arc<[IpNet]>) -> Quota {
+    if options.has_foreign_cni {
+        // Any address can be that of a pod.
+        return Quota::new(FLOWS_MAX, FLOWS_PER_CLIENT_MAX);
+    }
+    Quota::grouped(FLOWS_MAX, FLOWS_PER_CLIENT_MAX, move |client: IpAddr| {
+        let is_internal = internal.iter().any(|network| network.contains(&client));
+        if is_internal { client } else { daemon::addresses::network(client) }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,6 +126,29 @@ mod tests {
         let forged = (0..).map(|number: u32| IpAddr::from(number.to_be_bytes()));
         let _flows: Vec<_> = forged.map_while(|client| udp.take(client)).collect();
         assert!(tcp.take(IpAddr::from([192, 0, 2, 1])).is_some());
+    }
+
+    #[tokio::test]
+    async fn an_ipv6_network_is_one_client_except_for_the_node_and_its_pods() {
+        for (first, second, has_foreign_cni, is_shared) in [
+            ("2001:db8::2", "2001:db8::3", false, true),
+            ("2001:db8::2", "2001:db8:0:1::2", false, false),
+            ("2001:db8::2", "2001:db8::1", false, false),
+            ("fd42::2", "fd42::3", false, false),
+            ("fd43::2", "fd43::3", true, false),
+        ] {
+            let options = Options {
+                node_addresses: vec!["2001:db8::1".parse().unwrap()],
+                pod_cidrs: vec!["fd42::/64".parse().unwrap()],
+                has_foreign_cni,
+                ..Options::default()
+            };
+            let sockets = Sockets::new(&options, &Supervisor::new());
+            for quota in [&sockets.tcp_quota, &sockets.udp_quota] {
+                let _slot = quota.take(first.parse().unwrap()).unwrap();
+                assert_eq!(quota.held(second.parse().unwrap()), usize::from(is_shared), "{second}");
+            }
+        }
     }
 
     #[tokio::test]

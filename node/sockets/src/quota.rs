@@ -9,12 +9,12 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// A number of slots. Clones share them.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Quota<K = IpAddr> {
     total_max: usize,
     per_client_max: usize,
     /// Clients with the same result count as one.
-    group: fn(K) -> K,
+    group: Option<Arc<dyn Fn(K) -> K + Send + Sync>>,
     used: Arc<Mutex<Used<K>>>,
 }
 
@@ -39,14 +39,23 @@ struct Used<K> {
 impl Quota {
     /// A quota for clients outside of the cluster, each of which can have all addresses of an IPv6 /64. The pods of a node share one.
     pub fn per_network(total_max: usize, per_client_max: usize) -> Self {
-        Self { group: daemon::addresses::network, ..Self::new(total_max, per_client_max) }
+        Self::grouped(total_max, per_client_max, daemon::addresses::network)
+    }
+
+    /// A quota in which addresses with the same result of `group` count as one client.
+    pub fn grouped(
+        total_max: usize,
+        per_client_max: usize,
+        group: impl Fn(IpAddr) -> IpAddr + Send + Sync + 'static,
+    ) -> Self {
+        Self { group: Some(Arc::new(group)), ..Self::new(total_max, per_client_max) }
     }
 }
 
 impl<K: Clone + Eq + Hash> Quota<K> {
     pub fn new(total_max: usize, per_client_max: usize) -> Self {
         let used = Arc::new(Mutex::new(Used { total: 0, next_id: 0, by_client: HashMap::new() }));
-        Self { total_max, per_client_max, group: |client| client, used }
+        Self { total_max, per_client_max, group: None, used }
     }
 
     /// Returns `None` if one of the limits is reached.
@@ -67,7 +76,7 @@ impl<K: Clone + Eq + Hash> Quota<K> {
 
     /// Number of slots that the client holds.
     pub fn held(&self, client: K) -> usize {
-        self.used.lock().by_client.get(&(self.group)(client)).map_or(0, BTreeMap::len)
+        self.used.lock().by_client.get(&self.group_of(client)).map_or(0, BTreeMap::len)
     }
 
     /// Number of further slots that the client could take.
@@ -76,8 +85,15 @@ impl<K: Clone + Eq + Hash> Quota<K> {
         own.min(self.total_max - self.used.lock().total)
     }
 
+    fn group_of(&self, client: K) -> K {
+        match &self.group {
+            Some(group) => group(client),
+            None => client,
+        }
+    }
+
     fn take_slot(&self, client: K, may_evict: bool, evicted: CancellationToken) -> Option<Slot<K>> {
-        let group = (self.group)(client.clone());
+        let group = self.group_of(client.clone());
         let mut used = self.used.lock();
         let own = used.by_client.get(&group).map_or(0, BTreeMap::len);
         if own >= self.per_client_max {
