@@ -7,7 +7,10 @@ use crate::container_setup::storage::Folder;
 use crate::pods::worker::Shared;
 use crate::tasks;
 use daemon::{OnError, Supervisor, TaskKind};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use node_cri::SandboxStatus;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
@@ -29,6 +32,18 @@ pub(super) struct Found {
 impl Found {
     fn is_empty(&self) -> bool {
         self.sandboxes.is_empty() && self.folders.is_empty()
+    }
+
+    fn pod_uids(&self) -> BTreeSet<String> {
+        let of_sandboxes = self.sandboxes.iter().map(|sandbox| sandbox.uid.clone());
+        of_sandboxes.chain(self.folders.iter().map(|folder| folder.pod_uid().to_owned())).collect()
+    }
+
+    fn of_pod(&self, uid: &str) -> Self {
+        Self {
+            sandboxes: self.sandboxes.iter().filter(|sandbox| sandbox.uid == uid).cloned().collect(),
+            folders: self.folders.iter().filter(|folder| folder.pod_uid() == uid).cloned().collect(),
+        }
     }
 }
 
@@ -101,22 +116,47 @@ async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<F
     }
 }
 
+/// Runs one removal per pod, all concurrently: an NFS server can delay an unmount for any time.
 async fn remove(shared: Arc<Shared>, mut unwanted: watch::Receiver<Found>) {
-    let (mut left, mut wait) = (Found::default(), RETRY);
+    let (mut removals, mut in_progress) = (FuturesUnordered::new(), BTreeSet::<String>::new());
     loop {
-        tokio::select! {
-            // The new list includes everything that is left.
-            changed = unwanted.changed() => match changed {
-                Ok(()) => (left, wait) = (unwanted.borrow_and_update().clone(), RETRY),
-                Err(_) => return,
-            },
-            () = tokio::time::sleep(wait), if !left.is_empty() => wait = (wait * 2).min(RETRY_MAX),
+        let uids = unwanted.borrow_and_update().pod_uids();
+        for uid in uids {
+            if in_progress.insert(uid.clone()) {
+                removals.push(remove_pod(Arc::clone(&shared), uid, unwanted.clone()));
+            }
         }
-        left = try_to_remove(&shared, left, || unwanted.has_changed().unwrap_or(true)).await;
+        loop {
+            tokio::select! {
+                changed = unwanted.changed() => match changed {
+                    Ok(()) => break,
+                    Err(_) => return,
+                },
+                Some(uid) = removals.next() => {
+                    in_progress.remove(&uid);
+                }
+            }
+        }
     }
 }
 
-/// Tries to remove everything once, and returns the rest. A pod's folders stay until all of its sandboxes are removed.
+/// Retries the removal of one pod until it succeeds or the pod is no longer listed. Returns the UID.
+async fn remove_pod(shared: Arc<Shared>, uid: String, mut unwanted: watch::Receiver<Found>) -> String {
+    let (mut left, mut wait) = (unwanted.borrow_and_update().of_pod(&uid), RETRY);
+    loop {
+        left = try_to_remove(&shared, left, || unwanted.has_changed().unwrap_or(true)).await;
+        if left.is_empty() {
+            return uid;
+        }
+        tokio::select! {
+            // The new list includes everything that is left.
+            Ok(()) = unwanted.changed() => (left, wait) = (unwanted.borrow_and_update().of_pod(&uid), RETRY),
+            () = tokio::time::sleep(wait) => wait = (wait * 2).min(RETRY_MAX),
+        }
+    }
+}
+
+/// Tries once to remove everything of a pod, and returns the rest. Its folders stay until all of its sandboxes are removed.
 ///
 /// When `is_outdated` returns true, only the current removal is finished: a list that is often replaced must not interrupt
 /// a slow one again and again.
@@ -139,7 +179,7 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
     }
     let Some(setup) = &shared.setup else { return left };
     for folder in found.folders {
-        if is_outdated() || left.sandboxes.iter().any(|sandbox| sandbox.uid == folder.pod_uid()) {
+        if is_outdated() || !left.sandboxes.is_empty() {
             left.folders.push(folder);
             continue;
         }
@@ -159,11 +199,32 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::container_setup::ContainerSetup;
+    use crate::container_setup::storage::IMAGE;
     use crate::events::Recorder;
     use crate::testing::api::FakeApi;
     use crate::testing::options;
     use crate::testing::runtime::{Fault, FaultyRuntime};
+    use crate::volumes::{pod_folder, volume_folder};
     use node_cri::{Runtime, SandboxConfig};
+    use std::fs;
+    use std::path::Path;
+
+    fn shared(root: &Path, runtime: &FaultyRuntime) -> Shared {
+        let (options, real) = options(root);
+        let (client, options) = (FakeApi::new([]).client(), Arc::new(options));
+        Shared {
+            setup: Some(Arc::new(ContainerSetup::new(client.clone(), Arc::clone(&options), real))),
+            client,
+            runtime: Arc::new(runtime.clone()),
+            recorder: Recorder::disconnected(),
+            options,
+            runtime_name: String::new(),
+            roster: Default::default(),
+            cgroups: None,
+            state: Default::default(),
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_new_list_of_pods_does_not_interrupt_a_slow_removal() {
@@ -171,17 +232,7 @@ mod tests {
         let deleted = SandboxConfig { uid: "deleted".to_owned(), ..SandboxConfig::default() };
         runtime.inner.run_pod_sandbox(&deleted).await.unwrap();
         runtime.inject("stop_pod_sandbox", Fault::Takes(Duration::from_secs(10)));
-        let shared = Arc::new(Shared {
-            client: FakeApi::new([]).client(),
-            runtime: Arc::new(runtime.clone()),
-            recorder: Recorder::disconnected(),
-            options: Arc::new(options(folder.path()).0),
-            setup: None,
-            runtime_name: String::new(),
-            roster: Default::default(),
-            cgroups: None,
-            state: Default::default(),
-        });
+        let shared = Arc::new(Shared { setup: None, ..shared(folder.path(), &runtime) });
         let supervisor = Supervisor::new();
         let mut orphans = Some(Orphans::new(&shared, &supervisor));
         for _ in 0..4 {
@@ -191,5 +242,24 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
         assert_eq!(runtime.inner.list_pod_sandboxes(None).await.unwrap(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hanging_unmount_does_not_block_the_removal_of_other_orphans() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+        fs::create_dir_all(volume_folder(root.path(), "hanging", IMAGE, "v")).unwrap();
+        runtime.inject("unmount_image", Fault::Hangs);
+        let (sender, unwanted) = watch::channel(Found::default());
+        let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), unwanted));
+        for (other, starts_unmount) in [("other", true), ("later", false)] {
+            runtime.forget_calls();
+            fs::create_dir_all(pod_folder(root.path(), other)).unwrap();
+            let folders = ["hanging", other].map(|uid| Folder::Pod(uid.to_owned())).to_vec();
+            sender.send_replace(Found { sandboxes: Vec::new(), folders });
+            // The paused clock advances only when no work is left.
+            assert!(tokio::time::timeout(RETRY_MAX, &mut removal).await.is_err());
+            assert!(!pod_folder(root.path(), other).exists(), "{other}");
+            assert_eq!(runtime.was_called("unmount_image"), starts_unmount);
+        }
     }
 }
