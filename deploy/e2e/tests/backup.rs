@@ -172,3 +172,23 @@ async fn clients_continue_after_a_server_is_restored_from_a_backup_under_load() 
     ensure!(succeeds(&kubectl)?.trim() == format!("configmap/{}", written[0].0));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_warns_if_no_quorum_confirmed_the_backup() -> Result<()> {
+    let restore_warns = |data_dir: &Path| -> Result<bool> {
+        let folder = tempfile::tempdir()?;
+        let (backup, new) = (folder.path().join("backup"), folder.path().join("new"));
+        succeeds(&raftsman(&["backup", "save"], &[&backup, Path::new("--data-dir"), data_dir])?)?;
+        let restored = raftsman(&["restore"], &[&backup, Path::new("--data-dir"), &new])?;
+        succeeds(&restored)?;
+        Ok(String::from_utf8_lossy(&restored.stderr).contains("warning: no quorum confirmed this backup"))
+    };
+    let mut server = Server::start(0).await?;
+    server.restart_after(|data_dir| {
+        ensure!(!restore_warns(data_dir)?, "a warning about a complete backup");
+        // Without the log, the newest writes are unknown.
+        std::fs::remove_dir_all(data_dir.join("store/wal"))?;
+        ensure!(restore_warns(data_dir)?, "no warning about an incomplete backup");
+        Ok(std::fs::remove_dir_all(data_dir)?)
+    })
+}

@@ -64,10 +64,14 @@ impl Save {
         let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
         let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
-        if archive.manifest().is_some_and(|manifest| !manifest.is_complete) {
-            eprintln!("warning: no quorum confirmed this backup: the newest writes may be missing");
-        }
+        warn_if_unconfirmed(&archive);
         Ok(())
+    }
+}
+
+pub(crate) fn warn_if_unconfirmed(archive: &Archive) {
+    if archive.manifest().is_some_and(|manifest| !manifest.is_complete) {
+        eprintln!("warning: no quorum confirmed this backup: the newest writes may be missing");
     }
 }
 

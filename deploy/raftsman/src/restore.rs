@@ -5,7 +5,7 @@
 mod settings;
 mod staging;
 
-use crate::backup::{SETTINGS_FILE, attached};
+use crate::backup::{SETTINGS_FILE, attached, warn_if_unconfirmed};
 use crate::config;
 use anyhow::{Context, Result};
 use clap::Args;
@@ -82,6 +82,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin: Origin, is_server: bool) {
+    warn_if_unconfirmed(archive);
     let dir = arguments.data_dir.display();
     println!("restored {} keys of revision {} to {dir}", restored.keys, archive.revision());
     println!("cluster {:x} continues at revision {}", restored.identity.cluster_id, restored.revision);
