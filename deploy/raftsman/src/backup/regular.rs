@@ -84,7 +84,7 @@ struct Files {
 }
 
 impl Files {
-    /// All backups with their times, oldest first.
+    /// All confirmed backups with their times, oldest first.
     fn list(&self) -> Result<Vec<(Timestamp, PathBuf)>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir).with_context(|| format!("cannot read {}", self.dir.display()))? {
@@ -107,6 +107,9 @@ impl Files {
     }
 
     /// Writes a new backup and removes the oldest ones. Returns the time in its name.
+    ///
+    /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
+    /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left.
     async fn add(&self, settings: &BackupConfig, data_dir: &Path, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         files::create_folder_of_any_owner(&self.dir)?;
@@ -121,10 +124,28 @@ impl Files {
             Ok(target.paced(BYTES_PER_SECOND_MAX))
         };
         let (target, saved) = backups.save(attached, open).await?;
+        if !saved.manifest.is_complete {
+            let file = self.unconfirmed();
+            tokio::task::spawn_blocking(move || target.commit_as(file)).await??;
+            bail!("no quorum confirmed {}: the newest writes may be missing", self.unconfirmed().display());
+        }
         tokio::task::spawn_blocking(move || target.commit()).await??;
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
         self.keep_newest(settings.count, Timestamp::now())?;
+        self.remove_unconfirmed()?;
         Ok(time)
+    }
+
+    fn unconfirmed(&self) -> PathBuf {
+        self.dir.join(format!("{}-unconfirmed.{EXTENSION}", self.server))
+    }
+
+    fn remove_unconfirmed(&self) -> Result<()> {
+        let path = self.unconfirmed();
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+        }
     }
 
     /// Removes all but the newest backups. Those from the future are the oldest: they were written before the clock was
@@ -173,7 +194,7 @@ impl Metrics {
         let metrics = Self {
             succeeded: IntGauge::new(
                 "raftsman_backup_last_success_timestamp_seconds",
-                "Time of the newest regular backup; 0 if there is none.",
+                "Time of the newest regular backup that a quorum confirmed; 0 if there is none.",
             )?,
             failed: IntCounter::new("raftsman_backup_failures_total", "Regular backups that failed.")?,
         };
@@ -218,6 +239,34 @@ mod tests {
         supervisor.wait(Duration::from_secs(10)).await;
         let (_, newest) = files.list().unwrap().pop().expect("a backup");
         store::backup::Archive::open(&newest).unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_without_a_quorum_is_a_failure_and_replaces_no_confirmed_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
+        let files = Files { dir: settings.dir.clone(), server: "a".to_owned() };
+        let supervisor = Supervisor::new();
+        let healthy = store::start(store::Config::single(folder.path().join("healthy")), &supervisor).await.unwrap();
+        let one_of_two = store::Config {
+            initial_cluster: crate::config::parse_cluster("default=http://127.0.0.1:1,b=http://127.0.0.1:2").unwrap(),
+            listen_peer_urls: vec!["http://127.0.0.1:0".to_owned()],
+            ..store::Config::single(folder.path().join("cut-off"))
+        };
+        let cut_off = store::start(one_of_two, &supervisor).await.unwrap();
+        files.add(&settings, folder.path(), &healthy.backups()).await.unwrap();
+        let confirmed = files.list().unwrap();
+
+        let error = files.add(&settings, folder.path(), &cut_off.backups()).await.unwrap_err();
+        assert!(error.to_string().contains("no quorum"), "{error:#}");
+        assert_eq!(files.list().unwrap(), confirmed, "the time of the last success is read from this list");
+        let unconfirmed = settings.dir.join("a-unconfirmed.backup");
+        assert!(!store::backup::Archive::open(&unconfirmed).unwrap().manifest().unwrap().is_complete);
+
+        files.add(&settings, folder.path(), &healthy.backups()).await.unwrap();
+        assert!(!unconfirmed.exists());
+        cut_off.shut_down().await;
+        healthy.shut_down().await;
     }
 
     #[test]

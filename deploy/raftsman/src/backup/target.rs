@@ -65,6 +65,12 @@ impl Target {
         })();
         committed.with_context(|| format!("cannot write {}", self.path.display()))
     }
+
+    /// Like [`Self::commit`], with another path in the same folder.
+    pub(super) fn commit_as(mut self, path: PathBuf) -> Result<()> {
+        self.path = path;
+        self.commit()
+    }
 }
 
 /// Removes the part that an interrupted backup has left. Other files may have the same name, for example in `/tmp`, where other users
