@@ -5,7 +5,7 @@ use crate::auth::authz::rule::ITEM_BYTES;
 use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
 use serde::Deserialize;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -108,12 +108,15 @@ struct Rules {
 #[derive(Debug, Default)]
 struct Scope {
     bindings: HashMap<String, Arc<Bound>>,
-    users: HashMap<String, Vec<Held>>,
-    groups: HashMap<String, Vec<Held>>,
+    users: HashMap<String, HeldList>,
+    groups: HashMap<String, HeldList>,
+    last_serial: u64,
 }
 
 #[derive(Debug)]
 struct Bound {
+    /// Increases with each binding that is added to the scope.
+    serial: u64,
     name: String,
     binding: Binding,
 }
@@ -126,6 +129,43 @@ struct Held {
     subject: usize,
 }
 
+/// The bindings of one user or group. A removal neither scans nor shifts the list, because a tenant can name the same thousand
+/// subjects in thousands of bindings, and all decisions wait for a change.
+#[derive(Debug, Default)]
+struct HeldList {
+    /// Sorted by [`Bound::serial`].
+    slots: Vec<(u64, Option<Held>)>,
+    /// Number of empty slots; at most half of all.
+    removed: usize,
+}
+
+impl HeldList {
+    fn iter(&self) -> impl Iterator<Item = &Held> {
+        self.slots.iter().filter_map(|(_, held)| held.as_ref())
+    }
+
+    fn push(&mut self, bound: &Arc<Bound>, subject: usize) {
+        // Most subjects have only one binding.
+        if self.slots.is_empty() {
+            self.slots.reserve_exact(1);
+        }
+        // A binding can name the same subject thousands of times.
+        if self.slots.last().is_none_or(|(serial, _)| *serial != bound.serial) {
+            self.slots.push((bound.serial, Some(Held { bound: Arc::clone(bound), subject })));
+        }
+    }
+
+    fn remove(&mut self, bound: &Bound) {
+        let Ok(at) = self.slots.binary_search_by_key(&bound.serial, |(serial, _)| *serial) else { return };
+        self.removed += usize::from(self.slots[at].1.take().is_some());
+        if self.removed * 2 > self.slots.len() {
+            self.slots.retain(|(_, held)| held.is_some());
+            self.slots.shrink_to_fit();
+            self.removed = 0;
+        }
+    }
+}
+
 /// The binding that allows a request. Its `Display` is the reason that kube-apiserver returns.
 #[derive(Debug)]
 pub struct Grant<'a> {
@@ -135,7 +175,7 @@ pub struct Grant<'a> {
 
 impl fmt::Display for Grant<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Bound { name, binding } = &*self.held.bound;
+        let Bound { name, binding, .. } = &*self.held.bound;
         let subject = &binding.subjects[self.held.subject];
         let (kind, binding_name) = match self.namespace {
             "" => ("ClusterRoleBinding", quote(name)),
@@ -173,14 +213,11 @@ impl Policy {
     pub fn set_binding(&mut self, namespace: &str, name: &str, binding: Binding) {
         self.remove_binding(namespace, name);
         let scope = self.scopes.entry(namespace.to_owned()).or_default();
-        let bound = Arc::new(Bound { name: name.to_owned(), binding });
+        scope.last_serial += 1;
+        let bound = Arc::new(Bound { serial: scope.last_serial, name: name.to_owned(), binding });
         for (index, subject) in bound.binding.subjects.iter().enumerate() {
             let Some((map, key)) = scope.entry_of(subject, namespace) else { continue };
-            let held = map.entry(key).or_default();
-            // A binding can name the same subject thousands of times.
-            if held.last().is_none_or(|last| !Arc::ptr_eq(&last.bound, &bound)) {
-                held.push(Held { bound: Arc::clone(&bound), subject: index });
-            }
+            map.entry(key).or_default().push(&bound, index);
         }
         scope.bindings.insert(name.to_owned(), bound);
     }
@@ -188,15 +225,11 @@ impl Policy {
     pub fn remove_binding(&mut self, namespace: &str, name: &str) {
         let Some(scope) = self.scopes.get_mut(namespace) else { return };
         let Some(bound) = scope.bindings.remove(name) else { return };
-        let mut seen = HashSet::new();
         for subject in &bound.binding.subjects {
             let Some((map, key)) = scope.entry_of(subject, namespace) else { continue };
-            if !seen.insert((&subject.kind, key.clone())) {
-                continue;
-            }
             if let Some(held) = map.get_mut(&key) {
-                held.retain(|held| !Arc::ptr_eq(&held.bound, &bound));
-                if held.is_empty() {
+                held.remove(&bound);
+                if held.slots.is_empty() {
                     map.remove(&key);
                 }
             }
@@ -306,11 +339,11 @@ impl Policy {
 impl Scope {
     fn held<'a>(&'a self, user: &'a UserInfo) -> impl Iterator<Item = &'a Held> {
         let groups = user.groups.iter().filter_map(move |group| self.groups.get(group));
-        self.users.get(&user.name).into_iter().chain(groups).flatten()
+        self.users.get(&user.name).into_iter().chain(groups).flat_map(HeldList::iter)
     }
 
     /// The index and the key for a subject; `None` for an invalid one.
-    fn entry_of(&mut self, subject: &Subject, namespace: &str) -> Option<(&mut HashMap<String, Vec<Held>>, String)> {
+    fn entry_of(&mut self, subject: &Subject, namespace: &str) -> Option<(&mut HashMap<String, HeldList>, String)> {
         match subject.kind.as_str() {
             "User" => Some((&mut self.users, subject.name.clone())),
             "Group" => Some((&mut self.groups, subject.name.clone())),
@@ -337,4 +370,33 @@ fn names<'a>(
         .filter(|(namespace, _)| namespace.is_empty() == cluster)
         .flat_map(|(namespace, names)| names.map(move |name| (namespace.clone(), name.clone())))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: each change scanned all bindings of the subject, here 10^11 in total.
+    #[test]
+    fn many_bindings_of_one_subject_are_removed_in_linear_time() {
+        const BINDINGS: usize = 450_000;
+        let user = UserInfo::service_account("n", "a", "1");
+        let subject = Subject { kind: "User".into(), name: user.name.clone(), ..Subject::default() };
+        let binding = Binding { subjects: vec![subject], ..Binding::default() };
+        let mut policy = Policy::default();
+        for index in 0..BINDINGS {
+            policy.set_binding("n", &index.to_string(), binding.clone());
+        }
+        for index in 3..BINDINGS {
+            policy.remove_binding("n", &index.to_string());
+        }
+        policy.set_binding("n", "1", binding);
+        let names: Vec<&str> = policy.held(&user, "n").map(|(_, held)| held.bound.name.as_str()).collect();
+        assert_eq!(names, ["0", "2", "1"]);
+
+        for name in ["0", "1", "2"] {
+            policy.set_binding("n", name, Binding::default());
+        }
+        assert!(policy.scopes["n"].users.is_empty());
+    }
 }
