@@ -17,6 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay before the next attempt after a watch ended or failed. Until it succeeds, the last known policy is used.
 const RETRY_MILLISECONDS: u64 = 500;
+/// Size of changed objects after which a kind yields. The kinds share a task, so a steady backlog of RoleBindings would otherwise
+/// keep a deleted ClusterRoleBinding in force. A yield after each event would let the policy fall behind on a busy server.
+const TURN_BYTES_MAX: usize = 1 << 20;
 
 /// Failure to read the policy.
 #[derive(Debug, thiserror::Error)]
@@ -140,6 +143,7 @@ impl Kind {
 
     /// Applies events until the watch ends, and returns the reason.
     async fn apply(&mut self, mut watch: Watch, authorizer: &Authorizer) -> String {
+        let mut turn_bytes = 0;
         while let Some(item) = watch.next().await {
             match (item.kind(), item.object()) {
                 (EventKind::Added | EventKind::Modified, Some(object)) => self.set(authorizer, object),
@@ -152,6 +156,11 @@ impl Kind {
                 _ => {}
             }
             self.revision = item.revision();
+            turn_bytes += item.object().map_or(0, |object| object.json_bytes_max());
+            if turn_bytes >= TURN_BYTES_MAX {
+                turn_bytes = 0;
+                tokio::task::yield_now().await;
+            }
         }
         "the server closed the watch".to_owned()
     }
@@ -176,5 +185,31 @@ impl Kind {
             Content::Role => policy.remove_role(namespace, name),
             Content::Binding => policy.remove_binding(namespace, name),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::{ContinueKey, NewObject};
+    use futures::FutureExt;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn a_backlog_of_role_bindings_yields_to_the_other_kinds() {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let Feed { kinds: [.., mut bindings], authorizer } = Feed::new(&storage, Arc::default());
+        bindings.load(&authorizer).await.unwrap();
+        let watch = bindings.open().await.unwrap();
+        for name in ["a", "b", "c"] {
+            let value = json!({"metadata": {"name": name, "namespace": "n", "uid": name},
+                "subjects": [{"kind": "User", "name": "u".repeat(600_000)}]});
+            let new = NewObject { value: &value, fields: Default::default() };
+            bindings.store.create(Some("n"), name, new, None).await.unwrap();
+        }
+        bindings.store.catch_up().await.unwrap();
+
+        assert_eq!(bindings.apply(watch, &authorizer).now_or_never(), None);
+        assert_eq!(authorizer.read(|policy| policy.binding_names(false).len()), 2);
     }
 }
