@@ -6,6 +6,7 @@ use api_client::volumes::{
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Name of the provisioner in StorageClasses.
@@ -41,7 +42,8 @@ pub(super) fn volume(
     if spec.volume_mode.as_deref() == Some("Block") {
         return Err("only volumes with a file system are supported".to_owned());
     }
-    let modes = spec.access_modes.unwrap_or_default();
+    // Repeated modes could fill the volume object to the size limit of the store, where it cannot be marked for deletion.
+    let modes: BTreeSet<String> = spec.access_modes.into_iter().flatten().collect();
     if modes.iter().any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod")) {
         return Err("only the access modes ReadWriteOnce and ReadWriteOncePod are supported".to_owned());
     }
@@ -133,6 +135,13 @@ mod tests {
         let mut other = claim.clone();
         other.metadata.annotations.as_mut().unwrap().remove(SELECTED_NODE);
         assert_eq!(node_of_claim(&other), None, "no pod uses it yet");
+    }
+
+    #[test]
+    fn repeated_access_modes_do_not_enlarge_a_volume() {
+        let claim = claim(json!({"accessModes": ["ReadWriteOnce", "ReadWriteOnce"]}));
+        let volume = volume(&claim, "Delete", "n1", Path::new("/s/pvc-u1")).unwrap();
+        assert_eq!(volume["spec"]["accessModes"], json!(["ReadWriteOnce"]));
     }
 
     #[test]
