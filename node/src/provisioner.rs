@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub use class::create_class;
 pub use plan::NAME;
 
-/// Claims and volumes processed at a time.
+/// Workers for claims. Volumes have as many of their own, because a tenant decides how long the removal of its files takes.
 const WORKERS: usize = 4;
 /// Mode of the folder with all volumes. Only root may enter it: containers reach their volumes by mounts.
 const ROOT_MODE: u32 = 0o700;
@@ -50,23 +50,26 @@ pub fn start(client: Client, nodes: Nodes, supervisor: &Supervisor) {
         client,
         nodes,
     });
-    let queue = Queue::new("local_path_provisioner");
-    let keys = queue.clone();
+    let (claims, removals) = (Queue::new("local_path_provisioner"), Queue::new("local_path_removals"));
+    let keys = claims.clone();
     provisioner.claims.on_change(move |delta| {
         if node_of_claim(delta.object()).is_some() {
             keys.add(Key::of(delta.object().as_ref()));
         }
     });
-    let keys = queue.clone();
+    let keys = removals.clone();
     provisioner.volumes.on_change(move |delta| {
         if removal(delta.object()) != Removal::Keep {
             keys.add(Key::of(delta.object().as_ref()));
         }
     });
-    worker::start(&queue, WORKERS, supervisor, move |key| {
+    for queue in [claims, removals] {
         let provisioner = Arc::clone(&provisioner);
-        async move { provisioner.reconcile(key).await }
-    });
+        worker::start(&queue, WORKERS, supervisor, move |key| {
+            let provisioner = Arc::clone(&provisioner);
+            async move { provisioner.reconcile(key).await }
+        });
+    }
 }
 
 struct Provisioner {
@@ -204,7 +207,9 @@ mod tests {
     use api_client::volumes::{PROVISIONER, SELECTED_NODE};
     use axum::http::{Method, Request, Response};
     use kube::client::Body;
-    use serde_json::json;
+    use serde_json::{Value, json};
+    use std::time::Duration;
+    use tokio_util::sync::CancellationToken;
     use tower::{ServiceExt, service_fn};
 
     const CLASS: &str = "/apis/storage.k8s.io/v1/storageclasses/c";
@@ -263,6 +268,53 @@ mod tests {
             assert!(matches!(outcome, Err(kube::Error::Api(status)) if status.code == code), "{code}");
             assert_eq!((server.get(VOLUME).is_some(), has_folder), (is_stored, is_kept), "{code}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_claim_gets_its_volume_while_removals_do_not_end() {
+        let claim = |uid: usize| {
+            let annotations = json!({PROVISIONER[0]: NAME, SELECTED_NODE: "n1"});
+            json!({"metadata": {"name": "data", "namespace": "a", "uid": uid.to_string(), "annotations": annotations},
+                "spec": {"storageClassName": "c", "resources": {"requests": {"storage": "1Gi"}}}})
+        };
+        let event = |object: Value| json!({"type": "ADDED", "object": object}).to_string() + "\n";
+        let released = (0..WORKERS).map(|uid| {
+            let claim = serde_json::from_value(claim(uid)).unwrap();
+            let mut volume = plan::volume(&claim, "Delete", "n1", Path::new(SIMULATED)).unwrap();
+            volume["status"] = json!({"phase": "Released"});
+            event(volume)
+        });
+        let (volumes, claims) = (released.collect::<String>(), event(claim(WORKERS)));
+        let (removing, created) = (CancellationToken::new(), CancellationToken::new());
+        let state = (volumes, claims, removing, created.clone());
+        // Shows the claim after the removals have begun, and never responds to a write.
+        let service = service_fn(move |request: Request<Body>| {
+            let (volumes, claims, removing, created) = state.clone();
+            let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+            async move {
+                let body: String = match (method.as_str(), path.as_str()) {
+                    ("GET", CLASS) => json!({"provisioner": NAME}).to_string(),
+                    ("GET", "/api/v1/persistentvolumes") => volumes,
+                    ("GET", "/api/v1/persistentvolumeclaims") => {
+                        removing.cancelled().await;
+                        claims
+                    }
+                    ("POST", "/api/v1/persistentvolumes") => {
+                        created.cancel();
+                        std::future::pending().await
+                    }
+                    _ => {
+                        removing.cancel();
+                        std::future::pending().await
+                    }
+                };
+                Ok::<_, io::Error>(Response::new(Body::from(body.into_bytes())))
+            }
+        });
+        let supervisor = Supervisor::new();
+        start(Client::new(service, "default"), Nodes::from([("n1".to_owned(), None)]), &supervisor);
+        tokio::time::timeout(Duration::from_secs(60), created.cancelled()).await.unwrap();
+        supervisor.shut_down();
     }
 
     // proves: SV-01
