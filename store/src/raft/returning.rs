@@ -12,8 +12,12 @@ use tokio::time::{Instant, timeout_at};
 /// After a round with fewer clients, the next one does not wait. It would save little, and timers are only exact to a millisecond.
 /// The simulation has few clients, and must reach the wait too.
 const CLIENTS_MIN: usize = if cfg!(simulation) { 3 } else { 16 };
+/// Replaces [`CLIENTS_MIN`] for slow clients. They return one by one, so without the wait their rounds would rarely reach that size.
+const SLOW_CLIENTS_MIN: usize = if cfg!(simulation) { 3 } else { 8 };
 /// A round with this many new requests waits for no further ones.
 const ENOUGH_REQUESTS: usize = 256;
+/// Replaces [`ENOUGH_REQUESTS`] for slow clients. If a round waited for all of them, the CPU and the disk would work in turn.
+const ENOUGH_SLOW_REQUESTS: usize = if cfg!(simulation) { 3 } else { 16 };
 /// Time that a round waits for each client. It is short because the wait is wasted if the clients do not return.
 const WAIT_PER_CLIENT: Duration = Duration::from_micros(125);
 /// Time that a round waits for all clients, at most.
@@ -22,8 +26,7 @@ const WAIT_MAX: Duration = Duration::from_millis(10);
 /// Counts the clients that have got a response and have not sent another request. Any request counts as that of such a client.
 #[derive(Default)]
 pub(super) struct ReturningClients {
-    /// True if [`CLIENTS_MIN`] requests are enough for a round. If it waited for all slow clients, the CPU and the disk would work in
-    /// turn. For fast clients, the additional rounds would cost more than they gain.
+    /// True if the clients compute for long between their requests.
     are_slow: bool,
     counts: Mutex<Counts>,
     returned: Notify,
@@ -45,7 +48,8 @@ impl ReturningClients {
 
     /// Records the end of a round. Must be called before its clients get their responses.
     pub(super) fn expect(&self, clients: usize) {
-        if clients >= CLIENTS_MIN {
+        let clients_min = if self.are_slow { SLOW_CLIENTS_MIN } else { CLIENTS_MIN };
+        if clients >= clients_min {
             let wait = WAIT_MAX.min(WAIT_PER_CLIENT * clients.min(ENOUGH_REQUESTS) as u32);
             let mut counts = self.counts.lock();
             counts.expected = counts.expected.max(clients);
@@ -80,7 +84,7 @@ impl ReturningClients {
     }
 
     fn is_enough(&self, counts: &Counts) -> bool {
-        counts.expected == 0 || counts.arrived >= if self.are_slow { CLIENTS_MIN } else { ENOUGH_REQUESTS }
+        counts.expected == 0 || counts.arrived >= if self.are_slow { ENOUGH_SLOW_REQUESTS } else { ENOUGH_REQUESTS }
     }
 }
 
@@ -120,8 +124,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_round_waits_for_only_a_few_slow_clients() {
-        assert_eq!(wait_after(true, 64, CLIENTS_MIN).await, Duration::from_millis(1));
-        assert_eq!(wait_after(true, 64, CLIENTS_MIN - 1).await, 64 * WAIT_PER_CLIENT);
+        assert_eq!(wait_after(true, 64, ENOUGH_SLOW_REQUESTS).await, Duration::from_millis(1));
+        assert_eq!(wait_after(true, 64, ENOUGH_SLOW_REQUESTS - 1).await, 64 * WAIT_PER_CLIENT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_clients_are_awaited_after_smaller_rounds() {
+        assert_eq!(wait_after(true, 8, 0).await, 8 * WAIT_PER_CLIENT);
+        assert_eq!(wait_after(true, 7, 0).await, Duration::ZERO);
+        assert_eq!(wait_after(false, 8, 0).await, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
