@@ -70,7 +70,7 @@ pub(crate) async fn selected<K: Resource>(objects: Vec<Arc<K>>, selects: impl Fn
     kept
 }
 
-/// Lets other tasks run between comparisons with a selector, which can name each of the object's labels.
+/// Consumes tokio's cooperative budget for one selector match, and yields if it is used up.
 pub(crate) async fn charge_comparison(meta: &ObjectMeta) {
     let labels = meta.labels.as_ref().map_or(0, Labels::len);
     for _ in 0..=labels / LABELS_PER_UNIT {

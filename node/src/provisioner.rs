@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub use class::create_class;
 pub use plan::NAME;
 
-/// Workers for claims. Volumes have as many of their own, because a tenant decides how long the removal of its files takes.
+/// Workers per queue. Claims and removals have separate queues, so that slow removals do not block new claims.
 const WORKERS: usize = 4;
 /// Mode of the folder with all volumes. Only root may enter it: containers reach their volumes by mounts.
 const ROOT_MODE: u32 = 0o700;

@@ -1,7 +1,7 @@
 //! Limits the rules in the kernel per namespace. Pure.
 //!
 //! `nft` needs 2.4 KB of memory per element, and the time of `iptables-restore` grows with the product of chains and rules.
-//! If either program is killed, every retry is, too, because it loads all rules.
+//! If either program runs out of memory or time, every retry fails too, because a retry loads all rules.
 
 use crate::plan::Plan;
 use crate::{Mode, iptables, nftables};

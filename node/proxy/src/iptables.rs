@@ -48,7 +48,7 @@ impl Iptables {
         let [mut nat, mut filter] = if self.is_installed { Default::default() } else { base(self.family).await? };
         self.is_installed = true;
         for RouteChange { frontend, old, new } in changes {
-            for part in old.as_deref().map(parts).unwrap_or_default() {
+            for part in old.as_deref().map(chain_suffixes).unwrap_or_default() {
                 nat.chains.insert(self.chain(*frontend, part), false);
             }
             if let Some(route) = new {
@@ -105,9 +105,9 @@ impl Iptables {
     }
 }
 
-/// The share of a route in [`crate::cost::NAMESPACE_MAX`].
+/// The cost of a route, counted against [`crate::cost::NAMESPACE_MAX`].
 pub(crate) fn cost(route: &Route) -> usize {
-    parts(route).len() * CHAIN_COST + route.all_backends().count() + route.sources.as_ref().map_or(0, Vec::len)
+    chain_suffixes(route).len() * CHAIN_COST + route.all_backends().count() + route.sources.as_ref().map_or(0, Vec::len)
 }
 
 pub(crate) async fn is_available() -> bool {
@@ -157,7 +157,7 @@ async fn restore(family: Family, nat: &Script, filter: &Script) -> Result<(), Er
 }
 
 /// The suffixes of the chains that [`Iptables::add_route`] creates.
-fn parts(route: &Route) -> Vec<&'static str> {
+fn chain_suffixes(route: &Route) -> Vec<&'static str> {
     [Some(""), route.sources.is_some().then_some("A"), route.external.is_some().then_some("E")]
         .into_iter()
         .flatten()

@@ -85,7 +85,7 @@ pub(crate) fn as_reported(pod: &Pod) -> Pod {
     pod
 }
 
-/// The limits of a pod with pod-level resources that are higher than in its status.
+/// The pod's limits that are higher in the spec than in `status.resources`. Empty without pod-level resources.
 pub(crate) fn raised_limits(pod: &Pod) -> Amounts {
     let Some(spec) = pod.spec.as_ref().filter(|spec| spec.resources.is_some()) else { return Amounts::new() };
     let reported = resources::read(pod.status.as_ref().and_then(|status| status.resources.as_ref()?.limits.as_ref()));

@@ -129,8 +129,8 @@ struct Held {
     subject: usize,
 }
 
-/// The bindings of one user or group. A removal neither scans nor shifts the list, because a tenant can name the same thousand
-/// subjects in thousands of bindings, and all decisions wait for a change.
+/// The bindings of one user or group. A removal leaves an empty slot; the list is compacted when more than half are empty.
+/// Removals must be fast: they block all authorization, and a tenant can name the same subjects in thousands of bindings.
 #[derive(Debug, Default)]
 struct HeldList {
     /// Sorted by [`Bound::serial`].

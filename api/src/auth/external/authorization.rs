@@ -220,7 +220,8 @@ impl Webhook {
         }
         let status = match self.remote.review(&review, self.timeout).await {
             Ok(status) => status,
-            // The failure policy does not apply: many webhooks repeat the review, so a long selector could hide a denial.
+            // Deny regardless of the failure policy. Many webhooks echo the request, so a client could bypass a denial with a
+            // selector that makes the response too large.
             Err(error) if error.is_too_large() => {
                 return Ok(Opinion { allows: Some(false), reason: String::new(), error: error.to_string() });
             }

@@ -52,7 +52,7 @@ struct Resolver<'a> {
     cluster: &'a Cluster<'a>,
     namespace: &'a str,
     selected: Vec<Arc<Pod>>,
-    /// The results of [`Self::addressed`].
+    /// The results of [`Self::pods_with_address`].
     by_namespace: BTreeMap<Option<String>, Vec<Arc<Pod>>>,
     named: NamedPorts,
     bytes_left: usize,
@@ -169,7 +169,7 @@ impl Resolver<'_> {
         if !source.is_egress {
             self.counted(self.selected.clone())
         } else if source.has_any_destination {
-            let all = self.addressed(None);
+            let all = self.pods_with_address(None);
             self.counted(all)
         } else {
             source.peers.iter().map(|peer| self.pods(peer)).collect::<Option<Vec<_>>>().map(|pods| pods.concat())
@@ -178,14 +178,14 @@ impl Resolver<'_> {
 
     fn pods(&mut self, peer: &NetworkPolicyPeer) -> Option<Vec<Arc<Pod>>> {
         let candidates = match &peer.namespace_selector {
-            None => self.addressed(Some(self.namespace)),
+            None => self.pods_with_address(Some(self.namespace)),
             Some(selector) => {
                 let all = self.cluster.namespaces.list();
                 self.count_matching(Some(selector), all.len())?;
                 let matching = all.iter().filter(|namespace| selects(Some(selector), &namespace.metadata));
                 matching
                     .flat_map(|namespace| &namespace.metadata.name)
-                    .flat_map(|name| self.addressed(Some(name.as_str())))
+                    .flat_map(|name| self.pods_with_address(Some(name.as_str())))
                     .collect()
             }
         };
@@ -193,9 +193,9 @@ impl Resolver<'_> {
         Some(candidates.into_iter().filter(|pod| selects(peer.pod_selector.as_ref(), &pod.metadata)).collect())
     }
 
-    /// The pods with an address, of one namespace or of all. The others are read only once and do not count as steps, because
-    /// another tenant can create any number of them.
-    fn addressed(&mut self, namespace: Option<&str>) -> Vec<Arc<Pod>> {
+    /// The pods with an address, of one namespace or of all. The result is cached. Pods without an address do not count against
+    /// [`STEPS_MAX`], because another tenant can create any number of them.
+    fn pods_with_address(&mut self, namespace: Option<&str>) -> Vec<Arc<Pod>> {
         let index = self.cluster.pods;
         let pods = self.by_namespace.entry(namespace.map(str::to_owned)).or_insert_with(|| {
             let mut pods = namespace.map_or_else(|| index.list(), |name| index.in_namespace(name));

@@ -217,7 +217,7 @@ pub(super) fn authorities(text: &str) -> Vec<Vec<u8>> {
     pem::blocks(text.as_bytes()).map(|block| block.der).collect()
 }
 
-/// True if a retry cannot help. A server above `--max-stored-bytes` also responds with 403, but renews its allowances every minute.
+/// True if a retry cannot help. A server above `--max-stored-bytes` also responds with 403, but accepts some writes each minute.
 fn is_permanent(status: &Status) -> bool {
     matches!(status.code, 401 | 403) && !status.message.contains("--max-stored-bytes")
 }

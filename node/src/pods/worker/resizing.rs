@@ -81,7 +81,7 @@ impl Worker {
     }
 
     /// Writes higher pod-level limits to the status before they are applied, so that quotas count them even if the spec is lowered
-    /// again. A pod can keep its resize from finishing, and delay later reports with a hook.
+    /// again. The regular status update is not enough: a pod can block its resize, and delay that update with a lifecycle hook.
     async fn report_raised_limits(&mut self, pod: &Pod) -> Result<(), String> {
         let raised = resize::raised_limits(pod);
         if raised.is_empty() {
