@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The agent writes no checkpoint: after a restart, the pod's status has the applied resources. The exception is a higher
-//! pod-level limit, which is reported before it is applied.
+//! limit in `status.resources`, which is reported before it is applied.
 
 use super::observed::containers;
 use super::resources::{self, List, Size};
@@ -23,6 +23,8 @@ pub(crate) type Requests = [u64; 2];
 const RESIZABLE: [&str; 2] = ["memory", "cpu"];
 /// Reason of a resize that may fit when other pods end or shrink.
 pub(crate) const DEFERRED: &str = "Deferred";
+/// Type of the condition of a resize that is allocated, but not yet applied.
+pub(crate) const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// A resource that a policy assigns to the containers of Guaranteed pods once and for all.
 pub(crate) struct Pinned {
@@ -85,20 +87,19 @@ pub(crate) fn as_reported(pod: &Pod) -> Pod {
     pod
 }
 
-/// The pod's limits that are higher in the spec than in `status.resources`. Empty without pod-level resources.
+/// The pod's limits that are higher in the spec than in `status.resources`.
 pub(crate) fn raised_limits(pod: &Pod) -> Amounts {
-    let Some(spec) = pod.spec.as_ref().filter(|spec| spec.resources.is_some()) else { return Amounts::new() };
+    let Some(spec) = &pod.spec else { return Amounts::new() };
     let reported = resources::read(pod.status.as_ref().and_then(|status| status.resources.as_ref()?.limits.as_ref()));
     let mut limits = resources::limits(spec);
     limits.retain(|name, limit| reported.get(name).is_some_and(|old| *old < *limit));
     limits
 }
 
-/// True if the status may show [`raised_limits`] that the containers do not have yet.
+/// True if the status may show [`raised_limits`] that the containers inherit, but do not have yet.
 pub(crate) fn may_report_unapplied_limits(pod: &Pod) -> bool {
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return false };
-    let is_resizing = status.conditions.iter().flatten().any(|one| one.type_.starts_with("PodResize"));
-    spec.resources.is_some() && (is_resizing || status.observed_generation < pod.metadata.generation)
+    spec.resources.is_some() && status.conditions.iter().flatten().any(|one| one.type_ == IN_PROGRESS)
 }
 
 pub(crate) fn requests(pod: &Pod) -> Requests {

@@ -9,7 +9,9 @@ use crate::pods::resize;
 use crate::pods::resources::Size;
 use crate::pods::status::Applied;
 use api_machinery::amounts::to_value;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use node_cri::ContainerState;
 use serde_json::json;
 
@@ -80,14 +82,22 @@ impl Worker {
         Ok(true)
     }
 
-    /// Writes higher pod-level limits to the status before they are applied, so that quotas count them even if the spec is lowered
+    /// Writes the pod's higher limits to its status before they are applied, so that quotas count them even if the spec is lowered
     /// again. The regular status update is not enough: a pod can block its resize, and delay that update with a lifecycle hook.
     async fn report_raised_limits(&mut self, pod: &Pod) -> Result<(), String> {
         let raised = resize::raised_limits(pod);
         if raised.is_empty() {
             return Ok(());
         }
-        let patch = json!({"metadata": {"uid": uid(pod)}, "status": {"resources": {"limits": to_value(&raised)}}});
+        // With this condition, quotas count `status.resources`, and a restarted agent continues the resize.
+        let condition = json!({
+            "type": resize::IN_PROGRESS,
+            "status": "True",
+            "observedGeneration": pod.metadata.generation,
+            "lastTransitionTime": Time(Timestamp::now()),
+        });
+        let status = json!({"resources": {"limits": to_value(&raised)}, "conditions": [condition]});
+        let patch = json!({"metadata": {"uid": uid(pod)}, "status": status});
         let failed = |cause: &str| format!("failed to write the new limits to the pod's status: {cause}");
         let response = self.patch_status(pod, patch).await.map_err(|error| failed(&error.message()))?;
         self.written.record(response.ok_or_else(|| failed("the pod was changed or deleted"))?);
