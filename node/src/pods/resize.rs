@@ -13,6 +13,8 @@ use crate::options::Capacity;
 use api_machinery::amounts::Amounts;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use node_cri::ContainerStatus;
+use serde_json::json;
 
 /// Reason and message of a condition about a resize.
 pub(crate) type Obstacle = (&'static str, String);
@@ -21,6 +23,8 @@ pub(crate) type Obstacle = (&'static str, String);
 pub(crate) type Requests = [u64; 2];
 
 const RESIZABLE: [&str; 2] = ["memory", "cpu"];
+/// Annotation with the [`Size`] that a container was created with, as JSON.
+const SIZE_ANNOTATION: &str = "raftsman.io/size";
 /// Reason of a resize that may fit when other pods end or shrink.
 pub(crate) const DEFERRED: &str = "Deferred";
 /// Type of the condition of a resize that is allocated, but not yet applied.
@@ -100,6 +104,16 @@ pub(crate) fn raised_limits(pod: &Pod) -> Amounts {
 pub(crate) fn may_report_unapplied_limits(pod: &Pod) -> bool {
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return false };
     spec.resources.is_some() && status.conditions.iter().flatten().any(|one| one.type_ == IN_PROGRESS)
+}
+
+/// The annotation for [`initial_size`]. Only containers that can inherit pod-level limits need it.
+pub(crate) fn size_annotation(pod: &Pod, container: &Container) -> Option<(String, String)> {
+    let can_inherit = pod.spec.as_ref()?.resources.is_some();
+    can_inherit.then(|| (SIZE_ANNOTATION.to_owned(), json!(Size::of_container(pod, container)).to_string()))
+}
+
+pub(crate) fn initial_size(container: &ContainerStatus) -> Option<Size> {
+    serde_json::from_str(container.annotations.get(SIZE_ANNOTATION)?).ok()
 }
 
 pub(crate) fn requests(pod: &Pod) -> Requests {

@@ -7,6 +7,7 @@ use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use node_cri::Resources;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Length of the period to which the CPU quota applies.
@@ -22,7 +23,7 @@ pub(crate) const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 pub(crate) type List = BTreeMap<String, resource::Quantity>;
 
 /// CPU in thousandths and memory in bytes of a container, a pod or a group of pods.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Size {
     pub(crate) cpu_request: u64,
     pub(crate) cpu_limit: Option<u64>,

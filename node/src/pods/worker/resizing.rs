@@ -51,7 +51,9 @@ impl Worker {
                 continue;
             };
             let (from, to) = (applied.size, Applied::of(pod, container));
-            if resize::needs_restart(container, from, to.size) {
+            // A resource that needs a restart still has its initial amount, even if the status is ahead.
+            let initial = if applied.is_uncertain { resize::initial_size(one) } else { None };
+            if resize::needs_restart(container, initial.unwrap_or(from), to.size) {
                 self.health.resized.insert(one.id.clone());
                 is_complete = false;
                 continue;

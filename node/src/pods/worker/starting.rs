@@ -7,7 +7,7 @@ use crate::container_setup::fields::find;
 use crate::container_setup::{ConfigError, ContainerSetup};
 use crate::pods::observed::{Observed, ROUND_ANNOTATION};
 use crate::pods::status::Applied;
-use crate::pods::{config, ephemeral, unsupported};
+use crate::pods::{config, ephemeral, resize, unsupported};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_cri::SandboxStatus;
@@ -92,6 +92,7 @@ impl Worker {
         if let Some(round) = observed.round.filter(|_| debugger.is_none()) {
             container_config.annotations.insert(ROUND_ANNOTATION.to_owned(), round.to_string());
         }
+        container_config.annotations.extend(resize::size_annotation(pod, container));
         if let Some(ended) = after {
             self.backoff.restarted(name, ended, Timestamp::now());
         }
