@@ -223,11 +223,6 @@ impl SchedulingQueue {
         !self.active.is_empty()
     }
 
-    /// True if a pod is active, or its delay is over.
-    pub fn has_due(&self, now: Instant) -> bool {
-        self.has_active() || self.next_due().is_some_and(|at| at <= now)
-    }
-
     /// True if the pod is being scheduled or bound.
     pub fn is_in_flight(&self, uid: &str) -> bool {
         self.pods.get(uid).is_some_and(|(_, stage)| matches!(stage, Stage::InFlight))

@@ -38,8 +38,6 @@ const PAUSE_FACTOR: u32 = 10;
 /// Time limit of a trial. Until `minCount` is reached, only failed placements count, so that a large gang is also placed on a slow
 /// machine.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(1);
-/// After this time in total, a trial is interrupted as soon as another pod waits, even if all members have fitted so far.
-const BLOCKING_TIME_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Gangs {
     groups: Arc<Informer<PodGroup>>,
@@ -175,10 +173,10 @@ impl Scheduler {
     ) -> (Tried, bool) {
         let (mut possible, mut tried) = (members.len(), Tried::new());
         let (start, mut wasted, mut placed, mut is_interrupted) = (Instant::now(), Duration::ZERO, 0, false);
+        let time_limit = self.gangs.members.lock().time_limit(key);
         for queued in members {
             let used = if placed < needed { wasted } else { start.elapsed() };
-            let is_blocking = start.elapsed() >= BLOCKING_TIME_MAX && self.state.lock().queue.has_due(Instant::now());
-            if possible >= needed && (is_interrupted || is_blocking || used >= TRIAL_TIME_MAX) {
+            if possible >= needed && (used >= TRIAL_TIME_MAX || start.elapsed() >= time_limit) {
                 is_interrupted = true;
                 self.postpone(queued.pod.uid());
                 continue;
@@ -203,6 +201,9 @@ impl Scheduler {
             if duration > SLOW_DECISION {
                 tokio::task::yield_now().await;
             }
+        }
+        if is_interrupted && start.elapsed() >= time_limit {
+            self.gangs.members.lock().raise_time_limit(key);
         }
         (tried, is_interrupted)
     }

@@ -3,7 +3,13 @@
 use crate::run::state::State;
 use api_client::Key;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// Total time after which a gang's first trial is interrupted, even if all members have fitted so far.
+const TIME_LIMIT_MIN: Duration = Duration::from_secs(20);
+/// The limit doubles after each such interruption, up to this value. No other pod is scheduled during a trial.
+const TIME_LIMIT_MAX: Duration = Duration::from_secs(160);
 
 /// Groups that have pods. The PodGroup itself need not exist.
 #[derive(Default)]
@@ -15,6 +21,8 @@ struct Group {
     pods: BTreeMap<String, bool>,
     /// End of the pause after a failed trial.
     paused_until: Option<Instant>,
+    /// Total time for a trial, if it has been raised.
+    time_limit: Option<Duration>,
     /// Uids of the members that did not fit in interrupted trials. They are skipped until a trial places the gang or fails
     /// without an interruption.
     skipped: HashSet<String>,
@@ -50,6 +58,17 @@ impl Members {
     pub(super) fn pause(&mut self, key: &Key, until: Instant) {
         if let Some(group) = self.0.get_mut(key) {
             group.paused_until = Some(until);
+        }
+    }
+
+    pub(super) fn time_limit(&self, key: &Key) -> Duration {
+        self.0.get(key).and_then(|group| group.time_limit).unwrap_or(TIME_LIMIT_MIN)
+    }
+
+    pub(super) fn raise_time_limit(&mut self, key: &Key) {
+        let raised = (self.time_limit(key) * 2).min(TIME_LIMIT_MAX);
+        if let Some(group) = self.0.get_mut(key) {
+            group.time_limit = Some(raised);
         }
     }
 
@@ -97,7 +116,16 @@ impl Members {
 mod tests {
     use super::*;
     use crate::testing::{pod, queue};
-    use std::time::Duration;
+
+    #[test]
+    fn the_time_limit_doubles_up_to_its_maximum() {
+        let (key, mut members) = (Key::new("a", "g"), Members::default());
+        members.put(&key, "own", false);
+        for seconds in [20, 40, 80, 160, 160] {
+            assert_eq!(members.time_limit(&key).as_secs(), seconds);
+            members.raise_time_limit(&key);
+        }
+    }
 
     #[test]
     fn a_gang_is_tried_if_it_is_complete_and_has_too_few_placed_members() {

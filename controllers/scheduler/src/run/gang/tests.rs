@@ -247,7 +247,7 @@ async fn a_slow_trial_ends_when_enough_members_fit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_trial_of_members_that_fit_is_interrupted_only_for_other_pods() {
+async fn a_long_trial_of_members_that_fit_is_interrupted_and_repeated() {
     let cluster = Cluster::slow().await;
     cluster.gang("s", 40);
     (10..50).for_each(|number| cluster.join(&format!("s{number}"), ""));
@@ -258,6 +258,19 @@ async fn a_long_trial_of_members_that_fit_is_interrupted_only_for_other_pods() {
     // Enough for the pause and a whole trial.
     tokio::time::sleep(SETTLE * 10).await;
     assert_eq!(cluster.settle().await.0.split_whitespace().count(), 40);
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_gangs_with_long_trials_are_both_placed() {
+    let cluster = Cluster::slow().await;
+    for group in ["g", "h"] {
+        cluster.gang(group, 30);
+        let spec = json!({"schedulingGroup": {"podGroupName": group}});
+        (0..30).for_each(|number| cluster.add(&format!("s{group}{number} spec={spec}")));
+    }
+    // Enough for two trials of each gang and the pause between them.
+    tokio::time::sleep(SETTLE * 15).await;
+    assert_eq!(cluster.settle().await.0.split_whitespace().count(), 60);
 }
 
 #[tokio::test(start_paused = true)]
