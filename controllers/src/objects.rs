@@ -10,8 +10,8 @@ use kube::{Api, Resource};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// Labels of an object that take one unit of a task's budget in tokio. A task yields after 128 units.
-const LABELS_PER_UNIT: usize = 64;
+/// Keys and values of a selector that take one unit of a task's budget in tokio. A task yields after 128 units.
+const SELECTOR_SIZE_PER_UNIT: usize = 64;
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
@@ -59,10 +59,14 @@ pub(crate) async fn delete_exactly<K: Cached>(api: &Api<K>, meta: &ObjectMeta) -
 }
 
 /// The objects for which `selects` is true. Other tasks run meanwhile, because a selector can have tens of thousands of requirements.
-pub(crate) async fn selected<K: Resource>(objects: Vec<Arc<K>>, selects: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
+pub(crate) async fn selected<K>(
+    objects: Vec<Arc<K>>,
+    selector_size: usize,
+    selects: impl Fn(&K) -> bool,
+) -> Vec<Arc<K>> {
     let mut kept = Vec::new();
     for object in objects {
-        charge_comparison(object.meta()).await;
+        charge_comparison(selector_size).await;
         if selects(object.as_ref()) {
             kept.push(object);
         }
@@ -70,10 +74,17 @@ pub(crate) async fn selected<K: Resource>(objects: Vec<Arc<K>>, selects: impl Fn
     kept
 }
 
+/// Number of labels, expressions and values of expressions in a selector.
+pub(crate) fn selector_size(selector: Option<&LabelSelector>) -> usize {
+    let Some(selector) = selector else { return 0 };
+    let expressions = selector.match_expressions.iter().flatten();
+    let sizes = expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len));
+    selector.match_labels.as_ref().map_or(0, Labels::len) + sizes.sum::<usize>()
+}
+
 /// Consumes tokio's cooperative budget for one selector match, and yields if it is used up.
-pub(crate) async fn charge_comparison(meta: &ObjectMeta) {
-    let labels = meta.labels.as_ref().map_or(0, Labels::len);
-    for _ in 0..=labels / LABELS_PER_UNIT {
+pub(crate) async fn charge_comparison(selector_size: usize) {
+    for _ in 0..=selector_size / SELECTOR_SIZE_PER_UNIT {
         tokio::task::coop::consume_budget().await;
     }
 }

@@ -1,7 +1,9 @@
 //! Adopts the objects that match an owner's selector and have no controller, and releases those that no longer match it
 //! (kube-controller-manager: `ControllerRefManager`).
 
-use crate::objects::{charge_comparison, controller_of, controller_reference, is_terminating, name, uid};
+use crate::objects::{
+    charge_comparison, controller_of, controller_reference, is_terminating, name, selector_size, uid,
+};
 use api_client::Cached;
 use api_client::selector::matches_labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -79,9 +81,10 @@ where
 {
     let mut claimed = Vec::with_capacity(candidates.len());
     let mut may_adopt = false;
+    let size = selector_size(selector);
     for candidate in candidates {
         // Lets other tasks run: most candidates need no request, and the selector can be long.
-        charge_comparison(candidate.meta()).await;
+        charge_comparison(size).await;
         match claim(owner, selector, candidate.as_ref()) {
             Claim::Ignore => {}
             Claim::Keep => claimed.push(candidate),

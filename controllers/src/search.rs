@@ -66,7 +66,8 @@ impl<K: Cached> Search<K> {
     async fn run(self: Arc<Self>, namespace: String) -> Result<(), Infallible> {
         while let Some(changes) = self.take(&namespace) {
             let objects = self.informer.index().in_namespace(&namespace);
-            for object in selected(objects, |object| changes.iter().any(|concerns| concerns(object))).await {
+            let is_concerned = |object: &K| changes.iter().any(|concerns| concerns(object));
+            for object in selected(objects, changes.len(), is_concerned).await {
                 tokio::task::coop::consume_budget().await;
                 self.add(&object);
             }

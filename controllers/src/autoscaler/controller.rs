@@ -261,7 +261,7 @@ impl Controller {
         let selects =
             |selector: &LabelSelector, pod: &Pod| selector.matches(|label| pod.labels().get(label).map(String::as_str));
         let pods = self.informers.pods.index().in_namespace(&key.namespace);
-        let pods = selected(pods, |pod| selects(&own, pod)).await;
+        let pods = selected(pods, selector.split(',').count(), |pod| selects(&own, pod)).await;
         let mut selectors = self.selectors.lock();
         if selector.len() <= OTHER_SELECTOR_BYTES_MAX {
             selectors.insert(key.clone(), own);

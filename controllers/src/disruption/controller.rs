@@ -1,7 +1,9 @@
 //! Watches PodDisruptionBudgets and pods, and writes the status of the budgets.
 
 use super::plan::{self, Scale};
-use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selected, selector_text, uid};
+use crate::objects::{
+    controller_of, error_message, ignore_gone_or_changed, name, selected, selector_size, selector_text, uid,
+};
 use crate::search::Search;
 use crate::{Context, discover};
 use api_client::events::Level;
@@ -86,7 +88,8 @@ impl Controller {
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(budget) = self.context.informers.budgets.index().get(&key) else { return Ok(Next::Wait) };
         let pods = self.context.informers.pods.index().in_namespace(&key.namespace);
-        let pods = selected(pods, |pod| matches_labels(selector_of(&budget), pod.metadata.labels.as_ref())).await;
+        let size = selector_size(selector_of(&budget));
+        let pods = selected(pods, size, |pod| matches_labels(selector_of(&budget), pod.metadata.labels.as_ref())).await;
         if pods.is_empty() {
             self.recorder.event(budget.as_ref(), Level::Normal, "NoPods", "No matching pods found");
         }

@@ -20,7 +20,7 @@ pub async fn pods_of(pods: &Informer<Pod>, service: &Service) -> Vec<Arc<Pod>> {
     let first: Labels =
         selector.iter().take(INDEXED_LABELS_MAX).map(|(key, value)| (key.clone(), value.clone())).collect();
     let candidates = pods.index().labelled(namespace, &first);
-    selected(candidates, |pod| has_all(pod.metadata.labels.as_ref(), selector.iter())).await
+    selected(candidates, selector.len(), |pod| has_all(pod.metadata.labels.as_ref(), selector.iter())).await
 }
 
 /// Queues a Service when it changes, or when a pod that it selects changes.

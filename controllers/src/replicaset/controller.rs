@@ -3,12 +3,13 @@
 use super::kind::Kind;
 use super::plan::{self, Action};
 use crate::objects::{
-    controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected, uid,
+    Labels, controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected,
+    selector_size, uid,
 };
 use crate::pods::{Pods, from_template};
 use crate::search::Search;
 use crate::{Context, ownership};
-use api_client::selector::matches_labels;
+use api_client::selector::{has_all, matches_labels};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Informer, Key, Queue};
 use jiff::Timestamp;
@@ -143,7 +144,9 @@ impl<K: Kind> Controller<K> {
                 }
             }
         }
-        self.update_status(owner, plan::status(&set, &pods, failure, now)).await?;
+        let fully_labeled_replicas = count_fully_labeled(&set, &pods).await;
+        let status = ReplicaSetStatus { fully_labeled_replicas, ..plan::status(&set, &pods, failure, now) };
+        self.update_status(owner, status).await?;
         outcome?;
         let min_ready_seconds = set.spec.min_ready_seconds.unwrap_or(0);
         let available = next_available_seconds(&pods, min_ready_seconds, now).map(Duration::from_secs);
@@ -157,7 +160,7 @@ impl<K: Kind> Controller<K> {
         // Pods that are finished or being deleted are neither adopted nor released.
         let owned = index.owned_by(&key.namespace, uid(&set.metadata));
         let orphans = index.orphans_in(&key.namespace);
-        let mut candidates = selected(owned, |pod| is_active(pod) || matches(pod)).await;
+        let mut candidates = selected(owned, selector_size(selector), |pod| is_active(pod) || matches(pod)).await;
         candidates.extend(orphans.into_iter().filter(|pod| is_active(pod)));
         let owners = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = Api::namespaced(self.client.clone(), &key.namespace);
@@ -190,4 +193,12 @@ impl<K: Kind> Controller<K> {
 /// Reference to the object of this kind that controls an object.
 fn owner_of<K: Kind>(meta: &ObjectMeta) -> Option<&OwnerReference> {
     controller_of(meta).filter(|owner| owner.kind == K::kind(&()))
+}
+
+/// Number of active pods that have all labels of the template, or `None` for zero.
+async fn count_fully_labeled(set: &ReplicaSet, pods: &[Arc<Pod>]) -> Option<i32> {
+    let labels = set.spec.template.as_ref().and_then(|template| template.metadata.as_ref()?.labels.as_ref());
+    let is_labeled = |pod: &Pod| is_active(pod) && has_all(pod.metadata.labels.as_ref(), labels.into_iter().flatten());
+    let count = selected(pods.to_vec(), labels.map_or(0, Labels::len), is_labeled).await.len();
+    (count > 0).then_some(i32::try_from(count).unwrap_or(i32::MAX))
 }

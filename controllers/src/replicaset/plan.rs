@@ -4,11 +4,10 @@ use super::rank;
 use crate::objects::{is_active, is_available, is_finished, is_terminating, ready_condition};
 use crate::pods::BURST_PODS_MAX;
 use api_client::events::condition_message;
-use api_client::selector::matches_labels;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,10 +48,7 @@ pub fn status(
     failure: Option<(&str, String)>,
     now: Timestamp,
 ) -> ReplicaSetStatus {
-    let spec = &set.spec;
-    let template_labels = spec.template.as_ref().and_then(|template| template.metadata.as_ref()?.labels.clone());
-    let template = LabelSelector { match_labels: template_labels, match_expressions: None };
-    let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
+    let min_ready_seconds = set.spec.min_ready_seconds.unwrap_or(0);
     let active: Vec<&Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).collect();
     let count = |test: &dyn Fn(&Pod) -> bool| {
         Some(i32::try_from(active.iter().filter(|pod| test(pod)).count()).unwrap_or(i32::MAX))
@@ -62,7 +58,8 @@ pub fn status(
     let terminating = i32::try_from(pods.iter().filter(is_leaving).count()).unwrap_or(i32::MAX);
     ReplicaSetStatus {
         replicas: i32::try_from(active.len()).unwrap_or(i32::MAX),
-        fully_labeled_replicas: count(&|pod| matches_labels(Some(&template), pod.metadata.labels.as_ref())),
+        // The controller counts these, because it must yield if the template has many labels.
+        fully_labeled_replicas: None,
         ready_replicas: count(&|pod| ready_condition(pod).is_some()),
         available_replicas: count(&|pod| is_available(pod, min_ready_seconds, now)),
         terminating_replicas: Some(terminating),

@@ -1,6 +1,7 @@
 //! Tests of the ReplicaSet controller against an in-memory server, with informers that the tests update.
 
 use super::super::controller::Controller;
+use crate::objects::Labels;
 use crate::testing;
 use api_client::testing::Server;
 use api_client::worker::Next;
@@ -212,14 +213,32 @@ async fn an_owner_that_does_not_exist_is_not_queued() {
 }
 
 #[tokio::test]
-async fn other_tasks_run_while_a_set_reads_pods_with_many_labels() {
-    let server = Server::with([(SET, set("s", 0))]);
+async fn other_tasks_run_while_a_set_compares_a_long_selector() {
+    let labels: Labels = (0..4096).map(|number| (format!("k{number}"), String::new())).collect();
+    let absent: Vec<Value> = labels.keys().map(|key| json!({"key": key, "operator": "DoesNotExist"})).collect();
+    let values = json!([{"key": "app", "operator": "NotIn", "values": labels.keys().collect::<Vec<_>>()}]);
+    for selector in [json!({"matchExpressions": absent}), json!({"matchExpressions": values})] {
+        let mut set = set("s", 64);
+        set["spec"]["selector"] = selector;
+        assert_eq!(status_after_yielding(set).await["fullyLabeledReplicas"], 64);
+    }
+}
+
+#[tokio::test]
+async fn other_tasks_run_while_a_set_counts_fully_labeled_pods() {
+    let labels: Labels = (0..4096).map(|number| (format!("k{number}"), String::new())).collect();
+    let mut set = set("s", 64);
+    set["spec"]["template"]["metadata"]["labels"] = json!(labels);
+    assert_eq!(status_after_yielding(set).await["fullyLabeledReplicas"], Value::Null);
+}
+
+/// Reconciles a set that owns 64 pods, asserts that this yields often, and returns the status.
+async fn status_after_yielding(set: Value) -> Value {
+    let server = Server::with([(SET, set)]);
     let context = testing::context(&server.client());
-    context.informers.replica_sets.apply(serde_json::from_value(set("s", 0)).unwrap());
-    let labels: crate::objects::Labels = (0..4096).map(|number| (format!("k{number}"), String::new())).collect();
+    context.informers.replica_sets.apply(testing::typed(server.get(SET).unwrap()));
     for number in 0..64 {
-        let metadata = json!({"namespace": "a", "name": number.to_string(), "labels": labels});
-        show(&context.informers.pods, json!({"metadata": metadata}));
+        show(&context.informers.pods, pod(&format!("p{number}"), Some("s"), 1));
     }
     let controller = Controller::<ReplicaSet>::new(&context);
     let mut reconciling = std::pin::pin!(controller.reconcile(key()));
@@ -230,4 +249,5 @@ async fn other_tasks_run_while_a_set_reads_pods_with_many_labels() {
     });
     counting.await.unwrap();
     assert!(polls > 20, "{polls}");
+    server.get(SET).unwrap()["status"].clone()
 }
