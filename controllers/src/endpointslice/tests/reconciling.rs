@@ -163,14 +163,25 @@ async fn other_tasks_run_while_a_service_selects_pods_with_many_labels() {
     let mut service = service();
     service.spec.as_mut().unwrap().selector = Some(labels.clone());
     let cluster = Cluster::start(service, "");
-    for number in 0..64 {
-        let metadata = json!({"namespace": "a", "name": number.to_string(), "labels": labels});
-        cluster.context.informers.pods.apply(typed(json!({"metadata": metadata})));
+    for number in 0..=64 {
+        let mut pod = pod(number, true).as_ref().clone();
+        pod.spec.as_mut().unwrap().node_name = Some("a".to_owned());
+        let own = pod.metadata.labels.insert(labels.clone());
+        if number == 64 {
+            // The index compares only the first labels.
+            own.pop_last();
+        }
+        cluster.context.informers.pods.apply(pod);
     }
     let mut turns = 0;
     while cluster.server.writes().is_empty() {
         turns += 1;
+        assert!(turns < 10_000, "no slice was written");
         tokio::task::yield_now().await;
     }
     assert!(turns > 20, "{turns}");
+    let (_, slice) = cluster.server.objects().into_iter().next().unwrap();
+    let endpoints = slice["endpoints"].as_array().unwrap();
+    assert_eq!(endpoints.len(), 64);
+    assert!(endpoints.iter().all(|endpoint| endpoint["targetRef"]["name"] != "p64"));
 }
