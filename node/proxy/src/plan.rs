@@ -200,7 +200,8 @@ impl Planner<'_> {
     /// kube-proxy leaves this annotation to the load balancer. For Services without a class, this proxy is the load balancer.
     fn annotated_sources(&self) -> Option<&str> {
         let ranges = self.service.metadata.annotations.as_ref()?.get(SOURCE_RANGES)?.trim();
-        (self.spec.load_balancer_class.is_none() && !ranges.is_empty()).then_some(ranges)
+        // Manifests use `0.0.0.0/0` for all clients, including those with IPv6.
+        (self.spec.load_balancer_class.is_none() && !matches!(ranges, "" | "0.0.0.0/0")).then_some(ranges)
     }
 
     fn affinity_seconds(&self) -> Option<u32> {

@@ -65,6 +65,7 @@ fn the_annotation_for_source_ranges_applies_unless_the_field_is_set() {
     let [first, second] = ["10.1.0.0/16", "10.3.0.0/16"].map(|range| range.parse::<IpNet>().unwrap());
     assert_eq!(sources("10.1.0.0/16, 10.3.0.0/16", json!({})), Some(vec![first, second]));
     assert_eq!(sources("10.1.0.0/16", json!({"loadBalancerSourceRanges": ["10.3.0.0/16"]})), Some(vec![second]));
+    assert_eq!(sources("0.0.0.0/0", json!({})), None);
     assert_eq!(sources(" ", json!({})), None);
     assert_eq!(sources("10.1.0.0/16", json!({"loadBalancerClass": "example.com/other"})), None);
 }
