@@ -107,7 +107,9 @@ impl Iptables {
 
 /// The cost of a route, counted against [`crate::cost::NAMESPACE_MAX`].
 pub(crate) fn cost(route: &Route) -> usize {
-    chain_suffixes(route).len() * CHAIN_COST + route.all_backends().count() + route.sources.as_ref().map_or(0, Vec::len)
+    let hairpins = route.backends.iter().filter(|backend| backend.may_be_local && !route.masquerades_pods()).count();
+    let sources = route.sources.as_ref().map_or(0, Vec::len);
+    chain_suffixes(route).len() * CHAIN_COST + route.all_backends().count() + hairpins + sources
 }
 
 pub(crate) async fn is_available() -> bool {
@@ -219,6 +221,21 @@ impl Script {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cost_includes_every_rule_of_a_backend() {
+        let frontend = Frontend { address: "192.0.2.1:80".parse().unwrap(), protocol: Protocol::Tcp };
+        let backend = Backend { address: "10.42.0.2:80".parse().unwrap(), may_be_local: true };
+        for origin in [crate::route::Origin::ClusterIp, crate::route::Origin::NodePort] {
+            let route = Route { origin, backends: vec![backend], ..Route::default() };
+            let mut nat = Script::default();
+            Iptables::new(Family::V4, None).add_route(&mut nat, frontend, &route);
+            assert_eq!(
+                cost(&route),
+                CHAIN_COST + nat.commands.iter().filter(|rule| rule.contains("10.42.0.2")).count()
+            );
+        }
+    }
 
     /// With names that a user can compute, two addresses of a Service can get the same one. All updates would then fail.
     #[test]
