@@ -3,7 +3,7 @@
 use crate::Key;
 use std::collections::{BTreeMap, HashMap};
 
-/// `MAX` units for each namespace. An object gets all of its units or none, and never takes those of another one.
+/// `MAX` units for each namespace. An object never takes those of another one.
 #[derive(Default)]
 pub struct Budget<const MAX: usize>(HashMap<String, Namespace>);
 
@@ -12,22 +12,31 @@ struct Namespace {
     /// The sum of `granted`.
     total: usize,
     granted: HashMap<Key, usize>,
+    /// The units that objects need in addition to those in `granted`.
     waiting: BTreeMap<Key, usize>,
 }
 
 impl<const MAX: usize> Budget<MAX> {
     /// Changes the number of units that an object needs. Returns true if it gets them, and the waiting objects that now get theirs.
     pub fn request(&mut self, object: &Key, units: usize) -> (bool, Vec<Key>) {
+        let (granted, admitted) = self.request_or_part(object, units, units);
+        (granted == units, admitted)
+    }
+
+    /// Like [`Self::request`], but the object can use `part` of its units while it waits for the rest. Returns the number that it
+    /// gets: `units`, `part` or 0. An admitted object must repeat its request.
+    pub fn request_or_part(&mut self, object: &Key, units: usize, part: usize) -> (usize, Vec<Key>) {
         let Namespace { total, granted, waiting } = self.0.entry(object.namespace.clone()).or_default();
         let before = *total;
         *total -= granted.remove(object).unwrap_or(0);
         waiting.remove(object);
-        let is_granted = *total + units <= MAX;
-        if !is_granted {
-            waiting.insert(object.clone(), units);
-        } else if units > 0 {
-            *total += units;
-            granted.insert(object.clone(), units);
+        let held = [units, part].into_iter().find(|wanted| *total + wanted <= MAX).unwrap_or(0);
+        if held < units {
+            waiting.insert(object.clone(), if held < part { part } else { units - held });
+        }
+        if held > 0 {
+            *total += held;
+            granted.insert(object.clone(), held);
         }
         let mut admitted = Vec::new();
         if *total < before {
@@ -35,7 +44,7 @@ impl<const MAX: usize> Budget<MAX> {
                 let fits = *total + *units <= MAX;
                 if fits {
                     *total += *units;
-                    granted.insert(other.clone(), *units);
+                    *granted.entry(other.clone()).or_default() += *units;
                     admitted.push(other.clone());
                 }
                 !fits
@@ -44,13 +53,25 @@ impl<const MAX: usize> Budget<MAX> {
         if granted.is_empty() && waiting.is_empty() {
             self.0.remove(&object.namespace);
         }
-        (is_granted, admitted)
+        (held, admitted)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_object_with_a_part_of_its_units_waits_for_the_rest() {
+        let mut budget = Budget::<10>::default();
+        let [a, b] = ["a", "b"].map(|name| Key::new("n", name));
+        budget.request(&a, 10);
+        assert_eq!(budget.request_or_part(&b, 8, 2).0, 0);
+        for (other, granted) in [(8, 2), (2, 8)] {
+            assert_eq!(budget.request(&a, other), (true, vec![b.clone()]));
+            assert_eq!(budget.request_or_part(&b, 8, 2), (granted, Vec::new()));
+        }
+    }
 
     #[test]
     fn released_units_go_to_waiting_objects() {

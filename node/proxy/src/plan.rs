@@ -28,10 +28,6 @@ const COST_MAX: usize = 200_000;
 const SET_COST: usize = 50;
 /// Number of ports and endpoints of slices that are searched in the time that an element costs.
 const SEARCHES_PER_COST: usize = 100;
-/// Limit for the [`Plan::memory_bytes`] of one namespace, enough for 125,000 frontends. A Service that does not fit is not served.
-pub(crate) const NAMESPACE_BYTES_MAX: usize = 80_000_000;
-/// Approximate memory of a frontend in the table of routes, without its lists.
-const FRONTEND_BYTES: usize = 640;
 
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -43,15 +39,6 @@ impl Plan {
     /// True if routes are left out because of [`COST_MAX`].
     pub(crate) fn is_cut(&self) -> bool {
         self.cost > COST_MAX
-    }
-
-    /// Approximate memory that the table needs for the routes.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        let bytes = |route: &Route| {
-            let source_bytes = route.sources.as_deref().map_or(0, size_of_val);
-            FRONTEND_BYTES + route.all_backends().count() * size_of::<Backend>() + source_bytes
-        };
-        self.routes.values().map(bytes).sum()
     }
 
     pub(crate) fn remove_backends_in(&mut self, networks: &BTreeSet<IpNet>) {

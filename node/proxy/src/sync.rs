@@ -2,8 +2,8 @@
 
 use crate::command::Error;
 use crate::kernel::Kernel;
-use crate::plan::{NAMESPACE_BYTES_MAX, Plan, plan};
-use crate::route::{Frontend, Route};
+use crate::plan::{Plan, plan};
+use crate::route::{Frontend, Origin, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
 use crate::{Mode, Options, affinity, cost, metrics};
@@ -56,8 +56,7 @@ pub(crate) struct Proxy {
     networks: BTreeSet<IpNet>,
     pending: Arc<Pending>,
     pub(crate) table: Table,
-    memory: Budget<NAMESPACE_BYTES_MAX>,
-    rules: Budget<{ cost::NAMESPACE_MAX }>,
+    cost: Budget<{ cost::NAMESPACE_MAX }>,
     affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
     listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
@@ -103,8 +102,7 @@ impl Proxy {
             networks: BTreeSet::new(),
             pending,
             table: Table::default(),
-            memory: Budget::default(),
-            rules: Budget::default(),
+            cost: Budget::default(),
             affinity: Budget::default(),
             listeners: Budget::default(),
             sockets,
@@ -207,13 +205,19 @@ impl Proxy {
     /// Removes the parts of a plan that exceed the limits of its namespace.
     fn limit(&mut self, key: &Key, plan: &mut Plan) {
         let mode = self.kernel.mode;
-        if !self.pending.reserve(&mut self.memory, key, plan.memory_bytes()) {
+        let is_basic = |route: &Route| !matches!(route.origin, Origin::LoadBalancer | Origin::ExternalIp);
+        let full = cost::of(plan.routes.values(), mode);
+        let basic = cost::of(plan.routes.values().filter(|route| is_basic(route)), mode);
+        let (granted, admitted) = self.cost.request_or_part(key, full, basic);
+        if !admitted.is_empty() {
+            self.pending.add(admitted);
+        }
+        if granted < basic {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints in the namespace: this Service is not served");
             plan.routes.clear();
-        }
-        if !self.pending.reserve(&mut self.rules, key, cost::of(plan, mode)) {
-            tracing::warn!(service = %key, "too many rules in the namespace: this Service is not served");
-            plan.routes.clear();
+        } else if granted < full {
+            tracing::warn!(service = %key, "too many addresses, ports and endpoints in the namespace: this Service has only cluster IPs and node ports");
+            plan.routes.retain(|_, route| is_basic(route));
         }
         let sets = plan.routes.values().map(|route| affinity::sets(route, mode)).sum();
         if !self.pending.reserve(&mut self.affinity, key, sets) {

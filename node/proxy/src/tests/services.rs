@@ -62,7 +62,7 @@ fn the_routes_of_a_namespace_are_limited() {
     let Some(lab) = Lab::new("routes") else { return };
     let mut node = Node::new(&lab, Mode::Nftables);
     let ports: Vec<_> = (1..=350).map(|port| json!({"port": port})).collect();
-    for (number, namespace, served) in [(1, "a", 70_000), (2, "a", 0), (3, "b", 70_000)] {
+    for (number, namespace, served) in [(1, "a", 70_000), (2, "a", 350), (3, "b", 70_000)] {
         let addresses: Vec<_> = (1..200).map(|host| format!("198.18.{number}.{host}")).collect();
         let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});
         assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), json!({"spec": spec})), served, "{number}");
@@ -91,10 +91,26 @@ fn the_iptables_chains_of_a_namespace_are_limited() {
     let Some(lab) = Lab::new("chains") else { return };
     let mut node = Node::new(&lab, Mode::Iptables);
     let ports: Vec<_> = (1..=100).map(|port| json!({"port": port})).collect();
-    for (number, namespace, served) in [(1, "a", 10_000), (2, "a", 0), (3, "b", 10_000)] {
+    for (number, namespace, served) in [(1, "a", 10_000), (2, "a", 100), (3, "b", 10_000)] {
         let addresses: Vec<_> = (1..100).map(|host| format!("198.18.{number}.{host}")).collect();
         let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});
         assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), json!({"spec": spec})), served, "{number}");
+    }
+}
+
+#[test]
+fn a_service_beyond_the_limit_keeps_and_reserves_only_its_cluster_ip_and_node_ports() {
+    let Some(lab) = Lab::new("partial") else { return };
+    let mut node = Node::new(&lab, Mode::Iptables);
+    // The node has two IPv4 addresses. All routes of the first two Services would need almost 80 MB.
+    for (number, addresses, served) in [(1, 620, 300), (2, 620, 300), (3, 16, 1900)] {
+        let ports: Vec<_> =
+            (1..=100).map(|port| json!({"port": port, "nodePort": 30_000 + 100 * number + port})).collect();
+        let points: Vec<_> =
+            (0..addresses).map(|host| json!({"ip": format!("198.{number}.{}.{}", host / 250, host % 250)})).collect();
+        let spec = json!({"type": "LoadBalancer", "clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
+        let service = json!({"spec": spec, "status": {"loadBalancer": {"ingress": points}}});
+        assert_eq!(node.changed_routes("a", &format!("web-{number}"), service), served, "{number}");
     }
 }
 
