@@ -98,7 +98,7 @@ impl Sockets {
     }
 }
 
-/// A quota in which an IPv6 /64 is one client, except for the addresses of this node and its pods.
+/// A quota in which an IPv6 /64 is one client for eviction, except for the addresses of this node and its pods.
 fn flow_quota(options: &Options, internal: Arc<[IpNet]>) -> Quota {
     if options.has_foreign_cni {
         // Any address can be that of a pod.
@@ -129,6 +129,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_address_at_its_limit_does_not_lock_out_its_ipv6_network() {
+        let quota = Sockets::new(&Options::default(), &Supervisor::new()).tcp_quota;
+        let flows: Vec<_> = std::iter::from_fn(|| quota.take("2001:db8::2".parse().unwrap())).collect();
+        assert_eq!(flows.len(), FLOWS_PER_CLIENT_MAX);
+        assert!(quota.take("2001:db8::3".parse().unwrap()).is_some());
+    }
+
+    #[tokio::test]
     async fn an_ipv6_network_is_one_client_except_for_the_node_and_its_pods() {
         for (first, second, has_foreign_cni, is_shared) in [
             ("2001:db8::2", "2001:db8::3", false, true),
@@ -145,8 +153,10 @@ mod tests {
             };
             let sockets = Sockets::new(&options, &Supervisor::new());
             for quota in [&sockets.tcp_quota, &sockets.udp_quota] {
-                let _slot = quota.take(first.parse().unwrap()).unwrap();
-                assert_eq!(quota.held(second.parse().unwrap()), usize::from(is_shared), "{second}");
+                let others = (0..).map(|number: u32| IpAddr::from(number.to_be_bytes()));
+                let clients = [first.parse::<IpAddr>().unwrap(); 2].into_iter().chain(others);
+                let _flows: Vec<_> = clients.map_while(|client| quota.take(client)).collect();
+                assert_eq!(quota.take_or_evict(second.parse().unwrap()).is_none(), is_shared, "{second}");
             }
         }
     }

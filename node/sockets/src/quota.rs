@@ -14,6 +14,8 @@ pub struct Quota<K = IpAddr> {
     total_max: usize,
     per_client_max: usize,
     /// Clients with the same result count as one.
+    identity: fn(K) -> K,
+    /// Clients with the same result count as one for eviction only.
     group: Option<Arc<dyn Fn(K) -> K + Send + Sync>>,
     used: Arc<Mutex<Used<K>>>,
 }
@@ -32,17 +34,19 @@ pub struct Slot<K: Clone + Eq + Hash = IpAddr> {
 struct Used<K> {
     total: usize,
     next_id: u64,
-    /// The slots of each client by their ID, each with the signal of its eviction.
-    by_client: HashMap<K, BTreeMap<u64, CancellationToken>>,
+    /// The number of slots of each identity.
+    by_client: HashMap<K, usize>,
+    /// The slots of each group by their ID, each with its identity and the signal of its eviction.
+    by_group: HashMap<K, BTreeMap<u64, (K, CancellationToken)>>,
 }
 
 impl Quota {
     /// A quota for clients outside of the cluster, each of which can have all addresses of an IPv6 /64. The pods of a node share one.
     pub fn per_network(total_max: usize, per_client_max: usize) -> Self {
-        Self::grouped(total_max, per_client_max, daemon::addresses::network)
+        Self { identity: daemon::addresses::network, ..Self::new(total_max, per_client_max) }
     }
 
-    /// A quota in which addresses with the same result of `group` count as one client.
+    /// A quota in which addresses with the same result of `group` count as one client for eviction. Each has its own limit.
     pub fn grouped(
         total_max: usize,
         per_client_max: usize,
@@ -54,8 +58,9 @@ impl Quota {
 
 impl<K: Clone + Eq + Hash> Quota<K> {
     pub fn new(total_max: usize, per_client_max: usize) -> Self {
-        let used = Arc::new(Mutex::new(Used { total: 0, next_id: 0, by_client: HashMap::new() }));
-        Self { total_max, per_client_max, group: None, used }
+        let used =
+            Arc::new(Mutex::new(Used { total: 0, next_id: 0, by_client: HashMap::new(), by_group: HashMap::new() }));
+        Self { total_max, per_client_max, identity: |client| client, group: None, used }
     }
 
     /// Returns `None` if one of the limits is reached.
@@ -76,7 +81,7 @@ impl<K: Clone + Eq + Hash> Quota<K> {
 
     /// Number of slots that the client holds.
     pub fn held(&self, client: K) -> usize {
-        self.used.lock().by_client.get(&self.group_of(client)).map_or(0, BTreeMap::len)
+        self.used.lock().by_client.get(&(self.identity)(client)).copied().unwrap_or(0)
     }
 
     /// Number of further slots that the client could take.
@@ -93,26 +98,30 @@ impl<K: Clone + Eq + Hash> Quota<K> {
     }
 
     fn take_slot(&self, client: K, may_evict: bool, evicted: CancellationToken) -> Option<Slot<K>> {
-        let group = self.group_of(client.clone());
+        let identity = (self.identity)(client.clone());
+        let group = self.group_of(identity.clone());
         let mut used = self.used.lock();
-        let own = used.by_client.get(&group).map_or(0, BTreeMap::len);
-        if own >= self.per_client_max {
+        if used.by_client.get(&identity).copied().unwrap_or(0) >= self.per_client_max {
             return None;
         }
-        if used.total < self.total_max {
-            used.total += 1;
-        } else if may_evict {
-            let most = used.by_client.values_mut().max_by_key(|slots| slots.len())?;
+        if used.total >= self.total_max {
+            if !may_evict {
+                return None;
+            }
+            let own = used.by_group.get(&group).map_or(0, BTreeMap::len);
+            let most = used.by_group.values_mut().max_by_key(|slots| slots.len())?;
             if most.len() <= own + 1 {
                 return None;
             }
-            most.pop_first()?.1.cancel();
-        } else {
-            return None;
+            let (_, (owner, signal)) = most.pop_first()?;
+            signal.cancel();
+            used.release(owner);
         }
+        used.total += 1;
+        *used.by_client.entry(identity.clone()).or_default() += 1;
         let id = used.next_id;
         used.next_id += 1;
-        used.by_client.entry(group.clone()).or_default().insert(id, evicted.clone());
+        used.by_group.entry(group.clone()).or_default().insert(id, (identity, evicted.clone()));
         Some(Slot { client, group, id, evicted, used: Arc::clone(&self.used) })
     }
 }
@@ -136,12 +145,23 @@ impl<K: Clone + Eq + Hash> Drop for Slot<K> {
         let mut guard = self.used.lock();
         let used = &mut *guard;
         // An evicted slot is no longer listed.
-        if let Entry::Occupied(mut slots) = used.by_client.entry(self.group.clone())
-            && slots.get_mut().remove(&self.id).is_some()
-        {
-            used.total -= 1;
-            if slots.get().is_empty() {
-                slots.remove();
+        let Some(slots) = used.by_group.get_mut(&self.group) else { return };
+        if let Some((identity, _)) = slots.remove(&self.id) {
+            if slots.is_empty() {
+                used.by_group.remove(&self.group);
+            }
+            used.release(identity);
+        }
+    }
+}
+
+impl<K: Eq + Hash> Used<K> {
+    fn release(&mut self, identity: K) {
+        self.total -= 1;
+        if let Entry::Occupied(mut count) = self.by_client.entry(identity) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
             }
         }
     }
@@ -170,6 +190,7 @@ mod tests {
         oldest.unwrap().hold(std::future::pending()).await;
         assert_eq!(quota.used.lock().total, 3);
         drop(others);
+        assert!(quota.used.lock().by_group.is_empty());
         assert!(quota.used.lock().by_client.is_empty());
     }
 
