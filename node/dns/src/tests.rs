@@ -183,6 +183,19 @@ async fn a_query_builds_few_more_records_than_fit_into_its_response() {
 }
 
 #[tokio::test]
+async fn queries_of_unknown_types_are_resolved() {
+    use simple_dns::RCODE::{NameError, NoError, ServerFailure};
+    let (_, resolver) = cluster();
+    // Forwarding fails, because there is no server.
+    for (name, code) in [("web@", NoError), ("nothing@", NameError), ("example.com", ServerFailure)] {
+        let message = query(name, TYPE::Unknown(65_280));
+        let response = resolver.respond(&message, Udp, CLIENT).await.unwrap();
+        assert_eq!(simple_dns::header_buffer::rcode(&response).unwrap(), code, "{name}");
+        assert!(response[12..].starts_with(&message[12..]), "the response must repeat the question");
+    }
+}
+
+#[tokio::test]
 async fn damaged_queries_get_a_valid_response_or_none() {
     let (_, resolver) = cluster();
     let valid = query("_http._tcp.web@", TYPE::SRV);
@@ -190,7 +203,7 @@ async fn damaged_queries_get_a_valid_response_or_none() {
         for damage in [&[][..], &[0], &[1], &[0xff], b".", &[0xc0, 12], &[0xc0, 0]] {
             let rest = valid.get(position + damage.len()..).filter(|_| !damage.is_empty()).unwrap_or_default();
             if let Some(response) = resolver.respond(&[&valid[..position], damage, rest].concat(), Udp, CLIENT).await {
-                assert!(Packet::parse(&response).is_ok());
+                assert!(crate::resolver::parse(&response, &mut Vec::new()).is_some());
                 assert_eq!(resolver.respond(&response, Udp, CLIENT).await, None);
             }
         }
