@@ -96,7 +96,8 @@ pub(crate) fn raised_limits(pod: &Pod) -> Amounts {
     let Some(spec) = &pod.spec else { return Amounts::new() };
     let reported = resources::read(pod.status.as_ref().and_then(|status| status.resources.as_ref()?.limits.as_ref()));
     let mut limits = resources::limits(spec);
-    limits.retain(|name, limit| reported.get(name).is_some_and(|old| *old < *limit));
+    // A sum can exceed the largest quantity, but the status cannot. Such a limit would be reported again at every sync.
+    limits.retain(|name, limit| reported.get(name).is_some_and(|old| *old < *limit && old.value() < i64::MAX));
     limits
 }
 
@@ -157,4 +158,21 @@ pub(crate) fn needs_restart(container: &Container, from: Size, to: Size) -> bool
 
 fn containers_mut(spec: &mut PodSpec) -> impl Iterator<Item = &mut Container> {
     spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sum_of_limits_above_the_largest_quantity_is_reported_only_once() {
+        let resources = json!({"requests": {"memory": "1Mi"}, "limits": {"memory": "5Ei"}});
+        let containers = ["a", "b"].map(|name| json!({"name": name, "resources": resources}));
+        for (reported, is_raised) in [("6Ei", true), ("10Ei", false), ("9223372036854775807", false)] {
+            let status = json!({"resources": {"limits": {"memory": reported}}});
+            let pod = json!({"metadata": {}, "spec": {"containers": containers}, "status": status});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(raised_limits(&pod).contains_key("memory"), is_raised, "{reported}");
+        }
+    }
 }
