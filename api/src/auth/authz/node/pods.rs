@@ -13,12 +13,15 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const NODE_NAME: &str = "spec.nodeName";
 /// The annotation of mirror pods. The node chooses their content, so they must not give it access to other objects.
 pub(crate) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Number of nodes whose references are cached. Above this, all that are not in use are forgotten.
 const NODES_MAX: usize = 16_384;
+/// Total length of collected pods after which the references of deleted pods are released on all nodes.
+const SWEEP_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 
 /// A kind of object that can be related to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,12 +126,14 @@ pub(super) enum Collect {
 pub(super) struct Pods {
     store: ResourceStore,
     nodes: Mutex<HashMap<Box<str>, Arc<Node>>>,
+    /// Total length of the pods that were collected since the last sweep.
+    unswept_bytes: AtomicUsize,
 }
 
 impl Pods {
     pub(super) fn new(storage: &Storage) -> Self {
         let resource = Resource::new("", "v1", "pods", "Pod", true).indexed(&[NODE_NAME]);
-        Self { store: storage.resource(resource), nodes: Mutex::default() }
+        Self { store: storage.resource(resource), nodes: Mutex::default(), unswept_bytes: AtomicUsize::new(0) }
     }
 
     /// Waits until the cache contains every pod that was written before the call.
@@ -143,6 +148,7 @@ impl Pods {
         let mut bytes = 0;
         for pod in self.uncollected(name, which) {
             node.add(&pod);
+            self.sweep_if_due(pod.json_bytes_max());
             bytes += pod.json_bytes_max();
             if bytes > BRIEF_OBJECT_BYTES_MAX {
                 bytes = 0;
@@ -167,7 +173,7 @@ impl Pods {
         Some(act(Claims(&related)))
     }
 
-    /// The collected references of the pods that the node still has.
+    /// The collected references of the pods that the node still has. Releases those of its other pods.
     fn related(&self, name: &str) -> Option<Arc<Related>> {
         let node = self.nodes.lock().get(name).cloned()?;
         let mut related = node.related.lock();
@@ -182,6 +188,18 @@ impl Pods {
             *related = Arc::new(Related { version: Some(members.version()), by_pod });
         }
         Some(Arc::clone(&*related))
+    }
+
+    /// Releases the references of deleted pods on all nodes. Access reviews can collect pods of a node that never sends a request.
+    fn sweep_if_due(&self, collected_bytes: usize) {
+        if self.unswept_bytes.fetch_add(collected_bytes, Ordering::Relaxed) + collected_bytes < SWEEP_INTERVAL_BYTES {
+            return;
+        }
+        self.unswept_bytes.store(0, Ordering::Relaxed);
+        let names: Vec<Box<str>> = self.nodes.lock().keys().cloned().collect();
+        for name in names {
+            self.related(&name);
+        }
     }
 
     fn uncollected(&self, name: &str, which: Collect) -> Vec<Arc<Stored>> {
@@ -254,4 +272,43 @@ fn resource_claims(pod: &Value) -> impl Iterator<Item = &str> {
     let generated = items_at(pod, &["status", "resourceClaimStatuses"]).iter();
     let claims = named.chain(generated).chain([&pod["status"]["extendedResourceClaimStatus"]]);
     claims.filter_map(|claim| str_at(claim, &["resourceClaimName"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::Strategy;
+    use crate::resources::core::pod::Pod;
+    use api_storage::{ContinueKey, NewObject, Preconditions};
+    use serde_json::json;
+    use store_client::MemoryStore;
+
+    /// Creates a pod whose uid is its name, and collects its references.
+    async fn add(pods: &Pods, name: &str, node: &str, secret: &str) {
+        let pod = json!({"metadata": {"name": name, "namespace": "a", "uid": name},
+            "spec": {"nodeName": node, "imagePullSecrets": [{ "name": secret }]}});
+        let new = NewObject { value: &pod, fields: Pod.fields(&pod) };
+        pods.store.create(Some("a"), name, new, None).await.expect("created");
+        pods.catch_up().await.expect("the cache catches up");
+        pods.collect(node, Collect::New).await;
+    }
+
+    #[tokio::test]
+    async fn the_references_of_deleted_pods_are_released_without_a_request_of_their_node() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let pods = Pods::new(&storage);
+        add(&pods, "kept", "n0", "s").await;
+        let long_name = "s".repeat(512 * 1024);
+        let mut collected = Vec::new();
+        for round in 0..20 {
+            let node = format!("n{round}");
+            add(&pods, "deleted", &node, &long_name).await;
+            let related = pods.related(&node).expect("the node has pods");
+            collected.push(Arc::downgrade(&related.by_pod["deleted"].1));
+            pods.store.delete(Some("a"), "deleted", &Preconditions::default()).await.expect("deleted");
+        }
+        assert_eq!(collected[0].strong_count(), 0, "on a node with another pod");
+        assert_eq!(collected[1].strong_count(), 0, "on a node without pods");
+        assert!(pods.refer_to("n0", Kind::Secret, "a", "s"));
+    }
 }
