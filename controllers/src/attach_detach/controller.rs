@@ -23,6 +23,8 @@ const NAME: &str = "attachdetach-controller";
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 /// Time between two syncs of a node that waits for a claim, an unmount or another node.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which an attachment may still be stored after its creation has failed with an unknown outcome.
+const LATE_WRITE_MAX: Duration = Duration::from_secs(60);
 /// All nodes share one record of writes and one worker, so that two nodes cannot get the same exclusive volume.
 const ALL: Key = Key { namespace: String::new(), name: String::new() };
 
@@ -61,6 +63,16 @@ pub(super) struct Controller {
     writes: Writes<VolumeAttachment>,
     /// Time since which no pod needs an attachment, by its uid.
     unneeded: Mutex<HashMap<String, Instant>>,
+    /// By the unique name of the volume.
+    uncertain: Mutex<HashMap<String, Uncertain>>,
+}
+
+/// An attachment that may exist although its creation failed. It keeps an exclusive volume from other nodes.
+#[derive(Clone)]
+struct Uncertain {
+    attachment: Key,
+    node: String,
+    since: Instant,
 }
 
 /// The volumes that the pods of a node need.
@@ -91,6 +103,7 @@ impl Controller {
             informers: Arc::clone(&context.informers),
             writes: Writes::new(&context.informers.attachments),
             unneeded: Mutex::default(),
+            uncertain: Mutex::default(),
         }
     }
 
@@ -99,6 +112,8 @@ impl Controller {
         if node.as_ref().is_some_and(|node| annotation(&node.metadata, MANAGED).is_none()) {
             return Ok(Next::Wait);
         }
+        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
+        self.resolve_uncertain(&api).await?;
         if !self.writes.are_seen(&ALL) {
             return Ok(Next::Retry);
         }
@@ -142,7 +157,6 @@ impl Controller {
                 .patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch))
                 .await?;
         }
-        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
         for attachment in &detach {
             delete_exactly(&api, &attachment.metadata).await?;
             self.writes.record_deletion(&ALL, attachment);
@@ -151,13 +165,18 @@ impl Controller {
         let mut needed_elsewhere: HashMap<String, Needed> = HashMap::new();
         let mut holders: Option<Holders> = None;
         for (volume, pods) in volumes.values().filter(|_| node.is_some()) {
-            let holder = if volume.is_shared { None } else { holders.get_or_insert_with(|| self.holders()).of(volume) };
-            let Some(holder) = holder else {
-                self.writes.record(&ALL, &api.create(&PostParams::default(), &volume.attachment(&key.name)).await?);
+            let other = if volume.is_shared {
+                None
+            } else if let Some(holder) = holders.get_or_insert_with(|| self.holders()).of(volume) {
+                Some(holder.spec.node_name.clone())
+            } else {
+                self.uncertain_node(volume).filter(|other| *other != key.name)
+            };
+            let Some(other) = other else {
+                self.attach(&api, volume, &key.name).await?;
                 continue;
             };
-            let other = &holder.spec.node_name;
-            let needed = needed_elsewhere.entry(other.clone()).or_insert_with(|| self.needed(other));
+            let needed = needed_elsewhere.entry(other).or_insert_with_key(|other| self.needed(other));
             let users =
                 needed.volumes.get(&volume.unique_name()).map(|(_, users)| users.as_slice()).unwrap_or_default();
             for pod in pods {
@@ -167,6 +186,42 @@ impl Controller {
             waits = true;
         }
         Ok(if waits { Next::After(POLL_INTERVAL) } else { Next::Wait })
+    }
+
+    async fn attach(&self, api: &Api<VolumeAttachment>, volume: &Volume, node: &str) -> Result<(), kube::Error> {
+        let attachment = volume.attachment(node);
+        let outcome = api.create(&PostParams::default(), &attachment).await;
+        match &outcome {
+            Ok(created) => self.writes.record(&ALL, created),
+            Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 409 => {}
+            Err(_) => {
+                let uncertain =
+                    Uncertain { attachment: Key::of(&attachment), node: node.to_owned(), since: Instant::now() };
+                self.uncertain.lock().insert(volume.unique_name(), uncertain);
+            }
+        }
+        outcome.map(drop)
+    }
+
+    /// Forgets the uncertain attachments that the informer shows, and reads the old ones from the API server.
+    async fn resolve_uncertain(&self, api: &Api<VolumeAttachment>) -> Result<(), kube::Error> {
+        let all = self.uncertain.lock().clone();
+        for (volume, Uncertain { attachment, since, .. }) in all {
+            if self.informers.attachments.index().get(&attachment).is_none() {
+                if since.elapsed() < LATE_WRITE_MAX {
+                    continue;
+                }
+                if let Some(stored) = api.get_opt(&attachment.name).await? {
+                    self.writes.record(&ALL, &stored);
+                }
+            }
+            self.uncertain.lock().remove(&volume);
+        }
+        Ok(())
+    }
+
+    fn uncertain_node(&self, volume: &Volume) -> Option<String> {
+        self.uncertain.lock().get(&volume.unique_name()).map(|uncertain| uncertain.node.clone())
     }
 
     fn needed(&self, node: &str) -> Needed {

@@ -100,3 +100,42 @@ async fn thousands_of_exclusive_volumes_find_their_attachments_in_linear_time() 
     Controller::new(&context).reconcile(&Key::new("", "d")).await.unwrap();
     assert!(server.writes().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_attachment_that_may_exist_keeps_an_exclusive_volume_from_other_nodes() {
+    // The last column counts the attachments that the second node creates at once, and much later.
+    for (code, is_stored, expected) in
+        [(504, true, [0, 0]), (409, true, [0, 0]), (504, false, [0, 1]), (403, false, [1, 0])]
+    {
+        let server = Server::default();
+        let context = context(&server.client());
+        let (informers, controller) = (&context.informers, Controller::new(&context));
+        let spec = json!({"csi": {"driver": "b", "volumeHandle": "a"}, "claimRef": {"namespace": "n", "name": "data"}});
+        let volume: PersistentVolume = typed(json!({"metadata": {"name": "v"}, "spec": spec}));
+        if is_stored {
+            server.put(&format!("{ATTACHMENTS}/{ON_C}"), json!(Volume::of(&volume).unwrap().attachment("c")));
+        }
+        informers.volumes.apply(volume);
+        let metadata =
+            json!({"name": "data", "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        informers.claims.apply(typed(json!({"metadata": metadata, "spec": {"volumeName": "v"}})));
+        for node in ["c", "d"] {
+            let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+            informers.nodes.apply(typed(json!({"metadata": {"name": node, "annotations": annotations}})));
+            let spec =
+                json!({"nodeName": node, "volumes": [{"name": "x", "persistentVolumeClaim": {"claimName": "data"}}]});
+            informers.pods.apply(typed(json!({"metadata": {"name": node, "namespace": "n"}, "spec": spec})));
+        }
+        server.fail_requests(Some(code));
+        for _ in 0..2 {
+            controller.reconcile(&Key::new("", "c")).await.unwrap_err();
+        }
+        assert_eq!(server.writes().len(), 2, "the first node tries again");
+        server.fail_requests(None);
+        for count in expected {
+            controller.reconcile(&Key::new("", "d")).await.unwrap();
+            assert_eq!(server.writes().len(), count, "{code} {is_stored}");
+            tokio::time::advance(UNMOUNT_WAIT_MAX).await;
+        }
+    }
+}
