@@ -212,7 +212,7 @@ impl Controller {
                 let results = join_all(now.iter().map(|step| self.take(observed, key, step))).await;
                 results.into_iter().collect::<Result<(), Failure>>()?;
                 // Steps that find nothing to do send no request, but read all claim templates.
-                tokio::task::coop::consume_budget().await;
+                tokio::task::yield_now().await;
                 left = later;
                 batch = batch_max.min(batch * 2);
             }

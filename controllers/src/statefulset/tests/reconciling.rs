@@ -233,3 +233,22 @@ async fn claims_of_a_rejected_pod_are_deleted_with_the_set() {
     let claim = cluster.server.get(&format!("{CLAIMS}/data-db-0")).unwrap();
     assert_eq!(claim["metadata"]["ownerReferences"][0]["kind"], "StatefulSet");
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_tasks_run_between_large_pods_that_wait_for_their_claims() {
+    let template = json!({"metadata": {"name": "data", "annotations": {"note": "x".repeat(600_000)}}});
+    let cluster = Cluster::new(&set(json!({"replicas": 50, "podManagementPolicy": "Parallel",
+        "volumeClaimTemplates": [template], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}})));
+    for ordinal in 0..50 {
+        let earlier = json!({"apiVersion": "v1", "kind": "Pod", "name": format!("db-{ordinal}"), "uid": "earlier"});
+        let metadata = json!({"name": format!("data-db-{ordinal}"), "namespace": "a", "ownerReferences": [earlier]});
+        cluster.context.informers.claims.apply(typed(json!({"metadata": metadata})));
+    }
+    let (mut work, mut polls) = (Box::pin(cluster.reconcile()), 0);
+    let counting = std::future::poll_fn(|task| {
+        polls += 1;
+        work.as_mut().poll(task)
+    });
+    assert_eq!(counting.await, [format!("POST {REVISIONS}")]);
+    assert!(polls > 50, "{polls}");
+}
