@@ -6,7 +6,7 @@ use crate::csi;
 use crate::provisioner::plan::node_of_volume;
 use api_client::key::escape;
 use api_client::selector::matches_term;
-use api_client::volumes::{PodClaim, check_owner, claim_of, is_bound, volume_name};
+use api_client::volumes::{PodClaim, annotation, check_owner, claim_of, is_bound, volume_name};
 use k8s_openapi::api::core::v1::{
     NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod,
 };
@@ -17,6 +17,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
+
+/// Annotation that preceded `mountOptions`.
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 /// The volume that a claim is bound to.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,6 +91,7 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
 }
 
 fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Bound, String> {
+    let options = mount_options(&volume);
     let mut spec = volume.spec.unwrap_or_default();
     if let Some(local) = spec.local {
         return Ok(Bound::OnNode(Source::Local(local.path.into())));
@@ -96,7 +100,7 @@ fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Boun
         return Ok(Bound::OnNode(Source::HostPath(host.path.into(), host.type_.unwrap_or_default())));
     }
     if let Some(nfs) = spec.nfs {
-        return Ok(Bound::Remote(Remote::Nfs(nfs, spec.mount_options.unwrap_or_default())));
+        return Ok(Bound::Remote(Remote::Nfs(nfs, options)));
     }
     if let Some(source) = spec.csi.take() {
         // The result is kept for each volume of a pod, and thousands of them can name the same claim. Its owner can make the
@@ -113,6 +117,15 @@ fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Boun
     }
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     Err(format!("PV {name} has an unsupported type: only csi, nfs, local and hostPath are supported"))
+}
+
+/// The mount options of a volume without a CSI driver. As in the kubelet, the annotation overrides the field.
+fn mount_options(volume: &PersistentVolume) -> Vec<String> {
+    let options = match annotation(volume, MOUNT_OPTIONS) {
+        Some(options) => options.to_owned(),
+        None => volume.spec.as_ref().and_then(|spec| spec.mount_options.as_deref()).unwrap_or_default().join(","),
+    };
+    options.split(',').filter(|option| !option.is_empty()).map(str::to_owned).collect()
 }
 
 fn only_conditions(status: PersistentVolumeClaimStatus) -> PersistentVolumeClaimStatus {
@@ -207,5 +220,17 @@ mod tests {
         let target = folder.path().join("pod/target");
         let error = mount(&Source::Local(folder.path().to_owned()), &target, None, &abandoned).unwrap_err();
         assert_eq!((error.as_str(), folder.path().join("pod").exists()), ("the pod has ended", false));
+    }
+
+    #[test]
+    fn the_annotation_for_mount_options_overrides_the_field() {
+        let metadata = json!({"annotations": {"volume.beta.kubernetes.io/mount-options": "ro,nosuid"}});
+        let spec = json!({"nfs": {"server": "s", "path": "/"}, "mountOptions": ["hard"]});
+        for (metadata, wanted) in [(metadata, "ro nosuid"), (json!({}), "hard")] {
+            let volume = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+            let found = source(volume, Default::default());
+            let Ok(Bound::Remote(Remote::Nfs(_, options))) = found else { panic!("no NFS volume") };
+            assert_eq!(options.join(" "), wanted);
+        }
     }
 }
