@@ -416,4 +416,40 @@ mod tests {
             assert!(error.ends_with(wanted), "{error}");
         }
     }
+
+    /// An agent whose claim `x` is bound to a volume with this spec, and a pod that mounts the claim as `d`.
+    fn with_claim(root: &Path, mut spec: Value) -> (ContainerSetup, Pod) {
+        spec["claimRef"] = json!({"uid": "x1"});
+        let volume = json!({"metadata": {"name": "v"}, "spec": spec});
+        let annotations = json!({"pv.kubernetes.io/bind-completed": "yes"});
+        let claim = json!({"metadata": {"name": "x", "uid": "x1", "annotations": annotations},
+            "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+        let api = FakeApi::new([("persistentvolumes", volume), ("persistentvolumeclaims", claim)]);
+        let (options, real) = testing::options(root);
+        let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x"}}]);
+        let pod = pod(volumes, json!([{"name": "d", "mountPath": "/d"}]));
+        (ContainerSetup::new(api.client(), Arc::new(options), real), pod)
+    }
+
+    #[tokio::test]
+    async fn the_mount_options_of_a_local_volume_restrict_its_mount() {
+        use rustix::fs::StatVfsMountFlags as Flags;
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let (root, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        // It has `nosuid`, which the volume must keep.
+        crate::volumes::mounts::memory(disk.path(), 0o700, None, None).unwrap();
+        let spec = json!({"local": {"path": disk.path()}, "mountOptions": ["ro", "discard,noexec"]});
+        let (setup, mut pod) = with_claim(root.path(), spec);
+        pod.spec.as_mut().unwrap().security_context = serde_json::from_value(json!({"fsGroup": 5})).unwrap();
+        setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap();
+        let wanted = Flags::RDONLY | Flags::NOEXEC | Flags::NOSUID;
+        let flags = |path: &Path| rustix::fs::statvfs(path).unwrap().f_flag & wanted;
+        let group = rustix::fs::stat(disk.path()).unwrap().st_gid;
+        let found = (flags(&volume_folder(root.path(), "u1", CLAIM, "d")), flags(disk.path()), group);
+        setup.remove_volumes(&pod).await.unwrap();
+        crate::volumes::mounts::unmount_all(disk.path()).unwrap();
+        assert_eq!(found, (wanted, Flags::NOSUID, 0));
+    }
 }

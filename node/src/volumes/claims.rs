@@ -39,8 +39,8 @@ pub(crate) enum Remote {
 /// Folder or file of the node that a claim is bound to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
-    /// It must exist, and gets the group of the pod.
-    Local(PathBuf),
+    /// It must exist, and gets the group of the pod unless it is read-only. The list has its [`mounts::restrictions`].
+    Local(PathBuf, Vec<&'static str>),
     /// It is checked against this type, as for `hostPath` volumes.
     HostPath(PathBuf, String),
 }
@@ -94,7 +94,9 @@ fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Boun
     let options = mount_options(&volume);
     let mut spec = volume.spec.unwrap_or_default();
     if let Some(local) = spec.local {
-        return Ok(Bound::OnNode(Source::Local(local.path.into())));
+        let is_block = spec.volume_mode.as_deref() == Some("Block");
+        let restrictions = if is_block { Vec::new() } else { mounts::restrictions(&options) };
+        return Ok(Bound::OnNode(Source::Local(local.path.into(), restrictions)));
     }
     if let Some(host) = spec.host_path {
         return Ok(Bound::OnNode(Source::HostPath(host.path.into(), host.type_.unwrap_or_default())));
@@ -143,12 +145,17 @@ pub(crate) fn mount(
     abandoned: &CancellationToken,
 ) -> Result<(), String> {
     let shown = |error: io::Error| error.to_string();
+    let restrict = || match source {
+        Source::Local(_, restrictions) => mounts::restrict(target, restrictions).map_err(shown),
+        Source::HostPath(..) => Ok(()),
+    };
     if mounts::is_mounted(target).map_err(shown)? {
-        return Ok(());
+        // An earlier attempt may have ended before this step.
+        return restrict();
     }
     let (path, group) = match source {
-        Source::Local(path) if !path.exists() => return Err(format!("path {path:?} does not exist")),
-        Source::Local(path) => (path, group),
+        Source::Local(path, _) if !path.exists() => return Err(format!("path {path:?} does not exist")),
+        Source::Local(path, restrictions) => (path, group.filter(|_| !restrictions.contains(&"ro"))),
         Source::HostPath(path, kind) => {
             // Without a type, container runtimes create a missing folder.
             let kind = if kind.is_empty() && !path.exists() { "DirectoryOrCreate" } else { kind };
@@ -164,7 +171,8 @@ pub(crate) fn mount(
     fail_if_abandoned(abandoned).map_err(shown)?;
     // After a restart of the machine, the empty mount point is still there.
     mounts::remove(target).map_err(shown)?;
-    sub_path::bind(&open, target).map_err(|error| error.to_string())
+    sub_path::bind(&open, target).map_err(|error| error.to_string())?;
+    restrict()
 }
 
 #[cfg(test)]
@@ -181,7 +189,7 @@ mod tests {
                 Default::default(),
             )
         };
-        assert_eq!(source(json!({"local": {"path": "/a"}})), Ok(Bound::OnNode(Source::Local("/a".into()))));
+        assert_eq!(source(json!({"local": {"path": "/a"}})), Ok(Bound::OnNode(Source::Local("/a".into(), Vec::new()))));
         let host = Source::HostPath("/b".into(), "Directory".into());
         assert_eq!(source(json!({"hostPath": {"path": "/b", "type": "Directory"}})), Ok(Bound::OnNode(host)));
         let error = source(json!({"fc": {}})).unwrap_err();
@@ -208,8 +216,13 @@ mod tests {
     fn a_missing_local_volume_is_not_created() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("gone");
-        let error = mount(&Source::Local(path.clone()), &folder.path().join("target"), None, &CancellationToken::new())
-            .unwrap_err();
+        let error = mount(
+            &Source::Local(path.clone(), Vec::new()),
+            &folder.path().join("target"),
+            None,
+            &CancellationToken::new(),
+        )
+        .unwrap_err();
         assert_eq!((error, path.exists()), (format!("path {path:?} does not exist"), false));
     }
 
@@ -218,7 +231,7 @@ mod tests {
         let (folder, abandoned) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         abandoned.cancel();
         let target = folder.path().join("pod/target");
-        let error = mount(&Source::Local(folder.path().to_owned()), &target, None, &abandoned).unwrap_err();
+        let error = mount(&Source::Local(folder.path().to_owned(), Vec::new()), &target, None, &abandoned).unwrap_err();
         assert_eq!((error.as_str(), folder.path().join("pod").exists()), ("the pod has ended", false));
     }
 

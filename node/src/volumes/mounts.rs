@@ -2,8 +2,8 @@
 
 use crate::files::{by_descriptor, tree};
 use crate::tasks::blocking;
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2, stat};
-use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, stat, statvfs};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, mount_remount, unmount};
 use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
@@ -17,6 +17,15 @@ use tokio::sync::{Semaphore, oneshot};
 const MOUNTS: &str = "/proc/self/mounts";
 /// Maximum number of threads that unmount volumes. Further pods wait for their removal.
 const UNMOUNT_THREADS_MAX: usize = 8192;
+/// The options that restrict a bind mount, with their flags for `mount` and from `statvfs`.
+const RESTRICTIONS: [(&str, MountFlags, StatVfsMountFlags); 5] = [
+    ("ro", MountFlags::RDONLY, StatVfsMountFlags::RDONLY),
+    ("nodev", MountFlags::NODEV, StatVfsMountFlags::NODEV),
+    ("noexec", MountFlags::NOEXEC, StatVfsMountFlags::NOEXEC),
+    ("nosuid", MountFlags::NOSUID, StatVfsMountFlags::NOSUID),
+    ("nosymfollow", MountFlags::NOSYMFOLLOW, ST_NOSYMFOLLOW),
+];
+const ST_NOSYMFOLLOW: StatVfsMountFlags = StatVfsMountFlags::from_bits_retain(0x2000);
 
 static UNMOUNT_THREADS: Semaphore = Semaphore::const_new(UNMOUNT_THREADS_MAX);
 
@@ -41,6 +50,24 @@ fn mount_once(kind: &str, folder: &Path, mode: u32, group: Option<u32>, size: &s
     let options = CString::new(format!("mode={mode:o}{group}{size}")).map_err(io::Error::other)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     Ok(mount(kind, folder, kind, flags, options.as_c_str())?)
+}
+
+/// Selects the mount options that [`restrict`] supports.
+pub(crate) fn restrictions(options: &[String]) -> Vec<&'static str> {
+    let names = RESTRICTIONS.into_iter().map(|(name, ..)| name);
+    names.filter(|name| options.iter().any(|option| option.as_str() == *name)).collect()
+}
+
+/// Adds restrictions to a bind mount. It keeps those that it already has.
+pub(crate) fn restrict(point: &Path, restrictions: &[&'static str]) -> io::Result<()> {
+    if restrictions.is_empty() {
+        return Ok(());
+    }
+    let (current, mut flags) = (statvfs(point)?.f_flag, MountFlags::BIND);
+    for (name, flag, reported) in RESTRICTIONS {
+        flags.set(flag, restrictions.contains(&name) || current.contains(reported));
+    }
+    Ok(mount_remount(point, flags, "")?)
 }
 
 /// True if something is mounted on the path.
