@@ -114,7 +114,8 @@ impl ContainerSetup {
             // The volumes of claims stay mounted. Those of CSI drivers can grow.
             for claim in claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)) {
                 let name = claim.volume.to_owned();
-                match claims::fetch(self.client(), &self.options().node_name, pod, &claim).await {
+                let (root, node_name) = (&self.settings().root, &self.options().node_name);
+                match claims::fetch(self.client(), root, node_name, pod, &claim).await {
                     Ok(Bound::OnNode(source)) => drop(bound.insert(name, source)),
                     Ok(Bound::Remote(source)) => drop(remote.insert(name, source)),
                     Err(error) => errors.push(of_volume(&name, error)),
@@ -451,5 +452,26 @@ mod tests {
         setup.remove_volumes(&pod).await.unwrap();
         crate::volumes::mounts::unmount_all(disk.path()).unwrap();
         assert_eq!(found, (wanted, Flags::NOSUID, 0));
+    }
+
+    #[tokio::test]
+    async fn a_read_write_once_pod_volume_is_mounted_for_one_pod_at_a_time() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        for (mode, is_shared) in [("ReadWriteOnce", true), ("ReadWriteOncePod", false)] {
+            let (root, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let spec = json!({"local": {"path": disk.path()}, "accessModes": [mode]});
+            let (setup, first) = with_claim(root.path(), spec.clone());
+            setup.ensure_volumes(&first, &[], &mut State::default()).await.unwrap();
+            let (restarted, mut second) = with_claim(root.path(), spec);
+            second.metadata.uid = Some("u2".to_owned());
+            let meanwhile = restarted.ensure_volumes(&second, &[], &mut State::default()).await;
+            let again = restarted.ensure_volumes(&first, &[], &mut State::default()).await;
+            restarted.remove_volumes(&first).await.unwrap();
+            let afterwards = restarted.ensure_volumes(&second, &[], &mut State::default()).await;
+            restarted.remove_volumes(&second).await.unwrap();
+            assert_eq!((meanwhile.is_ok(), again, afterwards), (is_shared, Ok(()), Ok(())), "{mode}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the PersistentVolumes of a pod's claims, and mounts those that are on the node: `local` and `hostPath`.
 
 use super::ownership::Ownership;
-use super::{fail_if_abandoned, host_path, mounts, sub_path};
+use super::{exclusive, fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
 use crate::provisioner::plan::node_of_volume;
 use api_client::key::escape;
@@ -45,11 +45,18 @@ pub(crate) enum Source {
     HostPath(PathBuf, String),
 }
 
-/// Reads the claim and its volume.
+/// Reads the claim and its volume. A volume with `ReadWriteOncePod` is reserved for the pod.
 ///
 /// # Errors
-/// The claim is not bound, or its volume has an unsupported type or belongs to other nodes. The message is a part of the event.
-pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &PodClaim<'_>) -> Result<Bound, String> {
+/// The claim is not bound, or its volume has an unsupported type or belongs to other nodes or another pod. The message is a part of
+/// the event.
+pub(crate) async fn fetch(
+    client: &Client,
+    root: &Path,
+    node_name: &str,
+    pod: &Pod,
+    claim: &PodClaim<'_>,
+) -> Result<Bound, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let failed = |cause: String| format!("error processing PVC {namespace}/{}: {cause}", claim.claim);
     let message = |error: kube::Error| match error {
@@ -86,6 +93,11 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
     // volumes with any path of this node.
     if let Some(owner) = node_of_volume(&volume).filter(|owner| *owner != node_name) {
         return Err(failed(format!("PV {name} was provisioned by node {owner}, not by {node_name}")));
+    }
+    // The scheduler also misses a pod that was deleted by force and still runs.
+    let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
+    if modes.iter().any(|mode| mode == "ReadWriteOncePod") {
+        exclusive::reserve(root, pod, name).await.map_err(|error| error.to_string())?;
     }
     source(volume, found).map_err(failed)
 }
