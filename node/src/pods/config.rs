@@ -20,6 +20,8 @@ const ANNOTATION_BYTES_MAX: usize = 4 << 10;
 const ANNOTATIONS_BYTES_MAX: usize = 32 << 10;
 /// Tags and lengths of an annotation in protobuf, at most.
 const ANNOTATION_FRAME_BYTES: usize = 9;
+/// Limits that CNI plugins enforce. They are selected first, so that a pod cannot displace them with other annotations.
+const BANDWIDTH_ANNOTATIONS: [&str; 2] = ["kubernetes.io/egress-bandwidth", "kubernetes.io/ingress-bandwidth"];
 /// Longest host name. Longer ones are truncated, without a dot or dash at the end, as by the kubelet.
 const HOSTNAME_BYTES_MAX: usize = 63;
 
@@ -73,7 +75,9 @@ pub(crate) fn wants_recursive_read_only(mount: &VolumeMount) -> bool {
 /// every list fail.
 fn annotations(all: Option<&BTreeMap<String, String>>) -> BTreeMap<String, String> {
     let mut left = ANNOTATIONS_BYTES_MAX;
-    let short = all.into_iter().flatten().filter(|(key, value)| {
+    let limits = BANDWIDTH_ANNOTATIONS.into_iter().filter_map(|key| all?.get_key_value(key));
+    let others = all.into_iter().flatten().filter(|(key, _)| !BANDWIDTH_ANNOTATIONS.contains(&key.as_str()));
+    let short = limits.chain(others).filter(|(key, value)| {
         let bytes = key.len() + value.len() + ANNOTATION_FRAME_BYTES;
         let fits = bytes <= ANNOTATION_BYTES_MAX && bytes <= left;
         left -= if fits { bytes } else { 0 };
@@ -159,5 +163,14 @@ mod tests {
         assert_eq!(ports, [("TCP", 80, 8080)]);
         pod.spec.as_mut().unwrap().host_network = Some(true);
         assert!(sandbox(&pod, 0, String::new()).port_mappings.is_empty());
+    }
+
+    #[test]
+    fn other_annotations_do_not_displace_bandwidth_limits() {
+        let limits = ["kubernetes.io/egress-bandwidth", "kubernetes.io/ingress-bandwidth"];
+        let keys = (0..10_000).map(|number| format!("{number:04}")).chain(limits.map(str::to_owned));
+        let all: BTreeMap<_, _> = keys.map(|key| (key, "1M".to_owned())).collect();
+        let passed = annotations(Some(&all));
+        assert_eq!(limits.map(|key| passed.contains_key(key)), [true, true]);
     }
 }
