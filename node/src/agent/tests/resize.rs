@@ -107,6 +107,7 @@ async fn a_pending_resize_updates_no_container_after_a_restart_of_the_agent() {
     pod["spec"]["resources"]["requests"] = json!({"cpu": "9000"});
     pod["status"]["resources"]["requests"] = json!({"cpu": "1"});
     pod["status"]["conditions"] = json!([{"type": "PodResizePending", "status": "True", "reason": "Infeasible"}]);
+    pod["status"]["containerStatuses"] = json!([{"name": "c", "image": "web", "ready": true, "restartCount": 0}]);
     run_containers(&runtime, "p", &["c"], "web").await;
     let (api, _supervisor, _folder) = run_agent(pod, &runtime).await;
     assert!(!runtime.was_called("update_container_resources"));
