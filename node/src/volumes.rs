@@ -6,7 +6,7 @@
 
 pub mod atomic;
 pub(crate) mod claims;
-mod exclusive;
+pub(crate) mod exclusive;
 pub mod host_path;
 pub mod mounts;
 pub(crate) mod nfs;

@@ -205,7 +205,7 @@ mod tests {
     use crate::testing::api::FakeApi;
     use crate::testing::options;
     use crate::testing::runtime::{Fault, FaultyRuntime};
-    use crate::volumes::{pod_folder, volume_folder};
+    use crate::volumes::{exclusive, pod_folder, volume_folder};
     use node_cri::{Runtime, SandboxConfig};
     use std::fs;
     use std::path::Path;
@@ -242,6 +242,19 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
         assert_eq!(runtime.inner.list_pod_sandboxes(None).await.unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn a_failing_unmount_does_not_keep_a_read_write_once_pod_volume_reserved() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+        let [first, second] =
+            ["u1", "u2"].map(|uid| serde_json::from_value(serde_json::json!({"metadata": {"uid": uid}})).unwrap());
+        exclusive::reserve(root.path(), &first, "pv").await.unwrap();
+        exclusive::reserve(root.path(), &second, "pv").await.unwrap_err();
+        fs::create_dir_all(volume_folder(root.path(), "u1", IMAGE, "v")).unwrap();
+        runtime.inject("unmount_image", Fault::KeepsFailing);
+        shared(root.path(), &runtime).release("u1").await.unwrap_err();
+        exclusive::reserve(root.path(), &second, "pv").await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]

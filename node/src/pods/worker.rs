@@ -33,7 +33,7 @@ use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
 use crate::static_pods::is_static;
 use crate::user_namespaces;
-use crate::volumes::{SUB_PATHS, mounts, pod_folder};
+use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -79,8 +79,9 @@ impl Shared {
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
         real.sandboxes.send_if_modified(|all| all.remove(uid));
-        // First, since other pods may be waiting for it.
+        // First, since other pods may be waiting for these.
         self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
+        exclusive::release(&real.root, uid).await?;
         if let Some(cgroups) = &self.cgroups
             && let Err(error) = cgroups.remove_pod(uid, &self.roster).await
         {
