@@ -68,7 +68,6 @@ pub(super) struct Controller {
 }
 
 /// An attachment that may exist although its creation failed. It keeps an exclusive volume from other nodes.
-#[derive(Clone)]
 struct Uncertain {
     attachment: Key,
     node: String,
@@ -113,7 +112,7 @@ impl Controller {
             return Ok(Next::Wait);
         }
         let api: Api<VolumeAttachment> = Api::all(self.client.clone());
-        self.resolve_uncertain(&api).await?;
+        self.resolve_uncertain(&api).await;
         if !self.writes.are_seen(&ALL) {
             return Ok(Next::Retry);
         }
@@ -194,6 +193,7 @@ impl Controller {
         match &outcome {
             Ok(created) => self.writes.record(&ALL, created),
             Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 409 => {}
+            Err(_) if volume.is_shared => {}
             Err(_) => {
                 let uncertain =
                     Uncertain { attachment: Key::of(&attachment), node: node.to_owned(), since: Instant::now() };
@@ -204,20 +204,23 @@ impl Controller {
     }
 
     /// Forgets the uncertain attachments that the informer shows, and reads the old ones from the API server.
-    async fn resolve_uncertain(&self, api: &Api<VolumeAttachment>) -> Result<(), kube::Error> {
-        let all = self.uncertain.lock().clone();
-        for (volume, Uncertain { attachment, since, .. }) in all {
-            if self.informers.attachments.index().get(&attachment).is_none() {
-                if since.elapsed() < LATE_WRITE_MAX {
-                    continue;
-                }
-                if let Some(stored) = api.get_opt(&attachment.name).await? {
-                    self.writes.record(&ALL, &stored);
-                }
+    async fn resolve_uncertain(&self, api: &Api<VolumeAttachment>) {
+        let mut old = Vec::new();
+        self.uncertain.lock().retain(|volume, Uncertain { attachment, since, .. }| {
+            let is_missing = self.informers.attachments.index().get(attachment).is_none();
+            if is_missing && since.elapsed() >= LATE_WRITE_MAX {
+                old.push((volume.clone(), attachment.name.clone()));
+            }
+            is_missing
+        });
+        for (volume, name) in old {
+            match api.get_opt(&name).await {
+                Ok(Some(stored)) => self.writes.record(&ALL, &stored),
+                Ok(None) => {}
+                Err(error) => return tracing::warn!(name, %error, "failed to read a VolumeAttachment"),
             }
             self.uncertain.lock().remove(&volume);
         }
-        Ok(())
     }
 
     fn uncertain_node(&self, volume: &Volume) -> Option<String> {
