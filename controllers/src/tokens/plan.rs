@@ -4,6 +4,7 @@ use crate::objects::{annotation, is_terminating, name, uid};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret, ServiceAccount};
 use serde::Serialize;
+use std::collections::HashSet;
 
 /// Type of the Secrets that this controller fills.
 pub const TYPE: &str = "kubernetes.io/service-account-token";
@@ -102,7 +103,8 @@ pub fn filled(secret: &Secret, account: &ServiceAccount, ca_pem: &str, token: Op
 
 /// The account's references without those to deleted Secrets; `None` if it has no reference to them.
 pub fn without(account: &ServiceAccount, gone: &[String]) -> Option<Vec<ObjectReference>> {
-    let is_gone = |reference: &ObjectReference| reference.name.as_ref().is_some_and(|name| gone.contains(name));
+    let gone: HashSet<&str> = gone.iter().map(String::as_str).collect();
+    let is_gone = |reference: &ObjectReference| reference.name.as_deref().is_some_and(|name| gone.contains(name));
     let references = account.secrets.as_deref().unwrap_or_default();
     references.iter().any(is_gone).then(|| references.iter().filter(|reference| !is_gone(reference)).cloned().collect())
 }

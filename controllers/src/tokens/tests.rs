@@ -5,7 +5,7 @@ use super::plan::{self, Claims, Step};
 use crate::testing;
 use api_client::Key;
 use api_client::testing::Server;
-use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{ObjectReference, Secret, ServiceAccount};
 use serde_json::{Value, json};
 
 fn account() -> ServiceAccount {
@@ -72,6 +72,15 @@ fn an_account_loses_only_references_to_deleted_secrets() {
     let kept = plan::without(&account(), &["bot-token".to_owned()]).unwrap();
     assert_eq!(kept.iter().map(|reference| reference.name.as_deref()).collect::<Vec<_>>(), [Some("pull")]);
     assert_eq!(plan::without(&account(), &["another".to_owned()]), None);
+}
+
+#[test]
+fn references_to_many_deleted_secrets_are_found_in_linear_time() {
+    let name = |number: u32| format!("{number:06}");
+    let reference = |number| ObjectReference { name: Some(name(number)), ..ObjectReference::default() };
+    let account = ServiceAccount { secrets: Some((0..=40_000).map(reference).collect()), ..account() };
+    let gone: Vec<String> = (40_000..340_000).map(name).collect();
+    assert_eq!(plan::without(&account, &gone).unwrap().len(), 40_000);
 }
 
 #[tokio::test]
