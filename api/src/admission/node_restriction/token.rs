@@ -3,6 +3,7 @@
 use super::PODS;
 use crate::auth::authz::Attributes;
 use crate::registry::{Cx, Registry};
+use api_machinery::codec::memory_bytes;
 use api_machinery::gotext::quote;
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
@@ -16,7 +17,8 @@ const ACCOUNTS: GroupResource<'static> = GroupResource { group: "", resource: "s
 /// Checks a TokenRequest for a service account in the namespace of the request.
 ///
 /// # Errors
-/// 403 for a kubelet if the pod runs on another node or does not use the audience; 404 if the pod does not exist.
+/// 403 for a kubelet if the pod runs on another node or does not use the audience; 404 if the pod does not exist; 429 if the
+/// objects of other requests use all of the memory.
 pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, request: &Value) -> Result<(), Status> {
     let Some(node) = super::node_of(ACCOUNTS, cx, account)? else { return Ok(()) };
     let forbid = |reason: &str| Err(Status::forbidden(ACCOUNTS, account, reason));
@@ -46,10 +48,15 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
         _ => return forbid("node may only request 0 or 1 audiences"),
     };
     let pod = registry.decode_in_turn(cx.user, &pod).await.map_err(|error| pods.status(&error, name))?;
+    if has_audience(&pod, audience) {
+        return Ok(());
+    }
+    // The pod is kept while the request waits for the authorizer and the store.
+    let _memory = registry.memory().reserve(cx.user.owner(), memory_bytes(&pod))?;
     // An administrator can allow more audiences, for example those of image registries.
     let verb = "request-serviceaccounts-token-audience";
     let more = Attributes::on_object(cx.user, verb, "", audience, account).in_namespace(cx.namespace);
-    if has_audience(&pod, audience) || registry.authorizer().permits(&Attributes { version: "v1", ..more }).await {
+    if registry.authorizer().permits(&Attributes { version: "v1", ..more }).await {
         return Ok(());
     }
     if let Some(nodes) = registry.authorizer().nodes()

@@ -1,9 +1,12 @@
 //! Service accounts: their tokens, and the Secrets of their pods.
 
 use super::{Server, pod};
+use crate::auth::UserInfo;
+use crate::auth::user::NODES;
 use api_machinery::codec::DECODED_BYTES_MAX;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const TOKEN: &str = "/api/v1/namespaces/default/serviceaccounts/default/token";
@@ -71,6 +74,26 @@ async fn token_mounts_count_toward_the_memory_of_requests() {
     server.post(PODS, &object).await.expect(429);
     object["spec"]["automountServiceAccountToken"] = json!(false);
     server.post(PODS, &object).await.expect(201);
+}
+
+#[tokio::test]
+async fn the_pod_in_a_token_request_of_a_node_counts_toward_the_memory_of_requests() {
+    let mut server = Server::start().await;
+    let mut object = pod("p");
+    object["spec"]["nodeName"] = json!("n");
+    object["spec"]["containers"][0]["env"] = (0..1_000).map(|index| json!({"name": format!("E{index}")})).collect();
+    let created = server.post(PODS, &object).await.expect(201);
+    let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": created["metadata"]["uid"]});
+    let projected = json!({"spec": {"boundObjectRef": bound}});
+    let other = json!({"spec": {"boundObjectRef": bound, "audiences": ["other"]}});
+
+    server.user = Arc::new(UserInfo::new("system:node:n", [NODES]));
+    let all = server.handlers.registry.memory().reserve(server.user.owner(), 4 * DECODED_BYTES_MAX).unwrap();
+    server.post(TOKEN, &other).await.expect(429);
+    // The check of a projected token does not wait, so it needs no reservation.
+    server.post(TOKEN, &projected).await.expect(201);
+    drop(all);
+    server.post(TOKEN, &other).await.expect(403);
 }
 
 #[tokio::test]
