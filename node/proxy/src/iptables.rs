@@ -105,7 +105,7 @@ impl Iptables {
     }
 }
 
-/// The cost of a route, counted against [`crate::cost::NAMESPACE_MAX`].
+/// The cost of a route, counted against [`crate::cost::NAMESPACE_MAX`]. [`crate::affinity`] limits the rules for affinity.
 pub(crate) fn cost(route: &Route) -> usize {
     let hairpins = route.backends.iter().filter(|backend| backend.may_be_local && !route.masquerades_pods()).count();
     let sources = route.sources.as_ref().map_or(0, Vec::len);

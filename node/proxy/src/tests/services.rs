@@ -10,11 +10,20 @@ use std::collections::BTreeSet;
 pub(super) const CLUSTER_IPS: [&str; 2] = ["10.96.0.5:80", "[fd96::5]:80"];
 pub(super) const NODE_PORT: &str = "192.0.2.1:30080";
 
-/// Only plans the routes, since the kernel would need many seconds for them.
 #[test]
 fn services_beyond_the_sets_of_their_namespace_are_served_without_affinity() {
-    let Some(lab) = Lab::new("affinity") else { return };
-    let mut node = Node::new(&lab, Mode::Nftables);
+    check_affinity_limit("affinity", Mode::Nftables);
+}
+
+#[test]
+fn services_beyond_the_iptables_lists_of_their_namespace_are_served_without_affinity() {
+    check_affinity_limit("recent", Mode::Iptables);
+}
+
+/// Only plans the routes, since the kernel would need many seconds for them.
+fn check_affinity_limit(lab_name: &str, mode: Mode) {
+    let Some(lab) = Lab::new(lab_name) else { return };
+    let mut node = Node::new(&lab, mode);
     let ports: Vec<_> = (1..=30).map(|port| json!({"port": port})).collect();
     let endpoints: Vec<_> = (1..=100).map(|host| json!({"addresses": [format!("10.42.1.{host}")]})).collect();
     for (number, namespace, has_affinity) in [(1, "a", true), (2, "a", true), (3, "a", false), (4, "b", true)] {
