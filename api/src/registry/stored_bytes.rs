@@ -21,6 +21,8 @@ const MACHINE_ALLOWANCE_BYTES: usize = 128 * 1024;
 const MACHINE_FACTOR_MAX: u64 = 2;
 /// Charge for a new object in addition to its JSON, as in the watch caches.
 const CREATE_BYTES: usize = 4096;
+/// Size of the two lengths that are stored with a label.
+const LABEL_OVERHEAD_BYTES: usize = 4;
 /// Time after which allowances are renewed and the warning is repeated.
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -52,7 +54,7 @@ impl Limit {
         if !self.applies(kind, cx) {
             return Ok(());
         }
-        let bytes = || CREATE_BYTES + codec::encode(object).len() + owners.unwrap_or_default().len();
+        let bytes = || CREATE_BYTES + counted_bytes(kind, object) + owners.unwrap_or_default().len();
         let has_allowance = is_machine(cx.user) && is_infrastructure(kind, cx.namespace) && self.machines_may_add();
         if has_allowance && self.use_allowance(kind, cx.user, bytes()) {
             return Ok(());
@@ -85,7 +87,7 @@ impl Limit {
         } else {
             is_routine || is_controller(cx.user)
         };
-        let growth = codec::encode(new).len().saturating_sub(codec::encode(old).len());
+        let growth = counted_bytes(kind, new).saturating_sub(counted_bytes(kind, old));
         if growth == 0 || (has_allowance && self.use_allowance(kind, cx.user, growth)) {
             return Ok(());
         }
@@ -150,6 +152,15 @@ impl std::fmt::Debug for Limit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Limit").finish_non_exhaustive()
     }
+}
+
+/// The size of an object in the watch caches, without its fixed parts: the JSON, and the copies of labels and selectable fields.
+fn counted_bytes(kind: &Kind, object: &Value) -> usize {
+    let labels = meta::labels(object).into_iter().flatten();
+    let label_bytes: usize =
+        labels.map(|(key, value)| LABEL_OVERHEAD_BYTES + key.len() + value.as_str().map_or(0, str::len)).sum();
+    let field_bytes: usize = kind.strategy.fields(object).iter().map(|(_, value)| value.len()).sum();
+    codec::encode(object).len() + label_bytes + field_bytes
 }
 
 /// True for nodes, also while they join.

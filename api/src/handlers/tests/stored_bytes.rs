@@ -223,3 +223,14 @@ async fn many_machines_cannot_store_more_than_twice_the_limit() {
     server.delete(&format!("{PODS}/b")).await.expect(200);
     server.patch(&format!("{PODS}/b/status"), "merge-patch", &status).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_full_server_counts_data_that_moves_into_labels_as_growth() {
+    let server = full_server().await;
+    // About 200 kB of JSON with their `managedFields`, and 130 kB in the header.
+    let labels: Value = (0..1000).map(|number| (format!("k{number:062}"), "v".repeat(63))).collect();
+    for (removed_bytes, code) in [(250_000, 403), (400_000, 200)] {
+        let patch = json!({"metadata": {"labels": labels}, "data": {"k": "x".repeat(LARGE_BYTES - removed_bytes)}});
+        server.patch(&format!("{MAPS}/large"), "merge-patch", &patch).await.expect(code);
+    }
+}
