@@ -169,7 +169,7 @@ impl ResourceStore {
             };
             let response = match read {
                 Ok(response) => response,
-                Err(error) => return Err(self.list_error(query, &rest, revision, error).await),
+                Err(error) => return Err(self.list_error(query, revision, error).await),
             };
             let current = header_revision(response.header.as_ref());
             if revision == 0 {
@@ -224,16 +224,12 @@ impl ResourceStore {
         continue_token::encode(&self.hub.continue_key, &listed, &Position { revision, start })
     }
 
-    async fn list_error(
-        &self,
-        query: &Query<'_>,
-        rest: &KeyRange,
-        revision: i64,
-        error: store_client::Error,
-    ) -> StorageError {
+    async fn list_error(&self, query: &Query<'_>, revision: i64, error: store_client::Error) -> StorageError {
         if error == store_client::Error::COMPACTED {
             return match query.continued {
-                true => StorageError::ContinueExpired { inconsistent: self.token(query, LATEST, rest.start().clone()) },
+                true => StorageError::ContinueExpired {
+                    inconsistent: self.token(query, LATEST, query.rest.start().clone()),
+                },
                 false => StorageError::ListExpired,
             };
         }

@@ -227,3 +227,21 @@ async fn a_watch_that_bypasses_its_cache_has_the_memory_limit_of_lists() {
     drop(list);
     assert!(open().await.expect("a watch").unshared_bytes() > 360_000);
 }
+
+#[tokio::test]
+async fn a_page_that_expires_between_two_reads_continues_at_its_start() {
+    let (nodes, predicate) = nodes_with_many_labels().await;
+    let page = |continue_token| ListOptions { limit: 1, continue_token, ..Default::default() };
+    let first = nodes.list(page(None)).await.expect("a list");
+    let mut second = std::pin::pin!(nodes.list(ListOptions { predicate, ..page(first.continue_token) }));
+    // The list yields after it has read `b`.
+    assert!(futures::poll!(tokio::task::unconstrained(&mut second)).is_pending());
+    let deleted = nodes.delete(None, "d", &crate::options::Preconditions::default()).await.expect("deleted");
+    let request = store_types::etcdserverpb::CompactionRequest { revision: deleted.resource_version(), physical: true };
+    nodes.hub.store.compact(request).await.expect("compacted");
+    let Err(StorageError::ContinueExpired { inconsistent }) = second.await else {
+        panic!("the revision is compacted");
+    };
+    let resumed = nodes.list(page(Some(inconsistent))).await.expect("a list");
+    assert_eq!(resumed.items[0].name(), "b");
+}
