@@ -29,11 +29,21 @@ pub(super) struct Records<I> {
     /// True from when the socket is full until all records are sent. The buffer is then only refilled to its small size: on a slow
     /// link, an HTTP/2 ping behind a large one would time out.
     is_behind: bool,
+    /// True if the latest write did not fit into the buffer. The next one waits until all records are sent, because at each attempt
+    /// rustls adds its response to a key update of the client, even to a full buffer.
+    is_full: bool,
 }
 
 impl<I> Records<I> {
     pub(super) fn new(tls: TlsStream<I>, waits_for_flush: bool) -> Self {
-        Self { tls, waits_for_flush, large_buffers: &LARGE_BUFFERS, large_buffer: None, is_behind: false }
+        Self {
+            tls,
+            waits_for_flush,
+            large_buffers: &LARGE_BUFFERS,
+            large_buffer: None,
+            is_behind: false,
+            is_full: false,
+        }
     }
 
     /// Encrypts as many bytes as fit into the buffer, and returns their number.
@@ -42,6 +52,26 @@ impl<I> Records<I> {
         let (_, session) = self.tls.get_mut();
         session.set_buffer_limit(Some(if is_large { LARGE_BUFFER_BYTES } else { BUFFER_BYTES }));
         session.writer().write_vectored(pieces)
+    }
+}
+
+impl<I: AsyncRead + AsyncWrite + Unpin> Records<I> {
+    fn poll_write_records(&mut self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        if !self.waits_for_flush {
+            return Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
+        }
+        let mut bytes = self.buffer(bufs)?;
+        if bytes == 0 && self.large_buffer.is_none() && !self.is_behind {
+            self.large_buffer = self.large_buffers.try_acquire().ok();
+            bytes = self.buffer(bufs)?;
+        }
+        if bytes > 0 {
+            return Poll::Ready(Ok(bytes));
+        }
+        // The buffer is full. This sends its records, or waits for the client.
+        let outcome = Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
+        self.is_behind |= outcome.is_pending();
+        outcome
     }
 }
 
@@ -61,20 +91,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Records<I> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if !self.waits_for_flush {
-            return Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
+        if self.is_full {
+            ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
         }
-        let mut bytes = self.buffer(bufs)?;
-        if bytes == 0 && self.large_buffer.is_none() && !self.is_behind {
-            self.large_buffer = self.large_buffers.try_acquire().ok();
-            bytes = self.buffer(bufs)?;
-        }
-        if bytes > 0 {
-            return Poll::Ready(Ok(bytes));
-        }
-        // The buffer is full. This sends its records, or waits for the client.
-        let outcome = Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
-        self.is_behind |= outcome.is_pending();
+        let outcome = self.poll_write_records(cx, bufs);
+        self.is_full = outcome.is_pending();
         outcome
     }
 
@@ -102,11 +123,11 @@ mod tests {
     use futures::FutureExt;
     use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-    use tokio_rustls::{TlsAcceptor, TlsConnector};
+    use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
     const SOCKET_BYTES: usize = 4096;
 
-    async fn connect(large_buffers: &'static Semaphore) -> (Records<DuplexStream>, impl AsyncRead + Unpin) {
+    async fn connect(large_buffers: &'static Semaphore) -> (Records<DuplexStream>, client::TlsStream<DuplexStream>) {
         let pair = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
         let material =
             TlsMaterial { cert_chain_pem: pair.cert.pem().into(), key_pem: pair.signing_key.serialize_pem().into() };
@@ -159,6 +180,28 @@ mod tests {
             assert!(received == content);
         }
         assert_eq!(ONE.available_permits(), 1);
+    }
+
+    #[tokio::test]
+    async fn key_updates_do_not_grow_a_full_buffer() {
+        static NONE: Semaphore = Semaphore::const_new(0);
+        let unsent_bytes = |server: &mut Records<DuplexStream>| {
+            server.tls.get_mut().1.process_new_packets().unwrap().tls_bytes_to_write()
+        };
+        for waits_for_flush in [true, false] {
+            let (mut server, mut client) = connect(&NONE).await;
+            server.waits_for_flush = waits_for_flush;
+            fill(&mut server, &vec![0; LARGE_BUFFER_BYTES]);
+            let full_bytes = unsent_bytes(&mut server);
+            for _ in 0..100 {
+                client.get_mut().1.refresh_traffic_keys().unwrap();
+                client.write_u8(7).await.unwrap();
+                client.flush().await.unwrap();
+                assert_eq!(server.read_u8().await.unwrap(), 7);
+                assert!(server.write_u8(0).now_or_never().is_none());
+            }
+            assert!(unsent_bytes(&mut server) <= full_bytes);
+        }
     }
 
     #[tokio::test]
