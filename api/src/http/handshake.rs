@@ -1,6 +1,7 @@
 //! The TLS handshake of a client. Its input counts as memory of the connection until the handshake ends.
 
 use crate::http::usage::{Usage, WorkingBytes};
+use daemon::gather::INPUT_BYTES_MAX;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -16,21 +17,35 @@ const INPUT_COPIES: usize = 2;
 pub(super) async fn handshake(tls: TlsAcceptor, tcp: TcpStream, usage: &Usage) -> io::Result<TlsStream<Socket>> {
     api_streams::configure(&tcp)?;
     let memory = WorkingBytes::new(Some(usage), 0);
-    tls.accept(Socket { tcp, handshake_memory: Arc::downgrade(&memory) }).await
+    tls.accept(Socket { tcp, handshake_memory: Arc::downgrade(&memory), turn_bytes: 0, yields_again: false }).await
 }
 
-/// A TCP stream that counts its input during the handshake.
+/// A TCP stream that counts its input during the handshake, and yields after each [`INPUT_BYTES_MAX`] of input.
+///
+/// `daemon::gather` counts only decrypted content. Key updates have none, but rustls derives new keys for each.
 pub(super) struct Socket {
     tcp: TcpStream,
     handshake_memory: Weak<WorkingBytes>,
+    /// Input since a read was last pending.
+    turn_bytes: usize,
+    /// Two reads are pending at the limit, because tokio-rustls hides the first from its caller if it has content to return.
+    yields_again: bool,
 }
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let turn_bytes = std::mem::take(&mut self.turn_bytes);
+        if turn_bytes >= INPUT_BYTES_MAX || self.yields_again {
+            self.yields_again = !self.yields_again;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.tcp).poll_read(cx, buf))?;
+        let bytes = buf.filled().len() - before;
+        self.turn_bytes = turn_bytes + bytes;
         if let Some(memory) = self.handshake_memory.upgrade() {
-            memory.add(INPUT_COPIES * (buf.filled().len() - before));
+            memory.add(INPUT_COPIES * bytes);
         }
         Poll::Ready(Ok(()))
     }
@@ -59,5 +74,37 @@ impl AsyncWrite for Socket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.tcp).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_client_sends_many_records() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (tcp, _) = listener.accept().await.unwrap();
+        let mut socket = Socket { tcp, handshake_memory: Weak::new(), turn_bytes: 0, yields_again: false };
+        let (input, mut buffer) = (vec![0_u8; 8 << 20], [0_u8; 4096]);
+        let receive = async {
+            let mut unread_bytes = input.len();
+            while unread_bytes > 0 {
+                let mut turn_bytes = socket.read(&mut buffer).await.unwrap();
+                let mut read = || socket.read(&mut buffer).now_or_never();
+                // If tokio-rustls has content to return, its caller does not see the pending read and reads again.
+                while let Some(bytes) = read().or_else(&mut read) {
+                    turn_bytes += bytes.unwrap();
+                }
+                assert!(turn_bytes <= 128 * 1024, "{turn_bytes}");
+                unread_bytes -= turn_bytes;
+            }
+        };
+        let (sent, ()) = tokio::join!(client.write_all(&input), receive);
+        sent.unwrap();
     }
 }
