@@ -20,6 +20,7 @@ use api_streams::Io;
 use bytes::Bytes;
 use credentials::Credentials;
 use daemon::Resolver;
+use daemon::tls::Bounded;
 use futures::future::Either;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -253,7 +254,7 @@ impl Client {
     }
 
     /// Opens a connection that is not shared, for upgrades.
-    pub async fn connect(&self, registry: &Registry) -> Result<TlsStream<Io>, Error> {
+    pub async fn connect(&self, registry: &Registry) -> Result<Bounded<TlsStream<Io>>, Error> {
         self.dial(Some(registry), &self.target.resolve(Some(registry)).await?).await
     }
 
@@ -276,7 +277,11 @@ impl Client {
         Ok(Connection::new(address, stream).await?.send(request, &self.pool).await?)
     }
 
-    async fn dial(&self, registry: Option<&Registry>, (host, port, node): &Address) -> Result<TlsStream<Io>, Error> {
+    async fn dial(
+        &self,
+        registry: Option<&Registry>,
+        (host, port, node): &Address,
+    ) -> Result<Bounded<TlsStream<Io>>, Error> {
         let connector = self.connector.get_or_init(|| self.settings.connector()).clone().map_err(Error::Config)?;
         let name = ServerName::try_from(self.target.host.clone()).map_err(|error| Error::Config(error.to_string()))?;
         let failed = |source| Error::Dial { address: format!("{host}:{port}"), source };

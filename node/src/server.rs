@@ -18,6 +18,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use daemon::tls::Bounded;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::BoxFuture;
 use hyper::server::conn::http1;
@@ -201,7 +202,8 @@ async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, 
         caller.is_allowed.store(caller.subject.get_or_init(|| subject).is_administrator(), Ordering::Relaxed);
     }
     let service = TowerToHyperService::new(router.layer(Extension(Arc::clone(&caller))));
-    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
+    let connection =
+        http1::Builder::new().serve_connection(TokioIo::new(Bounded::new(stream)), service).with_upgrades();
     let mut served = std::pin::pin!(async {
         connection.await.map_err(std::io::Error::other)?;
         let Some(session) = caller.session.lock().take() else { return Ok(()) };

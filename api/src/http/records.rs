@@ -2,6 +2,7 @@
 //!
 //! tokio-rustls sends the records of each write at once. Here they stay in the buffer of rustls until it is full or flushed.
 
+use daemon::tls::Bounded;
 use std::io::{self, IoSlice, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -20,7 +21,7 @@ const LARGE_BUFFERS_MAX: usize = 32;
 static LARGE_BUFFERS: Semaphore = Semaphore::const_new(LARGE_BUFFERS_MAX);
 
 pub(super) struct Records<I> {
-    tls: TlsStream<I>,
+    tls: Bounded<TlsStream<I>>,
     /// False if each write is sent at once.
     waits_for_flush: bool,
     large_buffers: &'static Semaphore,
@@ -29,49 +30,20 @@ pub(super) struct Records<I> {
     /// True from when the socket is full until all records are sent. The buffer is then only refilled to its small size: on a slow
     /// link, an HTTP/2 ping behind a large one would time out.
     is_behind: bool,
-    /// True if the latest write did not fit into the buffer. The next one waits until all records are sent, because at each attempt
-    /// rustls adds its response to a key update of the client, even to a full buffer.
-    is_full: bool,
 }
 
 impl<I> Records<I> {
     pub(super) fn new(tls: TlsStream<I>, waits_for_flush: bool) -> Self {
-        Self {
-            tls,
-            waits_for_flush,
-            large_buffers: &LARGE_BUFFERS,
-            large_buffer: None,
-            is_behind: false,
-            is_full: false,
-        }
+        let tls = Bounded::new(tls);
+        Self { tls, waits_for_flush, large_buffers: &LARGE_BUFFERS, large_buffer: None, is_behind: false }
     }
 
     /// Encrypts as many bytes as fit into the buffer, and returns their number.
     fn buffer(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let is_large = self.large_buffer.is_some() && !self.is_behind;
-        let (_, session) = self.tls.get_mut();
+        let (_, session) = self.tls.get_mut().get_mut();
         session.set_buffer_limit(Some(if is_large { LARGE_BUFFER_BYTES } else { BUFFER_BYTES }));
         session.writer().write_vectored(pieces)
-    }
-}
-
-impl<I: AsyncRead + AsyncWrite + Unpin> Records<I> {
-    fn poll_write_records(&mut self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        if !self.waits_for_flush {
-            return Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
-        }
-        let mut bytes = self.buffer(bufs)?;
-        if bytes == 0 && self.large_buffer.is_none() && !self.is_behind {
-            self.large_buffer = self.large_buffers.try_acquire().ok();
-            bytes = self.buffer(bufs)?;
-        }
-        if bytes > 0 {
-            return Poll::Ready(Ok(bytes));
-        }
-        // The buffer is full. This sends its records, or waits for the client.
-        let outcome = Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
-        self.is_behind |= outcome.is_pending();
-        outcome
     }
 }
 
@@ -91,11 +63,21 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Records<I> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.is_full {
-            ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
+        if !self.waits_for_flush {
+            return Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
         }
-        let outcome = self.poll_write_records(cx, bufs);
-        self.is_full = outcome.is_pending();
+        ready!(self.tls.poll_ready(cx))?;
+        let mut bytes = self.buffer(bufs)?;
+        if bytes == 0 && self.large_buffer.is_none() && !self.is_behind {
+            self.large_buffer = self.large_buffers.try_acquire().ok();
+            bytes = self.buffer(bufs)?;
+        }
+        if bytes > 0 {
+            return Poll::Ready(Ok(bytes));
+        }
+        // The buffer is full. This sends its records, or waits for the client.
+        let outcome = Pin::new(&mut self.tls).poll_write_vectored(cx, bufs);
+        self.is_behind |= outcome.is_pending();
         outcome
     }
 
@@ -186,7 +168,7 @@ mod tests {
     async fn key_updates_do_not_grow_a_full_buffer() {
         static NONE: Semaphore = Semaphore::const_new(0);
         let unsent_bytes = |server: &mut Records<DuplexStream>| {
-            server.tls.get_mut().1.process_new_packets().unwrap().tls_bytes_to_write()
+            server.tls.get_mut().get_mut().1.process_new_packets().unwrap().tls_bytes_to_write()
         };
         for waits_for_flush in [true, false] {
             let (mut server, mut client) = connect(&NONE).await;

@@ -5,6 +5,7 @@ use crate::http::BoxError;
 use ::http::{Request, Response};
 use api_streams::Io;
 use bytes::Bytes;
+use daemon::tls::Bounded;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
@@ -63,7 +64,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn new(address: Address, stream: TlsStream<Io>) -> hyper::Result<Self> {
+    pub(super) async fn new(address: Address, stream: Bounded<TlsStream<Io>>) -> hyper::Result<Self> {
         let (sender, driver) = handshake(TokioIo::new(stream)).await?;
         Ok(Self { address, sender, driver: Some(driver.boxed()) })
     }

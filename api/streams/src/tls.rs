@@ -1,5 +1,6 @@
 //! TLS clients with their own checks of certificates.
 
+use daemon::tls::Bounded;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -10,7 +11,8 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{Connect, TlsConnector};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 pub const TOO_MANY_TICKETS: &str = "tls: the server sent too many session tickets";
 
@@ -33,12 +35,12 @@ pub static UNVERIFIED: LazyLock<TlsConnector> = LazyLock::new(|| {
 });
 
 /// Connects to a server that may be hostile. The connection fails after about 100 session tickets.
-pub fn connect<IO: AsyncRead + AsyncWrite + Unpin>(
+pub async fn connect<IO: AsyncRead + AsyncWrite + Unpin>(
     connector: &TlsConnector,
     name: ServerName<'static>,
     io: IO,
-) -> Connect<IO> {
-    TlsConnector::from(Arc::new(limit_tickets(connector.config()))).connect(name, io)
+) -> io::Result<Bounded<TlsStream<IO>>> {
+    TlsConnector::from(Arc::new(limit_tickets(connector.config()))).connect(name, io).await.map(Bounded::new)
 }
 
 /// A copy of the settings with the limit of session tickets. It counts them, so each connection needs its own.
@@ -138,10 +140,46 @@ impl ServerCertVerifier for Verifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
+    use rustls::pki_types::PrivateKeyDer;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio_rustls::TlsAcceptor;
 
     #[derive(Debug, thiserror::Error)]
     #[error("connection error")]
     struct Outer(#[source] io::Error);
+
+    #[tokio::test]
+    async fn key_updates_of_a_server_that_does_not_read_queue_no_responses() {
+        let own = rcgen::generate_simple_self_signed(["pod".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], key)
+            .unwrap();
+        let (near, far) = tokio::io::duplex(4096);
+        let accept = TlsAcceptor::from(Arc::new(config)).accept(far);
+        let (mut client, mut server) =
+            tokio::try_join!(connect(&UNVERIFIED, "pod".try_into().unwrap(), near), accept).unwrap();
+
+        let mut content_bytes = 0;
+        for _ in 0..1000 {
+            while let Some(bytes) = client.write(&[0; 16 * 1024]).now_or_never() {
+                content_bytes += bytes.unwrap();
+            }
+            server.get_mut().1.refresh_traffic_keys().unwrap();
+            server.write_u8(7).await.unwrap();
+            server.flush().await.unwrap();
+            assert_eq!(client.read_u8().await.unwrap(), 7);
+        }
+        let mut records = Vec::new();
+        tokio::try_join!(client.shutdown(), server.get_mut().0.read_to_end(&mut records)).unwrap();
+        let overhead_bytes = records.len() - content_bytes;
+        assert!(overhead_bytes < 1000, "{overhead_bytes}");
+    }
 
     #[test]
     fn only_the_error_of_the_ticket_limit_is_replaced() {

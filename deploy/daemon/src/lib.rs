@@ -1,5 +1,5 @@
 //! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains, and the buffers
-//! of HTTP/2 connections, shared by all long-running parts.
+//! of TLS and HTTP/2 connections, shared by all long-running parts.
 //!
 //! All tasks are started through the [`Supervisor`]: each kind of task declares the effect of its failure.
 
@@ -12,6 +12,7 @@ pub mod metrics;
 pub mod resolver;
 pub mod signals;
 pub mod supervisor;
+pub mod tls;
 pub mod unsent;
 
 pub use resolver::Resolver;

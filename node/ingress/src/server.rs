@@ -10,6 +10,7 @@ use crate::unread::Unread;
 use crate::{Informers, Options};
 use daemon::Supervisor;
 use daemon::frames::Frames;
+use daemon::tls::Bounded;
 use http::Request;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
@@ -135,11 +136,14 @@ async fn serve(
     forwarder: Arc<Forwarder>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node_sockets::limit_stalls(&stream, STALL_MAX)?;
-    let stream = match tls {
-        None => Either::Left(stream),
-        Some(tls) => Either::Right(timeout(HEADERS_MAX, tls.accept(stream)).await??),
+    let (stream, is_http2) = match tls {
+        None => (Either::Left(stream), false),
+        Some(tls) => {
+            let stream = timeout(HEADERS_MAX, tls.accept(stream)).await??;
+            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(HTTP2);
+            (Either::Right(Bounded::new(stream)), is_http2)
+        }
     };
-    let is_http2 = matches!(&stream, Either::Right(tls) if tls.get_ref().1.alpn_protocol() == Some(HTTP2));
     let unread = Unread::default();
     let for_bodies = is_http2.then(|| unread.clone());
     let service = service_fn(move |request: Request<Incoming>| {

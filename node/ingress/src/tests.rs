@@ -165,6 +165,53 @@ async fn tls_uses_the_current_secret_and_offers_http2() {
 }
 
 #[tokio::test]
+async fn key_updates_of_a_client_that_does_not_read_queue_no_responses() {
+    const UPDATES: usize = 2000;
+    const KEY_UPDATE_HEADER: [u8; 5] = [23, 3, 3, 0, 22];
+    async fn skip_head(stream: &mut (impl AsyncReadExt + Unpin)) {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+    }
+    let (informers, Options { https, .. }, _supervisor) = proxy(18140).await;
+    let backend = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let metadata = json!({"namespace": "n", "name": "gone", "labels": {"kubernetes.io/service-name": "gone"}});
+    informers.services.apply(from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap());
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": [{"addresses": ["127.0.0.1"]}],
+        "ports": [{"port": backend.local_addr().unwrap().port()}]});
+    informers.slices.apply(from_value(slice).unwrap());
+    let mut config = rustls::ClientConfig::clone(issue_certificate(&informers, "1").config());
+    config.alpn_protocols.clear();
+    let tls = tokio_rustls::TlsConnector::from(Arc::new(config));
+    let connect = async || tls.connect("shop.test".try_into().unwrap(), TcpStream::connect(https).await?).await;
+    let mut client = until(async || connect().await.ok()).await;
+    client.get_ref().0.set_nodelay(true).unwrap();
+
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    client.write_all(format!("GET /gone HTTP/1.1\r\nHost: shop.test\r\n{upgrade}").as_bytes()).await.unwrap();
+    client.flush().await.unwrap();
+    let (mut from_proxy, mut to_proxy) = backend.accept().await.unwrap().0.into_split();
+    skip_head(&mut from_proxy).await;
+    to_proxy.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}").as_bytes()).await.unwrap();
+    skip_head(&mut client).await;
+
+    for _ in 0..UPDATES {
+        while to_proxy.try_write(&[0; 16 * 1024]).is_ok() {}
+        client.get_mut().1.refresh_traffic_keys().unwrap();
+        client.write_u8(7).await.unwrap();
+        client.flush().await.unwrap();
+        assert_eq!(from_proxy.read_u8().await.unwrap(), 7);
+    }
+    to_proxy.shutdown().await.unwrap();
+    let mut records = Vec::new();
+    client.get_mut().0.read_to_end(&mut records).await.unwrap();
+    // The first updates get a response, until the buffers of the kernel are full.
+    let responses = records.windows(KEY_UPDATE_HEADER.len()).filter(|bytes| *bytes == KEY_UPDATE_HEADER).count();
+    assert!(responses < UPDATES / 2, "{responses}");
+}
+
+#[tokio::test]
 async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
     const HEADERS: u8 = 1;
     const SETTINGS: u8 = 4;
