@@ -174,6 +174,8 @@ mod tests {
             let (mut server, mut client) = connect(&NONE).await;
             server.waits_for_flush = waits_for_flush;
             fill(&mut server, &vec![0; LARGE_BUFFER_BYTES]);
+            // The last attempt has moved records to the socket, which made room in the buffer.
+            fill(&mut server, &vec![0; LARGE_BUFFER_BYTES]);
             let full_bytes = unsent_bytes(&mut server);
             for _ in 0..100 {
                 client.get_mut().1.refresh_traffic_keys().unwrap();
