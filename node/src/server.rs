@@ -22,6 +22,7 @@ use daemon::tls::Bounded;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::BoxFuture;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use kube::Client;
@@ -202,8 +203,10 @@ async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, 
         caller.is_allowed.store(caller.subject.get_or_init(|| subject).is_administrator(), Ordering::Relaxed);
     }
     let service = TowerToHyperService::new(router.layer(Extension(Arc::clone(&caller))));
-    let connection =
-        http1::Builder::new().serve_connection(TokioIo::new(Bounded::new(stream)), service).with_upgrades();
+    let (stream, backlog) = daemon::backlog::track(Bounded::new(stream));
+    let service =
+        service_fn(move |request: hyper::Request<hyper::body::Incoming>| backlog.clone().admit(service.call(request)));
+    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut served = std::pin::pin!(async {
         connection.await.map_err(std::io::Error::other)?;
         let Some(session) = caller.session.lock().take() else { return Ok(()) };
@@ -404,5 +407,35 @@ mod tests {
         assert_eq!(response.headers()["content-type"], "application/json");
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         assert_eq!(serde_json::from_slice::<serde_json::Value>(&body).unwrap()["items"][0], pod);
+    }
+
+    #[tokio::test]
+    async fn pipelined_requests_do_not_queue_unread_responses() {
+        const REQUESTS: u32 = 64;
+        // hyper reads this body only after the response.
+        const REQUEST: &[u8] = b"HEAD / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\nx";
+        let authority = Authority::new();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let responses = Arc::new(tokio::sync::Semaphore::new(0));
+        let counter = Arc::clone(&responses);
+        let respond = move || {
+            counter.add_permits(1);
+            std::future::ready([("x-large", "x".repeat(1 << 20))])
+        };
+        let router = Router::new().route("/", get(respond));
+        let server = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            serve(stream, Arc::new(reloading(&authority)), router, Arc::default()).await;
+        };
+        let client = async {
+            let caller = authority.leaf("system:masters");
+            let mut stream = connect(&authority, Some(caller), listener.local_addr().unwrap()).await;
+            stream.write_all(&REQUEST.repeat(REQUESTS as usize)).await.unwrap();
+            responses.acquire_many(REQUESTS).await.unwrap().forget();
+        };
+        tokio::select! {
+        () = client => panic!("the server has queued all responses"),
+        ended = tokio::time::timeout(Duration::from_secs(60), server) => ended.expect("the connection ends"),
+        }
     }
 }

@@ -11,7 +11,7 @@ use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
 use daemon::gather::{Gathered, RECORD_BYTES};
-use hyper::service::service_fn;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -86,7 +86,6 @@ pub(super) async fn serve<S: Service>(
     let stream = Records::new(stream, is_http2);
     let gathered_bytes = if is_http2 { RECORD_BYTES } else { 0 };
     let output = Gathered::new(Metered::new(stream, Arc::clone(&peer.usage), is_http2), gathered_bytes);
-    let io = TokioIo::new(output.clone());
     let upgraded = Arc::new(Mutex::new(None));
     let stop = stop.child_token();
     let unauthenticated = is_http2.then(|| Unauthenticated::new(Arc::clone(&peer.usage), stop.clone()));
@@ -125,7 +124,7 @@ pub(super) async fn serve<S: Service>(
             .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
             .keep_alive_interval(Duration::from_secs(PING_INTERVAL_SECONDS))
             .keep_alive_timeout(Duration::from_secs(PING_TIMEOUT_SECONDS));
-        drive(builder.serve_connection(io, handler), &output, &peer, &stop).await
+        drive(builder.serve_connection(TokioIo::new(output.clone()), handler), &output, &peer, &stop).await
     } else {
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder
@@ -133,6 +132,10 @@ pub(super) async fn serve<S: Service>(
             .header_read_timeout(Duration::from_secs(IDLE_SECONDS))
             .max_headers(HTTP1_HEADERS_MAX)
             .max_buf_size(HEADER_BYTES_MAX as usize);
+        let (io, backlog) = daemon::backlog::track(output.clone());
+        let io = TokioIo::new(io);
+        let handler =
+            service_fn(move |request: Request<hyper::body::Incoming>| backlog.clone().admit(handler.call(request)));
         let outcome = drive(builder.serve_connection(io, handler).with_upgrades(), &output, &peer, &stop).await;
         let upgraded = upgraded.lock().take();
         match upgraded {

@@ -1,9 +1,10 @@
 //! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains, and the buffers
-//! of TLS and HTTP/2 connections, shared by all long-running parts.
+//! of TLS and HTTP connections, shared by all long-running parts.
 //!
 //! All tasks are started through the [`Supervisor`]: each kind of task declares the effect of its failure.
 
 pub mod addresses;
+pub mod backlog;
 pub mod certificates;
 pub mod frames;
 pub mod gather;

@@ -14,7 +14,7 @@ use daemon::tls::Bounded;
 use http::Request;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_sockets::{Quota, accept, bind_when_free, spawn};
 use std::convert::Infallible;
@@ -154,6 +154,8 @@ async fn serve(
         async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await) }
     });
     if !is_http2 {
+        let (stream, backlog) = daemon::backlog::track(stream);
+        let service = service_fn(move |request: Request<Incoming>| backlog.clone().admit(service.call(request)));
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEADERS_MAX).max_buf_size(BUFFER_BYTES_MAX);
         return Ok(http.serve_connection(TokioIo::new(stream), service).with_upgrades().await?);
