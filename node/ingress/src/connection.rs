@@ -3,6 +3,7 @@
 //! hyper closes a connection only after it has written its buffer, also if the request has ended and no longer counts for any limit.
 //! `TCP_USER_TIMEOUT` does not help: a short one ends slow uploads, and a long one delays the detection of a lost machine.
 
+use daemon::backlog::Backlog;
 use hyper_util::client::legacy::connect::{CaptureConnection, Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use std::io::{self, IoSlice};
@@ -34,6 +35,7 @@ pub(crate) struct Stream {
     claims: Arc<()>,
     /// The beginning of a blocked write, and the timer of its checks.
     stall: Option<(Instant, Interval)>,
+    backlog: Backlog,
 }
 
 pub(crate) fn connector(http: HttpConnector) -> Connector {
@@ -51,20 +53,30 @@ pub(crate) async fn claiming<T>(connection: &CaptureConnection, response: impl F
         polled
     })
     .await;
+    if let Some(connected) = connection.connection_metadata().as_ref()
+        && extras(connected).get::<Backlog>().is_some_and(|backlog| !backlog.is_empty())
+    {
+        // The endpoint has responded without reading. hyper would append further requests to its buffer without limit.
+        connected.poison();
+    }
     (outcome, claim)
+}
+
+fn extras(connected: &Connected) -> http::Extensions {
+    let mut extras = http::Extensions::new();
+    connected.get_extras(&mut extras);
+    extras
 }
 
 impl Claim {
     fn of(connected: &Connected) -> Self {
-        let mut extras = http::Extensions::new();
-        connected.get_extras(&mut extras);
-        Self { _count: extras.get::<Weak<()>>().and_then(Weak::upgrade) }
+        Self { _count: extras(connected).get::<Weak<()>>().and_then(Weak::upgrade) }
     }
 }
 
 impl Stream {
     fn new(socket: TcpStream) -> Self {
-        Self { socket, claims: Arc::new(()), stall: None }
+        Self { socket, claims: Arc::new(()), stall: None, backlog: Backlog::default() }
     }
 
     /// Ready when a blocked write has to fail.
@@ -82,7 +94,7 @@ impl Stream {
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {
-        Connected::new().extra(Arc::downgrade(&self.claims))
+        Connected::new().extra(Arc::downgrade(&self.claims)).extra(self.backlog.clone())
     }
 }
 
@@ -107,6 +119,7 @@ impl AsyncWrite for Stream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
+        self.backlog.record(&written);
         if written.is_ready() {
             self.stall = None;
             return written;
@@ -132,6 +145,10 @@ impl AsyncWrite for Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper_util::client::legacy::Client;
+    use hyper_util::client::legacy::connect::capture_connection;
+    use hyper_util::rt::TokioExecutor;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     #[tokio::test(start_paused = true)]
@@ -143,6 +160,30 @@ mod tests {
             let start = Instant::now();
             std::future::poll_fn(|context| stream.poll_stall(context)).await;
             assert_eq!(start.elapsed().as_secs(), limit.as_secs());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_with_an_unsent_request_is_not_reused() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let client: Client<_, String> = Client::builder(TokioExecutor::new()).build(connector(HttpConnector::new()));
+        let mut open = Vec::new();
+        for _ in 0..2 {
+            // More than the buffers of the sockets hold.
+            let mut request =
+                http::Request::post(&url).header("x-large", "x".repeat(16 << 20)).body(String::new()).unwrap();
+            let connection = capture_connection(&mut request);
+            let endpoint = async {
+                let accepted = tokio::time::timeout(Duration::from_secs(60), listener.accept()).await;
+                let (mut socket, _) = accepted.expect("the request uses a new connection").unwrap();
+                socket.read_u8().await.unwrap();
+                socket.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                socket
+            };
+            let ((response, claim), socket) = tokio::join!(claiming(&connection, client.request(request)), endpoint);
+            assert_eq!(response.unwrap().status(), http::StatusCode::NO_CONTENT);
+            open.push((claim, socket));
         }
     }
 }
