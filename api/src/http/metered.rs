@@ -224,4 +224,21 @@ mod tests {
         assert_eq!(retained_bytes(1024, false), 0, "the frames were read as they arrived");
         assert_eq!(retained_bytes(16 * 1024, true), 0, "flow control allows few full frames");
     }
+
+    #[tokio::test]
+    async fn reset_streams_count_until_the_connection_ends() {
+        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
+        let usage = Arc::new(Usage::default());
+        let mut server = Metered::new((), Arc::clone(&usage), true);
+        server.received(daemon::frames::PREFACE).unwrap();
+        server.received(&RESET.repeat(100)).unwrap();
+        let by_client = usage.table_bytes();
+        assert!(by_client >= 100 * 300);
+
+        let failure = Err::<http_body::Frame<bytes::Bytes>, crate::http::BoxError>("the backend has failed".into());
+        let frames = http_body_util::StreamBody::new(futures::stream::iter([failure]));
+        let body = crate::http::Body::boxed(frames).delivered(usage.begin());
+        assert!(http_body_util::BodyExt::collect(body).await.is_err());
+        assert!(usage.table_bytes() > by_client);
+    }
 }

@@ -5,6 +5,7 @@
 use crate::auth::UserInfo;
 use crate::http::body::Kept;
 use ::http::HeaderMap;
+use daemon::frames::RESET_STREAM_BYTES;
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -55,6 +56,7 @@ pub(crate) struct Usage {
     /// Memory that HTTP/2 may keep until the connection ends; see [`frame_counters`](super::frame_counters).
     retained_bytes: AtomicUsize,
     table_bytes: AtomicUsize,
+    failed_responses: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
     close: CancellationToken,
@@ -95,6 +97,7 @@ impl Default for Usage {
             unread_bodies: Mutex::default(),
             retained_bytes: AtomicUsize::default(),
             table_bytes: AtomicUsize::default(),
+            failed_responses: AtomicUsize::default(),
             blocked_since: Mutex::default(),
             close: CancellationToken::new(),
         }
@@ -234,9 +237,15 @@ impl Usage {
         self.table_bytes.store(bytes, Relaxed);
     }
 
-    /// The most memory that the HPACK table can keep. It is no part of [`Self::memory_bytes`], because ordinary clients keep far less.
+    /// Counts a response whose body has failed, which resets its stream.
+    pub(crate) fn count_failed_response(&self) {
+        self.failed_responses.fetch_add(1, Relaxed);
+    }
+
+    /// The most memory that the HPACK table and reset streams can keep. It is no part of [`Self::memory_bytes`], because
+    /// ordinary clients keep far less.
     pub(crate) fn table_bytes(&self) -> usize {
-        self.table_bytes.load(Relaxed)
+        self.table_bytes.load(Relaxed) + self.failed_responses.load(Relaxed) * RESET_STREAM_BYTES
     }
 
     /// Counts the headers of a request until the returned value is dropped.

@@ -1,4 +1,4 @@
-//! Follows the frames that an HTTP/2 client sends, and estimates the memory that h2 keeps for them in its HPACK table.
+//! Follows the frames that an HTTP/2 client sends, and estimates the memory that h2 keeps for them in its HPACK table and its table of streams.
 //!
 //! h2 does not copy the values of pseudo-headers such as `:path`, so each entry of the table can keep the whole buffer in which it
 //! arrived. Announcing a smaller table does not help, because h2 shrinks its table only when the client asks for it.
@@ -12,6 +12,7 @@ pub const HEAD_BYTES: usize = 9;
 /// Types of frames.
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 pub const PUSH_PROMISE: u8 = 5;
 pub const CONTINUATION: u8 = 9;
 /// The flag of the last frame of a request.
@@ -20,6 +21,9 @@ pub const END_STREAM: u8 = 1;
 pub const TABLE_ENTRIES_MAX: usize = 4096 / 37;
 /// Estimated memory per byte of input. Buffers grow by doubling, and Huffman decoding expands by up to 8/5.
 pub const MEMORY_PER_INPUT_BYTE: usize = 2;
+/// Estimated memory of a stream that either side has reset. If it was waiting for the window of the connection, h2 keeps it in its table
+/// of streams until the connection ends, but no longer counts it as concurrent.
+pub const RESET_STREAM_BYTES: usize = 512;
 /// Size of a new input buffer of h2. It can grow to four times the length of a frame.
 const BUFFER_BYTES_MIN: usize = 8 * 1024;
 const BUFFER_PER_FRAME_BYTE: usize = 4;
@@ -53,6 +57,7 @@ pub struct Frames {
     /// True if the latest header block ends a stream that an earlier one has opened.
     is_trailer: bool,
     trailer_bytes: usize,
+    resets: usize,
 }
 
 impl Default for Frames {
@@ -68,6 +73,7 @@ impl Default for Frames {
             newest_stream: 0,
             is_trailer: false,
             trailer_bytes: 0,
+            resets: 0,
         }
     }
 }
@@ -91,6 +97,7 @@ impl Frames {
         self.count(kind, payload_bytes);
         let head = Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes };
         self.count_trailers(head);
+        self.resets += usize::from(kind == RST_STREAM);
         Some(head)
     }
 
@@ -103,6 +110,11 @@ impl Frames {
     /// sends many large requests has the same result as a hostile one, although it keeps far less.
     pub fn table_bytes(&self) -> usize {
         self.header_buffers_bytes.min(TABLE_ENTRIES_MAX * self.buffer_bytes)
+    }
+
+    /// The most memory that h2 keeps for the streams that the client has reset.
+    pub fn reset_bytes(&self) -> usize {
+        self.resets * RESET_STREAM_BYTES
     }
 
     /// The encoded size of all trailers so far.

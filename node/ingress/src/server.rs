@@ -12,6 +12,7 @@ use daemon::Supervisor;
 use daemon::frames::Frames;
 use daemon::tls::Bounded;
 use http::Request;
+use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::{Service as _, service_fn};
@@ -151,7 +152,12 @@ async fn serve(
         // Without a body there is no reader, so that a long download does not keep the counters from being reset.
         let reader = for_bodies.as_ref().filter(|_| !request.body().is_end_stream()).map(Unread::reader);
         let request = request.map(|body| SharedBody::new(body, reader));
-        async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await) }
+        let unread = for_bodies.clone();
+        let count_failure = move |error: hyper::Error| {
+            unread.iter().for_each(Unread::count_failed_response);
+            error
+        };
+        async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await.map(|body| body.map_err(count_failure))) }
     });
     if !is_http2 {
         let (stream, backlog) = daemon::backlog::track(stream);
@@ -194,7 +200,8 @@ fn limit_buffers(
         while let Some(head) = frames.next_head(&mut input) {
             unread.count(head);
         }
-        let (table_bytes, body_bytes) = (frames.table_bytes(), unread.kept_bytes() + frames.decoded_trailer_bytes());
+        let (table_bytes, reset_bytes) = (frames.table_bytes(), frames.reset_bytes() + unread.reset_bytes());
+        let body_bytes = unread.kept_bytes() + frames.decoded_trailer_bytes() + reset_bytes;
         // The count includes discarded frames, but flow control limits the others.
         let all_bytes = table_bytes + body_bytes + unread.payload_bytes().min(WINDOW_BYTES as usize);
         let below_drain = shares.drain.resize(all_bytes, &drain);
@@ -332,5 +339,18 @@ mod tests {
             }
             assert_eq!(close.is_cancelled(), is_closed);
         }
+    }
+
+    #[test]
+    fn a_connection_ends_before_its_reset_streams_keep_megabytes() {
+        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
+        let (drain, close) = (CancellationToken::new(), CancellationToken::new());
+        let shares = Budgets::new().shares([192, 0, 2, 1].into());
+        let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
+        read(&[0; PREFACE_BYTES]);
+        read(&RESET.repeat(1000));
+        assert!(!drain.is_cancelled());
+        read(&RESET.repeat(10_000));
+        assert!(close.is_cancelled());
     }
 }

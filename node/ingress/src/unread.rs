@@ -4,7 +4,7 @@
 //! between the frames of a body is counted here. Reading ahead into a copy would not help: hyper then lets the client send more.
 
 use bytes::Bytes;
-use daemon::frames::{DATA, HEAD_BYTES, Head};
+use daemon::frames::{DATA, HEAD_BYTES, Head, RESET_STREAM_BYTES};
 use parking_lot::Mutex;
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -31,6 +31,7 @@ struct Counters {
     run_bytes: usize,
     /// Input since the latest DATA frame.
     gap_bytes: usize,
+    failed_responses: usize,
 }
 
 impl Unread {
@@ -58,6 +59,16 @@ impl Unread {
     /// Memory that the unread frames may keep in addition to their payloads.
     pub(crate) fn kept_bytes(&self) -> usize {
         self.0.lock().kept_bytes
+    }
+
+    /// Counts a response whose body has failed, which resets its stream.
+    pub(crate) fn count_failed_response(&self) {
+        self.0.lock().failed_responses += 1;
+    }
+
+    /// Memory that h2 may keep for these streams, if the client had not read their responses.
+    pub(crate) fn reset_bytes(&self) -> usize {
+        self.0.lock().failed_responses * RESET_STREAM_BYTES
     }
 
     pub(crate) fn reader(&self) -> Reader {
