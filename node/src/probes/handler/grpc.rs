@@ -3,13 +3,15 @@
 use super::{Outcome, bracketed};
 use futures::future::BoxFuture;
 use hyper::rt::Executor;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic_prost::ProstCodec;
 
 /// Time between two attempts to connect. A server that does not listen yet is tried again until the timeout, as by the
@@ -18,6 +20,8 @@ const CONNECT_PERIOD: Duration = Duration::from_millis(100);
 
 /// Longest response: it contains one number.
 const RESPONSE_BYTES_MAX: usize = 1024;
+/// Input after which the connection ends. h2 queues any number of informational responses, and each byte can be a whole header.
+const INPUT_BYTES_MAX: u64 = 32 * 1024;
 
 /// `grpc.health.v1.HealthCheckRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -94,8 +98,18 @@ pub(super) async fn health(host: &str, port: u16, service: &str, timeout: Durati
 async fn connect(address: &str, tasks: Tasks) -> Result<Channel, tonic::transport::Error> {
     let endpoint =
         Endpoint::from_shared(format!("http://{address}"))?.user_agent(super::PROBE_USER_AGENT)?.executor(tasks);
+    let address = address.to_owned();
+    let connector = tower::service_fn(move |_: Uri| {
+        let address = address.clone();
+        async move {
+            let socket = TcpStream::connect(address).await?;
+            socket.set_nodelay(true)?;
+            let (input, output) = socket.into_split();
+            Ok::<_, std::io::Error>(TokioIo::new(tokio::io::join(input.take(INPUT_BYTES_MAX), output)))
+        }
+    });
     loop {
-        match endpoint.connect().await {
+        match endpoint.connect_with_connector(connector.clone()).await {
             Ok(channel) => return Ok(channel),
             Err(_) => tokio::time::sleep(CONNECT_PERIOD).await,
         }
@@ -131,11 +145,11 @@ fn error_message(status: &tonic::Status, seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
 
     /// Writes one HTTP/2 frame.
-    async fn frame(stream: &mut TcpStream, kind: u8, flags: u8, id: u32, payload: &[u8]) {
+    async fn frame(stream: &mut (impl AsyncWriteExt + Unpin), kind: u8, flags: u8, id: u32, payload: &[u8]) {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         let mut bytes = vec![length[1], length[2], length[3], kind, flags];
         bytes.extend(id.to_be_bytes());
@@ -243,5 +257,38 @@ mod tests {
         let (_, mut stream) = tokio::join!(health("127.0.0.1", port, &service, Duration::from_secs(2)), serve);
         let closed = async { while stream.write_all(&[0; 4096]).await.is_ok() {} };
         tokio::time::timeout(Duration::from_secs(60), closed).await.expect("the probe closes its socket");
+    }
+
+    #[tokio::test]
+    async fn a_grpc_probe_fails_at_a_flood_of_informational_responses() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            frame(&mut stream, 4, 0, 0, &[]).await;
+            let mut request = Vec::new();
+            while !request.ends_with(b"\x0a\x03web") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            let mut response = Vec::new();
+            for _ in 0..10_000 {
+                frame(&mut response, 1, 4, 1, &header(":status", "103")).await;
+            }
+            frame(
+                &mut response,
+                1,
+                4,
+                1,
+                &[header(":status", "200"), header("content-type", "application/grpc")].concat(),
+            )
+            .await;
+            frame(&mut response, 0, 0, 1, &[0, 0, 0, 0, 2, 8, 1]).await;
+            frame(&mut response, 1, 5, 1, &header("grpc-status", "0")).await;
+            // The probe may close the connection first.
+            let _ = stream.write_all(&response).await;
+            stream
+        };
+        let probe = health("127.0.0.1", listener.local_addr().unwrap().port(), "web", Duration::from_secs(20));
+        let (outcome, _) = tokio::join!(probe, serve);
+        assert!(matches!(&outcome, Outcome::Failure(text) if text.starts_with("error:")), "{outcome:?}");
     }
 }
