@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Concurrent requests on one HTTP/2 connection (kube-apiserver's value). The client holds back further ones.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 100;
+const _: () = assert!(STREAMS_PER_CONNECTION_MAX <= daemon::frames::OPEN_STREAMS_MAX);
 /// Bytes that a client may send on one HTTP/2 stream before the server has read them (kube-apiserver's value).
 pub const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// The largest HTTP/2 frame that a client may send. kube-apiserver accepts 256 KiB, but header compression can keep a hundred
@@ -41,6 +42,10 @@ const HTTP1_HEADERS_MAX: usize = 1_200;
 pub const UNREAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// HTTP/2 streams that a client may reset before the server has accepted them; more end the connection (CVE-2023-44487).
 pub const RESET_STREAMS_MAX: usize = 100;
+/// A connection gets GOAWAY above this [`Usage::reset_bytes`], which is 1,024 streams. Its running requests continue.
+const RESET_GOAWAY_BYTES: usize = 512 * 1024;
+/// Above this it is closed, because h2 accepts further streams until the client acknowledges a ping.
+const RESET_BYTES_MAX: usize = 2 * RESET_GOAWAY_BYTES;
 /// A connection without a first request is closed after this time (kube-apiserver's header timeout).
 const FIRST_REQUEST_SECONDS: u64 = 32;
 /// A connection that has received this much without an authenticated request is shut down gracefully, because its input may
@@ -90,8 +95,9 @@ pub(super) async fn serve<S: Service>(
     let stop = stop.child_token();
     let unauthenticated = is_http2.then(|| Unauthenticated::new(Arc::clone(&peer.usage), stop.clone()));
     let handler = {
-        let (peer, upgraded) = (Arc::clone(&peer), Arc::clone(&upgraded));
+        let (peer, upgraded, stop) = (Arc::clone(&peer), Arc::clone(&upgraded), stop.clone());
         service_fn(move |request: Request<hyper::body::Incoming>| {
+            limit_resets(&peer.usage, &stop);
             let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
             let request = request.map(|body| RequestBody::incoming(body, is_http2, Arc::clone(&peer.usage)));
@@ -145,6 +151,16 @@ pub(super) async fn serve<S: Service>(
     };
     if let Err(error) = outcome {
         tracing::debug!(peer = %peer.address, %error, "connection ended");
+    }
+}
+
+/// Makes a client with many reset streams open a new connection, because h2 may free them only when the old one ends.
+fn limit_resets(usage: &Usage, stop: &CancellationToken) {
+    let bytes = usage.reset_bytes();
+    if bytes > RESET_BYTES_MAX {
+        usage.close();
+    } else if bytes > RESET_GOAWAY_BYTES {
+        stop.cancel();
     }
 }
 

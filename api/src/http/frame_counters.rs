@@ -61,9 +61,14 @@ impl FrameCounters {
         self.queued_medium_frames = queued.max(self.queued_medium_frames);
     }
 
-    /// See [`Frames::table_bytes`] and [`Frames::reset_bytes`].
+    /// See [`Frames::table_bytes`].
     pub(crate) fn table_bytes(&self) -> usize {
-        self.frames.table_bytes() + self.frames.reset_bytes()
+        self.frames.table_bytes()
+    }
+
+    /// See [`Frames::reset_bytes`].
+    pub(crate) fn reset_bytes(&self) -> usize {
+        self.frames.reset_bytes()
     }
 
     /// Memory that h2 may keep for the trailers, DATA frames and large header blocks so far, and for an incomplete block. Only the last

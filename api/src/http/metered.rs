@@ -33,6 +33,7 @@ impl<I> Metered<I> {
         counters.count_queued_frames(self.usage.bytes_since_unread_body());
         self.usage.set_retained_bytes(counters.retained_bytes());
         self.usage.set_table_bytes(counters.table_bytes());
+        self.usage.set_client_reset_bytes(counters.reset_bytes());
         Ok(())
     }
 
@@ -225,13 +226,26 @@ mod tests {
         assert_eq!(retained_bytes(16 * 1024, true), 0, "flow control allows few full frames");
     }
 
+    /// Opens these streams, numbered from 0, and resets each at once.
+    fn cancelled_requests(numbers: std::ops::Range<u32>) -> Vec<u8> {
+        const RST_STREAM: u8 = 3;
+        let mut input = Vec::new();
+        for number in numbers {
+            for kind in [HEADERS, RST_STREAM] {
+                input.extend([0, 0, 4, kind, 0]);
+                input.extend((2 * number + 1).to_be_bytes());
+                input.extend([0, 0, 0, 8]);
+            }
+        }
+        input
+    }
+
     #[tokio::test]
     async fn reset_streams_count_until_the_connection_ends() {
-        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
         let usage = Arc::new(Usage::default());
         let mut server = Metered::new((), Arc::clone(&usage), true);
         server.received(daemon::frames::PREFACE).unwrap();
-        server.received(&RESET.repeat(100)).unwrap();
+        server.received(&cancelled_requests(0..100)).unwrap();
         let by_client = usage.table_bytes();
         assert!(by_client >= 100 * 300);
 
@@ -240,5 +254,17 @@ mod tests {
         let body = crate::http::Body::boxed(frames).delivered(usage.begin());
         assert!(http_body_util::BodyExt::collect(body).await.is_err());
         assert!(usage.table_bytes() > by_client);
+    }
+
+    #[test]
+    fn cancelled_watches_do_not_reduce_the_connections_that_a_client_may_have() {
+        let usage = Arc::new(Usage::default());
+        let mut server = Metered::new((), Arc::clone(&usage), true);
+        let request = [vec![0, 1, 0, HEADERS, END_HEADERS, 0, 0, 0, 1], vec![0; 256]].concat();
+        server.received(daemon::frames::PREFACE).unwrap();
+        server.received(&request.repeat(2000)).unwrap();
+        let full_table = usage.table_bytes();
+        server.received(&cancelled_requests(1..1200)).unwrap();
+        assert_eq!(usage.table_bytes(), full_table);
     }
 }

@@ -56,6 +56,7 @@ pub(crate) struct Usage {
     /// Memory that HTTP/2 may keep until the connection ends; see [`frame_counters`](super::frame_counters).
     retained_bytes: AtomicUsize,
     table_bytes: AtomicUsize,
+    client_reset_bytes: AtomicUsize,
     failed_responses: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
@@ -97,6 +98,7 @@ impl Default for Usage {
             unread_bodies: Mutex::default(),
             retained_bytes: AtomicUsize::default(),
             table_bytes: AtomicUsize::default(),
+            client_reset_bytes: AtomicUsize::default(),
             failed_responses: AtomicUsize::default(),
             blocked_since: Mutex::default(),
             close: CancellationToken::new(),
@@ -237,15 +239,24 @@ impl Usage {
         self.table_bytes.store(bytes, Relaxed);
     }
 
+    pub(crate) fn set_client_reset_bytes(&self, bytes: usize) {
+        self.client_reset_bytes.store(bytes, Relaxed);
+    }
+
     /// Counts a response whose body has failed, which resets its stream.
     pub(crate) fn count_failed_response(&self) {
         self.failed_responses.fetch_add(1, Relaxed);
     }
 
-    /// The most memory that the HPACK table and reset streams can keep. It is no part of [`Self::memory_bytes`], because
-    /// ordinary clients keep far less.
+    /// The most memory that h2 keeps for the streams that either side has reset.
+    pub(crate) fn reset_bytes(&self) -> usize {
+        self.client_reset_bytes.load(Relaxed) + self.failed_responses.load(Relaxed) * RESET_STREAM_BYTES
+    }
+
+    /// The most memory that the HPACK table or the reset streams can keep, whichever is larger. Ordinary clients reach both estimates but
+    /// keep far less, so the two are not added and are no part of [`Self::memory_bytes`].
     pub(crate) fn table_bytes(&self) -> usize {
-        self.table_bytes.load(Relaxed) + self.failed_responses.load(Relaxed) * RESET_STREAM_BYTES
+        self.table_bytes.load(Relaxed).max(self.reset_bytes())
     }
 
     /// Counts the headers of a request until the returned value is dropped.

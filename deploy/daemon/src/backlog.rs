@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Records if hyper has unsent output. It writes until its buffer is empty or a write is pending. Clones share the state.
+/// Records if the latest write was pending, which means that hyper has unsent output. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Backlog(Arc<AtomicBool>);
 
@@ -24,7 +24,7 @@ impl Backlog {
         !self.0.load(Relaxed)
     }
 
-    /// Handles a request of a client.
+    /// Runs the handler of a request, unless an earlier response is unsent.
     ///
     /// # Errors
     /// An earlier response is unsent. hyper then closes the connection.

@@ -24,6 +24,8 @@ pub const MEMORY_PER_INPUT_BYTE: usize = 2;
 /// Estimated memory of a stream that either side has reset. If it was waiting for the window of the connection, h2 keeps it in its table
 /// of streams until the connection ends, but no longer counts it as concurrent.
 pub const RESET_STREAM_BYTES: usize = 512;
+/// Upper bound for the concurrent streams of a connection. A server that uses [`Frames`] must not allow more.
+pub const OPEN_STREAMS_MAX: u32 = 100;
 /// Size of a new input buffer of h2. It can grow to four times the length of a frame.
 const BUFFER_BYTES_MIN: usize = 8 * 1024;
 const BUFFER_PER_FRAME_BYTE: usize = 4;
@@ -57,6 +59,8 @@ pub struct Frames {
     /// True if the latest header block ends a stream that an earlier one has opened.
     is_trailer: bool,
     trailer_bytes: usize,
+    /// Upper bound for the open streams that `resets` does not cover yet.
+    open_streams: u32,
     resets: usize,
 }
 
@@ -73,6 +77,7 @@ impl Default for Frames {
             newest_stream: 0,
             is_trailer: false,
             trailer_bytes: 0,
+            open_streams: 0,
             resets: 0,
         }
     }
@@ -96,8 +101,8 @@ impl Frames {
         (self.head_bytes, self.skipped_bytes) = (0, payload_bytes);
         self.count(kind, payload_bytes);
         let head = Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes };
+        self.count_resets(head);
         self.count_trailers(head);
-        self.resets += usize::from(kind == RST_STREAM);
         Some(head)
     }
 
@@ -126,6 +131,16 @@ impl Frames {
     /// if the body of the request was dropped.
     pub fn decoded_trailer_bytes(&self) -> usize {
         self.trailer_bytes * HEADER_OVERHEAD_BYTES
+    }
+
+    /// Counts no more resets than streams. A client may send one for each DATA frame that arrives after it has cancelled a download.
+    fn count_resets(&mut self, head: Head) {
+        if head.kind == HEADERS {
+            self.open_streams = OPEN_STREAMS_MAX.min(self.open_streams + 1);
+        } else if head.kind == RST_STREAM && self.open_streams > 0 {
+            self.open_streams -= 1;
+            self.resets += 1;
+        }
     }
 
     fn count_trailers(&mut self, Head { kind, flags, stream, payload_bytes }: Head) {

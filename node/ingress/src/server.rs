@@ -42,6 +42,7 @@ const HEADERS_MAX: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// Limits of an HTTP/2 connection. At its maximum age it takes no new requests, so that an idle one releases its slot.
 const STREAMS_MAX: u32 = 100;
+const _: () = assert!(STREAMS_MAX <= daemon::frames::OPEN_STREAMS_MAX);
 const WINDOW_BYTES: u32 = 256 * 1024;
 const AGE_MAX: Duration = Duration::from_secs(120);
 /// Time after that for its remaining requests.
@@ -183,7 +184,7 @@ async fn serve(
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
-        () = close.cancelled() => Err("the header table or the unread bodies of the connection may keep too much memory".into()),
+        () = close.cancelled() => Err("the header table, unread bodies or reset streams of the connection may keep too much memory".into()),
         outcome = timeout(DRAIN_MAX, connection) => Ok(outcome??),
     }
 }
@@ -341,16 +342,41 @@ mod tests {
         }
     }
 
+    /// Opens these streams, numbered from 0, and resets each at once.
+    fn cancelled_requests(numbers: std::ops::Range<u32>) -> Vec<u8> {
+        const RST_STREAM: u8 = 3;
+        let mut input = Vec::new();
+        for number in numbers {
+            for kind in [HEADERS, RST_STREAM] {
+                input.extend([0, 0, 4, kind, 0]);
+                input.extend((2 * number + 1).to_be_bytes());
+                input.extend([0, 0, 0, 8]);
+            }
+        }
+        input
+    }
+
     #[test]
     fn a_connection_ends_before_its_reset_streams_keep_megabytes() {
-        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
         let (drain, close) = (CancellationToken::new(), CancellationToken::new());
         let shares = Budgets::new().shares([192, 0, 2, 1].into());
         let mut read = limit_buffers(Unread::default(), shares, drain.clone(), close.clone());
         read(&[0; PREFACE_BYTES]);
-        read(&RESET.repeat(1000));
+        read(&cancelled_requests(0..1000));
         assert!(!drain.is_cancelled());
-        read(&RESET.repeat(10_000));
+        read(&cancelled_requests(1000..10_000));
         assert!(close.is_cancelled());
+    }
+
+    #[test]
+    fn repeated_resets_of_one_stream_do_not_end_the_connection() {
+        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
+        let drain = CancellationToken::new();
+        let shares = Budgets::new().shares([192, 0, 2, 1].into());
+        let mut read = limit_buffers(Unread::default(), shares, drain.clone(), CancellationToken::new());
+        read(&[0; PREFACE_BYTES]);
+        read(&cancelled_requests(0..1));
+        read(&RESET.repeat(10_000));
+        assert!(!drain.is_cancelled());
     }
 }

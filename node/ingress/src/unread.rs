@@ -66,7 +66,7 @@ impl Unread {
         self.0.lock().failed_responses += 1;
     }
 
-    /// Memory that h2 may keep for these streams, if the client had not read their responses.
+    /// Memory that h2 may keep for the streams of failed responses.
     pub(crate) fn reset_bytes(&self) -> usize {
         self.0.lock().failed_responses * RESET_STREAM_BYTES
     }

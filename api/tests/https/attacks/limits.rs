@@ -122,6 +122,38 @@ async fn an_unauthenticated_http2_connection_ends_even_if_its_client_ignores_goa
 }
 
 #[tokio::test]
+async fn a_connection_with_many_reset_streams_gets_goaway_long_before_it_is_closed() {
+    const RST_STREAM: u8 = 3;
+    const CANCEL: u32 = 8;
+    const REQUESTS: u32 = 2_500;
+    // GET https://x/livez
+    const BLOCK: &[u8] = b"\x82\x87\x01\x01x\x04\x06/livez";
+    let server = crate::server().await;
+    let dial = Dial { http2: true, ..server.dial(Some(&server.admin)) };
+    let mut stream = dial.tls(server.address).await.expect("TLS");
+    stream.write_all(daemon::frames::PREFACE).await.expect("sent");
+    let mut frames = vec![0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
+    let (mut responses, mut after_goaway, mut has_goaway) = (0_u32, 0_u32, false);
+    while responses < REQUESTS {
+        let id = u32::to_be_bytes(2 * responses + 1);
+        frames.extend([0, 0, BLOCK.len() as u8, HEADERS, END_STREAM | END_HEADERS]);
+        frames.extend(id);
+        frames.extend_from_slice(BLOCK);
+        if stream.write_all(&frames).await.is_err() || read_response(&mut stream, &mut has_goaway).await.is_err() {
+            break;
+        }
+        responses += 1;
+        after_goaway += u32::from(has_goaway);
+        // Sent together with the next request.
+        frames = vec![0, 0, 4, RST_STREAM, 0];
+        frames.extend(id);
+        frames.extend(CANCEL.to_be_bytes());
+    }
+    assert!(responses < REQUESTS);
+    assert!(responses - after_goaway > 900 && after_goaway > 900, "{after_goaway} of {responses}");
+}
+
+#[tokio::test]
 async fn http2_clients_without_credentials_cannot_send_headers_without_end() {
     const CONTINUATION: u8 = 9;
     // Too few for the limit on unauthenticated requests, so only their size can end the connection.
