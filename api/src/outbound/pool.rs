@@ -5,6 +5,7 @@ use crate::http::BoxError;
 use ::http::{Request, Response};
 use api_streams::Io;
 use bytes::Bytes;
+use daemon::backlog::{self, Backlog};
 use daemon::tls::Bounded;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -48,6 +49,10 @@ impl Pool {
     fn put(&self, mut connection: Connection) {
         // Also removes the waker of the last request, which would keep its task in memory.
         connection.drive(&mut Context::from_waker(Waker::noop()));
+        if !connection.backlog.is_empty() {
+            // The server has responded without reading. hyper would append further requests to its buffer without limit.
+            return;
+        }
         let mut idle = self.0.lock();
         if idle.len() == IDLE_MAX {
             idle.remove(0);
@@ -61,12 +66,14 @@ pub(super) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// Reads and writes the socket; `None` after it is closed.
     driver: Option<BoxFuture<'static, hyper::Result<()>>>,
+    backlog: Backlog,
 }
 
 impl Connection {
     pub(super) async fn new(address: Address, stream: Bounded<TlsStream<Io>>) -> hyper::Result<Self> {
+        let (stream, backlog) = backlog::track(stream);
         let (sender, driver) = handshake(TokioIo::new(stream)).await?;
-        Ok(Self { address, sender, driver: Some(driver.boxed()) })
+        Ok(Self { address, sender, driver: Some(driver.boxed()), backlog })
     }
 
     /// Sends a request. The connection goes to the pool when the response has been read.
@@ -114,5 +121,51 @@ impl http_body::Body for Body {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_streams::tls::{UNVERIFIED, connect};
+    use http_body_util::BodyExt;
+    use rustls::pki_types::{PrivateKeyDer, ServerName};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn a_connection_with_an_unsent_request_is_not_pooled() {
+        let own = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+        let config =
+            rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(
+                    vec![own.cert.der().clone()],
+                    PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into()),
+                )
+                .unwrap();
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        let address: Address = ("a".to_owned(), 443, None);
+        for (header_bytes, is_pooled) in [(1, true), (1 << 20, false)] {
+            let (near, far) = tokio::io::duplex(16 << 10);
+            let pool = Arc::new(Pool::default());
+            let server = async {
+                let mut stream = acceptor.accept(far).await.unwrap();
+                stream.read_u8().await.unwrap();
+                stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx").await.unwrap();
+                stream.flush().await.unwrap();
+                stream
+            };
+            let client = async {
+                let stream =
+                    connect(&UNVERIFIED, ServerName::try_from("a").unwrap(), Box::new(near) as Io).await.unwrap();
+                let connection = Connection::new(address.clone(), stream).await.unwrap();
+                let request = Request::get("/").header("x", "x".repeat(header_bytes)).body(Bytes::new()).unwrap();
+                connection.send(request, &pool).await.unwrap().into_body().collect().await.unwrap();
+            };
+            let (_stream, ()) = tokio::join!(server, client);
+            assert_eq!(pool.take(&address).is_some(), is_pooled, "{header_bytes}");
+        }
     }
 }
