@@ -45,7 +45,11 @@ pub fn send(io: Io, request: Request<RequestBody>) -> BoxFuture<'static, Result<
     exchange(io, request).boxed()
 }
 
-async fn exchange(io: Io, request: Request<RequestBody>) -> Result<Reply, Error> {
+async fn exchange(io: Io, mut request: Request<RequestBody>) -> Result<Reply, Error> {
+    // hyper skips informational responses until a read is pending. Using up the budget of the task causes that, so other tasks can run.
+    hyper::ext::on_informational(&mut request, |_| {
+        let _ = tokio::task::coop::consume_budget().now_or_never();
+    });
     let wants_upgrade = headers::upgrade(request.headers()).is_some();
     let handshake =
         hyper::client::conn::http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(TokioIo::new(io));

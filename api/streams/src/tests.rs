@@ -3,7 +3,7 @@
 use crate::channels::{self, Streams};
 use crate::client::{self, Reply};
 use crate::{Io, headers, spdy, splice, websocket};
-use futures::{SinkExt, StreamExt};
+use futures::{FutureExt, SinkExt, StreamExt};
 use http::{HeaderMap, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::WebSocketStream;
@@ -170,6 +170,18 @@ async fn a_connection_is_upgraded_only_if_both_sides_agree() {
         }
         assert_eq!(outcome, expected);
     }
+}
+
+#[tokio::test]
+async fn a_flood_of_informational_responses_is_read_in_several_turns() {
+    let (mut pod, backend) = pipe();
+    let mut reply = client::send(backend, Request::default());
+    assert!((&mut reply).now_or_never().is_none());
+    pod.read_u8().await.unwrap();
+    pod.write_all(&b"HTTP/1.1 103 Early Hints\r\n\r\n".repeat(10_000)).await.unwrap();
+    pod.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    assert!((&mut reply).now_or_never().is_none(), "one poll has read all responses");
+    assert!(matches!(reply.await, Ok(Reply::Response(response)) if response.status() == http::StatusCode::NO_CONTENT));
 }
 
 #[test]
