@@ -60,7 +60,7 @@ const PING_TIMEOUT_SECONDS: u64 = 15;
 /// The connection ends if the client lags this far behind the minimum rate for reading a response (see `usage`), which does
 /// not apply to long-running requests. kube-apiserver ends a response 60 s after the request arrived.
 const RESPONSE_SECONDS: u64 = 60;
-/// The connection ends if the socket has accepted no bytes for this time because the client does not read. This limit also
+/// The connection ends if a write has waited this long for the client to read the buffered TLS records. This limit also
 /// holds for long-running requests.
 const BLOCKED_SECONDS: u64 = 600;
 /// An idle connection is first shut down gracefully. It is closed if it still exists after this time.

@@ -28,7 +28,8 @@ pub(super) struct Socket {
     handshake_memory: Weak<WorkingBytes>,
     /// Input since a read was last pending.
     turn_bytes: usize,
-    /// Two reads are pending at the limit, because tokio-rustls hides the first from its caller if it has content to return.
+    /// True if the next read must return `Pending`, too. One `Pending` may not make the task yield: if tokio-rustls has already
+    /// decrypted content, it returns that instead, and its caller reads again.
     yields_again: bool,
 }
 

@@ -174,7 +174,7 @@ mod tests {
             let (mut server, mut client) = connect(&NONE).await;
             server.waits_for_flush = waits_for_flush;
             fill(&mut server, &vec![0; LARGE_BUFFER_BYTES]);
-            // The last attempt has moved records to the socket, which made room in the buffer.
+            // A pending write can still move records to the socket. Without `Bounded`, the buffer would now accept more.
             fill(&mut server, &vec![0; LARGE_BUFFER_BYTES]);
             let full_bytes = unsent_bytes(&mut server);
             for _ in 0..100 {

@@ -204,6 +204,7 @@ impl Controller {
     }
 
     /// Forgets the uncertain attachments that the informer shows, and reads the old ones from the API server.
+    /// After a failed read the remaining ones stay uncertain, and the sync continues for other volumes.
     async fn resolve_uncertain(&self, api: &Api<VolumeAttachment>) {
         let mut old = Vec::new();
         self.uncertain.lock().retain(|volume, Uncertain { attachment, since, .. }| {

@@ -211,7 +211,8 @@ impl Controller {
                 let (now, later) = left.split_at(batch.min(left.len()));
                 let results = join_all(now.iter().map(|step| self.take(observed, key, step))).await;
                 results.into_iter().collect::<Result<(), Failure>>()?;
-                // Steps that find nothing to do send no request, but read all claim templates. `Create` also copies them.
+                // Steps that find nothing to do send no request, but read all claim templates. `Create` also copies them,
+                // so it always yields. The cheaper steps yield only when the task has used up its budget in tokio.
                 match now.iter().any(|step| matches!(step, Step::Create(_))) {
                     true => tokio::task::yield_now().await,
                     false => tokio::task::coop::consume_budget().await,

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A TLS stream that sends a full buffer completely before it writes to it again.
+/// A TLS stream that, once its output buffer is full, accepts no writes until the buffer is empty.
 pub struct Bounded<S> {
     tls: S,
     /// True after a pending write, until [`Self::poll_ready`] finds the buffer empty.

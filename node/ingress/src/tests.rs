@@ -167,6 +167,7 @@ async fn tls_uses_the_current_secret_and_offers_http2() {
 #[tokio::test]
 async fn key_updates_of_a_client_that_does_not_read_queue_no_responses() {
     const UPDATES: usize = 2000;
+    // An encrypted TLS record of 22 bytes: the message (5), its content type (1) and the authentication tag (16).
     const KEY_UPDATE_HEADER: [u8; 5] = [23, 3, 3, 0, 22];
     async fn skip_head(stream: &mut (impl AsyncReadExt + Unpin)) {
         let mut head = Vec::new();

@@ -79,7 +79,7 @@ impl Shared {
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
         real.sandboxes.send_if_modified(|all| all.remove(uid));
-        // First, since other pods may be waiting for these.
+        // First, since other pods may be waiting for its devices and ReadWriteOncePod volumes.
         self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
         exclusive::release(&real.root, uid).await?;
         if let Some(cgroups) = &self.cgroups

@@ -227,6 +227,7 @@ impl ResourceStore {
     async fn list_error(&self, query: &Query<'_>, revision: i64, error: store_client::Error) -> StorageError {
         if error == store_client::Error::COMPACTED {
             return match query.continued {
+                // The client continues at the start of this page, because it has received none of its objects.
                 true => StorageError::ContinueExpired {
                     inconsistent: self.token(query, LATEST, query.rest.start().clone()),
                 },
