@@ -434,8 +434,8 @@ mod tests {
             responses.acquire_many(REQUESTS).await.unwrap().forget();
         };
         tokio::select! {
-        () = client => panic!("the server has queued all responses"),
-        ended = tokio::time::timeout(Duration::from_secs(60), server) => ended.expect("the connection ends"),
+            () = client => panic!("the server has queued all responses"),
+            ended = tokio::time::timeout(Duration::from_secs(60), server) => ended.expect("the connection ends"),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! `TCP_USER_TIMEOUT` does not help: a short one ends slow uploads, and a long one delays the detection of a lost machine.
 
 use daemon::backlog::Backlog;
+use futures::FutureExt;
 use hyper_util::client::legacy::connect::{CaptureConnection, Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use std::io::{self, IoSlice};
@@ -60,6 +61,13 @@ pub(crate) async fn claiming<T>(connection: &CaptureConnection, response: impl F
         connected.poison();
     }
     (outcome, claim)
+}
+
+/// hyper skips informational responses until a read is pending. Using up the budget of its task causes that, so other tasks can run.
+pub(crate) fn yield_between_informational_responses<B>(request: &mut http::Request<B>) {
+    hyper::ext::on_informational(request, |_| {
+        let _ = tokio::task::coop::consume_budget().now_or_never();
+    });
 }
 
 fn extras(connected: &Connected) -> http::Extensions {
@@ -161,6 +169,20 @@ mod tests {
             std::future::poll_fn(|context| stream.poll_stall(context)).await;
             assert_eq!(start.elapsed().as_secs(), limit.as_secs());
         }
+    }
+
+    #[tokio::test]
+    async fn informational_responses_of_an_endpoint_are_read_in_several_turns() {
+        let (mut endpoint, near) = tokio::io::duplex(1 << 20);
+        let (mut sender, mut connection) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await.unwrap();
+        let mut request = http::Request::<String>::default();
+        yield_between_informational_responses(&mut request);
+        let mut response = Box::pin(sender.send_request(request));
+        assert!((&mut connection).now_or_never().is_none());
+        endpoint.write_all(&b"HTTP/1.1 103 Early Hints\r\n\r\n".repeat(10_000)).await.unwrap();
+        endpoint.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").await.unwrap();
+        assert!((&mut connection).now_or_never().is_none(), "one poll has read all responses");
+        assert_eq!(tokio::try_join!(&mut response, connection).unwrap().0.status(), http::StatusCode::NO_CONTENT);
     }
 
     #[tokio::test]
