@@ -202,6 +202,7 @@ impl http_body::Body for Body {
         Poll::Ready(match (frame, &mut this.delivery) {
             (Some(Ok(mut frame)), Some(delivery)) => {
                 if let Some(trailers) = frame.trailers_mut() {
+                    daemon::unsent::remove_forbidden_trailers(trailers);
                     delivery.count_trailers(trailers);
                 }
                 Some(Ok(frame.map_data(|bytes| delivery.count(bytes))))

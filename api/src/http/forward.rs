@@ -231,6 +231,18 @@ mod tests {
         assert_eq!(usage.held_bytes(), 0);
     }
 
+    #[tokio::test]
+    async fn trailers_that_would_reset_the_stream_are_removed() {
+        let mut trailers = ::http::HeaderMap::new();
+        for name in ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade", "x", "x"] {
+            trailers.append(name, HeaderValue::from_static("a"));
+        }
+        let frames = futures::stream::iter([Ok::<_, BoxError>(Frame::<Bytes>::trailers(trailers))]);
+        let mut body = deliver(Response::new(Body::boxed(StreamBody::new(frames))), &Arc::default()).into_body();
+        let sent = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
+        assert_eq!((sent.len(), sent.get_all("x").iter().count()), (2, 2));
+    }
+
     #[test]
     fn the_service_accounts_of_a_namespace_share_a_limit() {
         let forwarded = Forwarded::default();

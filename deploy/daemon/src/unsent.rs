@@ -10,6 +10,9 @@ use std::task::{Context, Poll};
 pub const HEADER_OVERHEAD_BYTES: usize = 128;
 /// Headers that need less memory get no guard, which saves an allocation for almost all responses.
 const GUARDED_HEADER_BYTES_MIN: usize = 4 * 1024;
+/// Fields that HTTP/2 forbids in a response (RFC 9113, 8.2.2).
+const CONNECTION_FIELDS: [&str; 6] =
+    ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 
 /// Counts the unsent frames of one response. h2 limits only their bytes, but each frame takes a slot in a queue that never shrinks,
 /// and a backend chooses their lengths.
@@ -48,6 +51,14 @@ pub fn copy_headers(headers: &mut HeaderMap) {
             *value = copy;
         }
     }
+}
+
+/// Removes the trailers that h2 rejects. It would reset the stream without an error of the body, so nothing would count that reset; see
+/// [`RESET_STREAM_BYTES`](crate::frames::RESET_STREAM_BYTES).
+pub fn remove_forbidden_trailers(trailers: &mut HeaderMap) {
+    let allowed = trailers.iter().filter(|(name, _)| !CONNECTION_FIELDS.contains(&name.as_str()));
+    // A new map, because the old one would keep its capacity.
+    *trailers = allowed.map(|(name, value)| (name.clone(), value.clone())).collect();
 }
 
 /// Makes large headers own a guard until they are encoded. h2 queues them without flow control, so they can outlive the body.

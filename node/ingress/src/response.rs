@@ -4,7 +4,7 @@ use crate::body::Release;
 use crate::connection::Claim;
 use crate::forward::Slots;
 use bytes::Bytes;
-use daemon::unsent::{FrameLimit, copy_headers, guard_headers};
+use daemon::unsent::{FrameLimit, copy_headers, guard_headers, remove_forbidden_trailers};
 use http::Response;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use std::pin::Pin;
@@ -52,6 +52,7 @@ impl Body for ResponseBody {
         }
         polled.map_ok(|mut frame| {
             if let Some(trailers) = frame.trailers_mut() {
+                remove_forbidden_trailers(trailers);
                 guard_headers(trailers, |_| Arc::clone(shared));
             }
             frame.map_data(|bytes| Bytes::from_owner(Chunk::new(&bytes, shared)))

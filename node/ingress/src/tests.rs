@@ -351,6 +351,15 @@ async fn a_request_keeps_its_slots_until_its_response_is_sent() {
     }
 }
 
+#[tokio::test]
+async fn trailers_of_an_endpoint_that_would_reset_the_stream_are_removed() {
+    let (_forwarder, mut response) =
+        forwarded("Transfer-Encoding: chunked\r\n\r\n0\r\nUpgrade: a\r\nX: b\r\n\r\n").await;
+    let sent = response.body_mut().frame().await.unwrap().unwrap().into_trailers().unwrap();
+    assert_eq!(sent.len(), 1);
+    assert_eq!(sent["x"], "b");
+}
+
 #[test]
 fn routes_are_built_on_a_thread_for_blocking_work() {
     let (started, has_started) = tokio::sync::watch::channel(false);
