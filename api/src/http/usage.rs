@@ -248,7 +248,7 @@ impl Usage {
         self.failed_responses.fetch_add(1, Relaxed);
     }
 
-    /// The most memory that h2 keeps for the streams that either side has reset.
+    /// The most memory that h2 keeps for the streams that the client has reset or whose response has failed.
     pub(crate) fn reset_bytes(&self) -> usize {
         self.client_reset_bytes.load(Relaxed) + self.failed_responses.load(Relaxed) * RESET_STREAM_BYTES
     }

@@ -154,7 +154,7 @@ impl std::fmt::Debug for Limit {
     }
 }
 
-/// The size of an object in the watch caches, without its fixed parts: the JSON, and the copies of labels and selectable fields.
+/// The size of an object in the watch caches: its JSON and the copies of labels and selectable fields. Fixed overhead is left out.
 fn counted_bytes(kind: &Kind, object: &Value) -> usize {
     let labels = meta::labels(object).into_iter().flatten();
     let label_bytes: usize =
