@@ -74,14 +74,6 @@ pub(crate) async fn selected<K>(
     kept
 }
 
-/// Number of labels, expressions and values of expressions in a selector.
-pub(crate) fn selector_size(selector: Option<&LabelSelector>) -> usize {
-    let Some(selector) = selector else { return 0 };
-    let expressions = selector.match_expressions.iter().flatten();
-    let sizes = expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len));
-    selector.match_labels.as_ref().map_or(0, Labels::len) + sizes.sum::<usize>()
-}
-
 /// Consumes tokio's cooperative budget for one selector match, and yields if it is used up.
 pub(crate) async fn charge_comparison(selector_size: usize) {
     for _ in 0..=selector_size / SELECTOR_SIZE_PER_UNIT {

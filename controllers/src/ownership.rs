@@ -1,11 +1,9 @@
 //! Adopts the objects that match an owner's selector and have no controller, and releases those that no longer match it
 //! (kube-controller-manager: `ControllerRefManager`).
 
-use crate::objects::{
-    charge_comparison, controller_of, controller_reference, is_terminating, name, selector_size, uid,
-};
+use crate::objects::{charge_comparison, controller_of, controller_reference, is_terminating, name, uid};
 use api_client::Cached;
-use api_client::selector::matches_labels;
+use api_client::selector::{matches_labels, selector_size};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::{Patch, PatchParams};
 use kube::core::Status;

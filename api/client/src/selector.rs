@@ -45,6 +45,14 @@ pub fn selects_all(selector: &LabelSelector) -> bool {
         && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
 }
 
+/// Number of labels, expressions and values of expressions in a selector.
+pub fn selector_size(selector: Option<&LabelSelector>) -> usize {
+    let Some(selector) = selector else { return 0 };
+    let expressions = selector.match_expressions.iter().flatten();
+    let sizes = expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len));
+    selector.match_labels.as_ref().map_or(0, Labels::len) + sizes.sum::<usize>()
+}
+
 /// True if the node has the labels of the pod's `nodeSelector` and matches a required term of its node affinity.
 pub fn matches_node(pod: &PodSpec, node: &Node) -> bool {
     let affinity = pod.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());

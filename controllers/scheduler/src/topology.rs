@@ -8,7 +8,6 @@ mod query;
 mod terms;
 
 pub use label_bits::LabelBits;
-pub(crate) use query::selector_size;
 pub use query::{Nodes, Pods, Query, Subject};
 pub use terms::{Effect, Term, with_label_keys};
 
@@ -22,7 +21,7 @@ use std::sync::Arc;
 const QUERIES_MAX: usize = 128;
 /// Largest [`Query::bytes`] that is kept. A query has copies of parts of a pod, and would outlive it.
 const KEPT_BYTES_MAX: usize = 512 * 1024;
-/// Limit for the [`selector_size`] of all terms and constraints of a pod, which are matched against all other pods.
+/// Limit for the [`api_client::selector::selector_size`] of all terms and constraints of a pod, which are matched against all other pods.
 pub(crate) const SELECTOR_SIZE_MAX: usize = 1000;
 
 /// The counts of recent queries, the most recent first.

@@ -1,14 +1,12 @@
 //! Watches PodDisruptionBudgets and pods, and writes the status of the budgets.
 
 use super::plan::{self, Scale};
-use crate::objects::{
-    controller_of, error_message, ignore_gone_or_changed, name, selected, selector_size, selector_text, uid,
-};
+use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selected, selector_text, uid};
 use crate::search::Search;
 use crate::{Context, discover};
 use api_client::events::Level;
 use api_client::key::escape;
-use api_client::selector::{matches_labels, may_match_labels};
+use api_client::selector::{matches_labels, may_match_labels, selector_size};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;

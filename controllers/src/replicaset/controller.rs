@@ -3,13 +3,12 @@
 use super::kind::Kind;
 use super::plan::{self, Action};
 use crate::objects::{
-    Labels, controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected,
-    selector_size, uid,
+    Labels, controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected, uid,
 };
 use crate::pods::{Pods, from_template};
 use crate::search::Search;
 use crate::{Context, ownership};
-use api_client::selector::{has_all, matches_labels};
+use api_client::selector::{has_all, matches_labels, selector_size};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Informer, Key, Queue};
 use jiff::Timestamp;

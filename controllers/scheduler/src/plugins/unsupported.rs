@@ -3,7 +3,8 @@
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
-use crate::topology::{SELECTOR_SIZE_MAX, Term, selector_size};
+use crate::topology::{SELECTOR_SIZE_MAX, Term};
+use api_client::selector::selector_size;
 
 /// Affinity terms and spread constraints of one pod. Each can cause a scan of all pods while other pods wait.
 const TERMS_MAX: usize = 100;

@@ -124,14 +124,6 @@ impl Query {
     }
 }
 
-/// Number of the labels, requirements and values of a selector.
-pub(crate) fn selector_size(selector: Option<&LabelSelector>) -> usize {
-    let Some(selector) = selector else { return 0 };
-    let expressions = selector.match_expressions.iter().flatten();
-    selector.match_labels.as_ref().map_or(0, Labels::len)
-        + expressions.map(|one| 1 + one.values.as_ref().map_or(0, Vec::len)).sum::<usize>()
-}
-
 impl Nodes {
     fn bytes(&self) -> usize {
         let terms = self.selector.iter().flat_map(|selector| &selector.node_selector_terms);

@@ -1,8 +1,8 @@
 //! Reads a pod's affinity and anti-affinity terms, and matches them against other pods.
 
-use super::{Subject, selector_size};
+use super::Subject;
 use crate::pod_info::{Labels, PodInfo};
-use api_client::selector::matches_labels;
+use api_client::selector::{matches_labels, selector_size};
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use std::collections::BTreeSet;

@@ -2,8 +2,7 @@
 
 use crate::framework::{Cycle, Rejection};
 use crate::pod_info::PodInfo;
-use crate::topology::selector_size;
-use api_client::selector::{matches_labels, selects_all};
+use api_client::selector::{matches_labels, selector_size, selects_all};
 use api_client::{Index, Key};
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;

@@ -2,9 +2,9 @@
 
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
-use crate::topology::{SELECTOR_SIZE_MAX, selector_size};
+use crate::topology::SELECTOR_SIZE_MAX;
 use api_client::Key;
-use api_client::selector::{has_all, selects_all};
+use api_client::selector::{has_all, selector_size, selects_all};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 

@@ -1,7 +1,6 @@
 //! Decides on which nodes the claims of a pod are or can be bound. Pure.
 
-use crate::topology::selector_size;
-use api_client::selector::matches_labels;
+use api_client::selector::{matches_labels, selector_size};
 use api_client::volumes::{
     NO_PROVISIONER, PodClaim, SELECTED_NODE, annotation, belongs_to, best_match, check_owner, claim_of, class_of_claim,
     distinct_claims, fits_node, is_bound, volume_name, waits_for_consumer,
