@@ -17,6 +17,8 @@ pub use text::OPTIMISTIC_LOCK_ERROR;
 pub const FAILURE: &str = "Failure";
 /// Value of `status` for successes.
 pub const SUCCESS: &str = "Success";
+/// Reason of the [`Cause`] in a 403 of a server above `--max-stored-bytes`. Kubernetes does not have it.
+pub const STORED_BYTES_EXCEEDED: &str = "StoredBytesExceeded";
 
 /// Values of `reason`, each with its HTTP code.
 pub mod reason {

@@ -4,7 +4,7 @@
 
 use super::{Cx, Kind, Part};
 use crate::auth::user::{MASTERS, UserInfo};
-use api_machinery::status::Status;
+use api_machinery::status::{Cause, STORED_BYTES_EXCEEDED, Status};
 use api_machinery::{codec, meta};
 use api_storage::Storage;
 use parking_lot::Mutex;
@@ -189,5 +189,6 @@ fn is_infrastructure(kind: &Kind, namespace: &str) -> bool {
 fn rejection(kind: &Kind, name: &str) -> Status {
     let why =
         "the stored objects of the cluster exceed the server's --max-stored-bytes; delete objects or raise the limit";
-    Status::forbidden(kind.resource(), name, why)
+    let cause = Cause { reason: STORED_BYTES_EXCEEDED.to_owned(), ..Cause::default() };
+    Status::forbidden(kind.resource(), name, why).with_cause(cause)
 }

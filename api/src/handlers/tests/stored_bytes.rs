@@ -61,7 +61,9 @@ async fn full_server() -> Server {
 #[tokio::test]
 async fn a_full_server_rejects_more_data_until_objects_are_deleted() {
     let (server, path) = (full_server().await, format!("{MAPS}/a"));
-    let (code, _, message) = server.post(MAPS, &map("b")).await.rejection();
+    let rejected = server.post(MAPS, &map("b")).await;
+    assert_eq!(rejected.json()["details"]["causes"][0]["reason"], "StoredBytesExceeded");
+    let (code, _, message) = rejected.rejection();
     assert!(code == 403 && message.contains("--max-stored-bytes"), "{message}");
     server.post(MAPS, &map("a")).await.expect(409);
     server.patch(&path, "merge-patch", &json!({"data": {"more": "v"}})).await.expect(403);

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use api::auth::authority::pem as to_pem;
 use api_machinery::certificates::pem;
 use api_machinery::machines;
+use api_machinery::status::STORED_BYTES_EXCEEDED;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use daemon::Supervisor;
@@ -219,7 +220,8 @@ pub(super) fn authorities(text: &str) -> Vec<Vec<u8>> {
 
 /// True if a retry cannot help. A server above `--max-stored-bytes` also responds with 403, but accepts some writes each minute.
 fn is_permanent(status: &Status) -> bool {
-    matches!(status.code, 401 | 403) && !status.message.contains("--max-stored-bytes")
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    matches!(status.code, 401 | 403) && !causes.any(|cause| cause.reason == STORED_BYTES_EXCEEDED)
 }
 
 #[cfg(test)]
@@ -339,8 +341,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let agent = agent_of(&listener, &pki.ca_certificate().unwrap(), folder.path());
         let missing = json!({"status": "Failure", "code": 404, "reason": "NotFound"});
-        let message = "the stored objects of the cluster exceed the server's --max-stored-bytes";
-        let full = json!({"status": "Failure", "code": 403, "message": message});
+        let details = json!({"causes": [{"reason": "StoredBytesExceeded"}]});
+        let full = json!({"status": "Failure", "code": 403, "message": "full", "details": details});
         let decided = json!({
             "metadata": {},
             "spec": {"request": "", "signerName": ""},
