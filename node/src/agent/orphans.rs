@@ -10,10 +10,10 @@ use daemon::{OnError, Supervisor, TaskKind};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use node_cri::SandboxStatus;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch};
 
 const FIND: TaskKind = TaskKind { name: "search for orphans", on_error: OnError::Log };
 const REMOVE: TaskKind = TaskKind { name: "removal of orphans", on_error: OnError::Log };
@@ -21,6 +21,10 @@ const REMOVE: TaskKind = TaskKind { name: "removal of orphans", on_error: OnErro
 const RETRY: Duration = Duration::from_secs(10);
 /// Longest time between two attempts to remove orphans.
 const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Number of slots for concurrent removals. Further pods wait.
+const SLOTS: usize = 16;
+/// Time after which a removal continues without its slot. An NFS server can delay an unmount for any time.
+const SLOT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Sandboxes and folders of pods on this machine. A search also finds those of pods that are running.
 #[derive(Clone, Debug, Default)]
@@ -34,23 +38,25 @@ impl Found {
         self.sandboxes.is_empty() && self.folders.is_empty()
     }
 
-    fn pod_uids(&self) -> BTreeSet<String> {
-        let of_sandboxes = self.sandboxes.iter().map(|sandbox| sandbox.uid.clone());
-        of_sandboxes.chain(self.folders.iter().map(|folder| folder.pod_uid().to_owned())).collect()
-    }
-
-    fn of_pod(&self, uid: &str) -> Self {
-        Self {
-            sandboxes: self.sandboxes.iter().filter(|sandbox| sandbox.uid == uid).cloned().collect(),
-            folders: self.folders.iter().filter(|folder| folder.pod_uid() == uid).cloned().collect(),
+    fn into_pods(self) -> ByPod {
+        let mut pods = ByPod::new();
+        for sandbox in self.sandboxes {
+            pods.entry(sandbox.uid.clone()).or_default().sandboxes.push(sandbox);
         }
+        for folder in self.folders {
+            pods.entry(folder.pod_uid().to_owned()).or_default().folders.push(folder);
+        }
+        pods
     }
 }
+
+/// Sandboxes and folders by the UID of their pod.
+type ByPod = BTreeMap<String, Found>;
 
 pub(super) struct Orphans {
     wanted: Arc<Notify>,
     found: mpsc::Receiver<Found>,
-    unwanted: watch::Sender<Found>,
+    unwanted: watch::Sender<ByPod>,
 }
 
 impl Orphans {
@@ -63,7 +69,7 @@ impl Orphans {
             let (shared, wanted, sender) = for_search.clone();
             search(shared, wanted, sender)
         });
-        let unwanted = watch::Sender::new(Found::default());
+        let unwanted = watch::Sender::new(ByPod::new());
         let for_removal = (Arc::clone(shared), unwanted.subscribe());
         tasks::spawn(supervisor, REMOVE, move || {
             let (shared, unwanted) = for_removal.clone();
@@ -79,10 +85,10 @@ impl Orphans {
 
     /// Removes the sandboxes and folders of all pods except those for which `is_known` returns true. This happens in the
     /// background and is retried until it succeeds.
-    pub(super) fn remove(&self, mut found: Found, is_known: impl Fn(&str) -> bool) {
-        found.sandboxes.retain(|sandbox| !is_known(&sandbox.uid));
-        found.folders.retain(|folder| !is_known(folder.pod_uid()));
-        self.unwanted.send_replace(found);
+    pub(super) fn remove(&self, found: Found, is_known: impl Fn(&str) -> bool) {
+        let mut pods = found.into_pods();
+        pods.retain(|uid, _| !is_known(uid));
+        self.unwanted.send_replace(pods);
     }
 }
 
@@ -116,14 +122,15 @@ async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<F
     }
 }
 
-/// Runs one removal per pod, all concurrently: an NFS server can delay an unmount for any time.
-async fn remove(shared: Arc<Shared>, mut unwanted: watch::Receiver<Found>) {
+/// Runs one removal per pod.
+async fn remove(shared: Arc<Shared>, mut unwanted: watch::Receiver<ByPod>) {
+    let slots = Semaphore::new(SLOTS);
     let (mut removals, mut in_progress) = (FuturesUnordered::new(), BTreeSet::<String>::new());
     loop {
-        let uids = unwanted.borrow_and_update().pod_uids();
+        let uids: Vec<String> = unwanted.borrow_and_update().keys().cloned().collect();
         for uid in uids {
             if in_progress.insert(uid.clone()) {
-                removals.push(remove_pod(Arc::clone(&shared), uid, unwanted.clone()));
+                removals.push(remove_pod(&shared, &slots, uid, unwanted.clone()));
             }
         }
         loop {
@@ -141,19 +148,34 @@ async fn remove(shared: Arc<Shared>, mut unwanted: watch::Receiver<Found>) {
 }
 
 /// Retries the removal of one pod until it succeeds or the pod is no longer listed. Returns the UID.
-async fn remove_pod(shared: Arc<Shared>, uid: String, mut unwanted: watch::Receiver<Found>) -> String {
-    let (mut left, mut wait) = (unwanted.borrow_and_update().of_pod(&uid), RETRY);
+async fn remove_pod(shared: &Shared, slots: &Semaphore, uid: String, mut unwanted: watch::Receiver<ByPod>) -> String {
+    let (mut left, mut wait) = (Found::default(), RETRY);
+    unwanted.mark_changed();
     loop {
-        left = try_to_remove(&shared, left, || unwanted.has_changed().unwrap_or(true)).await;
+        let slot = slots.acquire().await.expect("the semaphore is never closed");
+        if unwanted.has_changed().unwrap_or(true) {
+            // The new list includes everything that is left.
+            (left, wait) = (unwanted.borrow_and_update().get(&uid).cloned().unwrap_or_default(), RETRY);
+        }
+        left = with_slot(slot, try_to_remove(shared, left, || unwanted.has_changed().unwrap_or(true))).await;
         if left.is_empty() {
             return uid;
         }
         tokio::select! {
-            // The new list includes everything that is left.
-            Ok(()) = unwanted.changed() => (left, wait) = (unwanted.borrow_and_update().of_pod(&uid), RETRY),
+            Ok(()) = unwanted.changed() => unwanted.mark_changed(),
             () = tokio::time::sleep(wait) => wait = (wait * 2).min(RETRY_MAX),
         }
     }
+}
+
+/// Runs the work to its end, but holds the slot for at most [`SLOT_TIME_MAX`].
+async fn with_slot<T>(slot: SemaphorePermit<'_>, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    if let Ok(done) = tokio::time::timeout(SLOT_TIME_MAX, &mut work).await {
+        return done;
+    }
+    drop(slot);
+    work.await
 }
 
 /// Tries once to remove everything of a pod, and returns the rest. Its folders stay until all of its sandboxes are removed.
@@ -262,17 +284,36 @@ mod tests {
         let (root, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
         fs::create_dir_all(volume_folder(root.path(), "hanging", IMAGE, "v")).unwrap();
         runtime.inject("unmount_image", Fault::Hangs);
-        let (sender, unwanted) = watch::channel(Found::default());
+        let (sender, unwanted) = watch::channel(ByPod::new());
         let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), unwanted));
         for (other, starts_unmount) in [("other", true), ("later", false)] {
             runtime.forget_calls();
             fs::create_dir_all(pod_folder(root.path(), other)).unwrap();
             let folders = ["hanging", other].map(|uid| Folder::Pod(uid.to_owned())).to_vec();
-            sender.send_replace(Found { sandboxes: Vec::new(), folders });
+            sender.send_replace(Found { sandboxes: Vec::new(), folders }.into_pods());
             // The paused clock advances only when no work is left.
             assert!(tokio::time::timeout(RETRY_MAX, &mut removal).await.is_err());
             assert!(!pod_folder(root.path(), other).exists(), "{other}");
             assert_eq!(runtime.was_called("unmount_image"), starts_unmount);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn orphans_wait_for_a_slot_but_not_for_hanging_removals() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+        for uid in 0..100 {
+            let deleted = SandboxConfig { uid: uid.to_string(), ..SandboxConfig::default() };
+            runtime.inner.run_pod_sandbox(&deleted).await.unwrap();
+        }
+        runtime.inject("remove_pod_sandbox", Fault::Hangs);
+        let sandboxes = runtime.inner.list_pod_sandboxes(None).await.unwrap();
+        let (_sender, unwanted) = watch::channel(Found { sandboxes, folders: Vec::new() }.into_pods());
+        let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), unwanted));
+        for (time, are_all_stopped) in [(Duration::from_millis(1), false), (RETRY_MAX, true)] {
+            // The paused clock advances only when no work is left.
+            assert!(tokio::time::timeout(time, &mut removal).await.is_err());
+            let sandboxes = runtime.inner.list_pod_sandboxes(None).await.unwrap();
+            assert_eq!(sandboxes.iter().all(|sandbox| !sandbox.ready), are_all_stopped);
         }
     }
 }
