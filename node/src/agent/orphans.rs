@@ -271,12 +271,12 @@ mod tests {
         let (root, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
         let [first, second] =
             ["u1", "u2"].map(|uid| serde_json::from_value(serde_json::json!({"metadata": {"uid": uid}})).unwrap());
-        exclusive::reserve(root.path(), &first, "pv").await.unwrap();
-        exclusive::reserve(root.path(), &second, "pv").await.unwrap_err();
+        exclusive::reserve(root.path(), &first, ["pv".to_owned()].into()).await.unwrap();
+        exclusive::reserve(root.path(), &second, ["pv".to_owned()].into()).await.unwrap_err();
         fs::create_dir_all(volume_folder(root.path(), "u1", IMAGE, "v")).unwrap();
         runtime.inject("unmount_image", Fault::KeepsFailing);
         shared(root.path(), &runtime).release("u1").await.unwrap_err();
-        exclusive::reserve(root.path(), &second, "pv").await.unwrap();
+        exclusive::reserve(root.path(), &second, ["pv".to_owned()].into()).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]

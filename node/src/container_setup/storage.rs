@@ -16,7 +16,7 @@ use crate::pods::resources::Size;
 use crate::volumes::claims::Bound;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
-use crate::volumes::{claims, in_volumes, on_node, payload, volume_folder};
+use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, volume_folder};
 use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -112,13 +112,14 @@ impl ContainerSetup {
                 errors.extend(got.err().map(|error| of_volume(&one[0].0, error)));
             }
             // The volumes of claims stay mounted. Those of CSI drivers can grow.
-            for claim in claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)) {
-                let name = claim.volume.to_owned();
-                let (root, node_name) = (&self.settings().root, &self.options().node_name);
-                match claims::fetch(self.client(), root, node_name, pod, &claim).await {
-                    Ok(Bound::OnNode(source)) => drop(bound.insert(name, source)),
-                    Ok(Bound::Remote(source)) => drop(remote.insert(name, source)),
-                    Err(error) => errors.push(of_volume(&name, error)),
+            let wanted =
+                claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)).collect();
+            let (found, error) = self.fetch_claims(pod, wanted).await;
+            errors.extend(error);
+            for (name, source) in found {
+                match source {
+                    Bound::OnNode(source) => drop(bound.insert(name, source)),
+                    Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
             }
             let sources = self.fetcher().fetch(namespace, &payload::references(pod)).await;
@@ -189,6 +190,34 @@ impl ContainerSetup {
         }
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         Ok(())
+    }
+
+    /// Returns the volumes that the pod may mount, by their names in the pod, and the first error.
+    ///
+    /// Volumes with `ReadWriteOncePod` are reserved together, and only if all claims were read. Otherwise two pods could each get one
+    /// and wait for the other. Earlier reservations stay, since the pod may be running.
+    async fn fetch_claims(&self, pod: &Pod, wanted: Vec<PodClaim<'_>>) -> (Vec<(String, Bound)>, Option<String>) {
+        let root = &self.settings().root;
+        let (mut usable, mut waiting, mut unreserved) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut first_error: Option<String> = None;
+        for claim in wanted {
+            let name = claim.volume.to_owned();
+            match claims::fetch(self.client(), &self.options().node_name, pod, &claim).await {
+                Ok((source, Some(volume))) if !exclusive::is_reserved_for(root, pod, &volume) => {
+                    unreserved.insert(volume);
+                    waiting.push((name, source));
+                }
+                Ok((source, _)) => usable.push((name, source)),
+                Err(error) => first_error = first_error.or_else(|| Some(of_volume(&name, error))),
+            }
+        }
+        if first_error.is_none() && !unreserved.is_empty() {
+            match exclusive::reserve(root, pod, unreserved).await {
+                Ok(()) => usable.extend(waiting),
+                Err(error) => first_error = Some(format!("MountVolume.SetUp failed: {error}")),
+            }
+        }
+        (usable, first_error)
     }
 }
 
@@ -472,6 +501,41 @@ mod tests {
             let afterwards = restarted.ensure_volumes(&second, &[], &mut State::default()).await;
             restarted.remove_volumes(&second).await.unwrap();
             assert_eq!((meanwhile.is_ok(), again, afterwards), (is_shared, Ok(()), Ok(())), "{mode}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_waits_for_a_claim_reserves_no_read_write_once_pod_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let volume = |name: &str| {
+            let local = json!({"path": root.path().join("missing")});
+            let spec = json!({"claimRef": {"uid": name}, "accessModes": ["ReadWriteOncePod"], "local": local});
+            ("persistentvolumes", json!({"metadata": {"name": name}, "spec": spec}))
+        };
+        let claim = |name: &str| {
+            let metadata =
+                json!({"name": name, "uid": name, "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+            let claim = json!({"metadata": metadata, "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
+            ("persistentvolumeclaims", claim)
+        };
+        let api = FakeApi::new([volume("x"), volume("y"), claim("x"), claim("y")]);
+        // A pod that has its reservations fails at the mount, so the test does not need root.
+        let (reserved, in_use) = ("does not exist", "in use by another pod");
+        for (uid, names, wanted) in [
+            ("u1", vec!["x"], reserved),
+            ("u2", vec!["y", "x"], in_use),
+            ("u3", vec!["y", "unknown"], "failed to fetch PVC"),
+            ("u1", vec!["x", "y"], reserved),
+            ("u2", vec!["y"], in_use),
+        ] {
+            let volumes = names.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+            let mounts = names.iter().map(|name| json!({"name": name, "mountPath": name}));
+            let mut pod = pod(volumes.collect(), mounts.collect());
+            pod.metadata.uid = Some(uid.to_owned());
+            let (options, real) = testing::options(root.path());
+            let restarted = ContainerSetup::new(api.client(), Arc::new(options), real);
+            let error = restarted.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+            assert!(error.contains(wanted), "{uid} {names:?}: {error}");
         }
     }
 }

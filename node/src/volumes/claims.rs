@@ -1,7 +1,7 @@
 //! Finds the PersistentVolumes of a pod's claims, and mounts those that are on the node: `local` and `hostPath`.
 
 use super::ownership::Ownership;
-use super::{exclusive, fail_if_abandoned, host_path, mounts, sub_path};
+use super::{fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
 use crate::provisioner::plan::node_of_volume;
 use api_client::key::escape;
@@ -45,18 +45,16 @@ pub(crate) enum Source {
     HostPath(PathBuf, String),
 }
 
-/// Reads the claim and its volume. A volume with `ReadWriteOncePod` is reserved for the pod.
+/// Reads the claim and its volume. Also returns the name of the PersistentVolume if it has `ReadWriteOncePod` and needs a reservation.
 ///
 /// # Errors
-/// The claim is not bound, or its volume has an unsupported type or belongs to other nodes or another pod. The message is a part of
-/// the event.
+/// The claim is not bound, or its volume has an unsupported type or belongs to other nodes. The message is a part of the event.
 pub(crate) async fn fetch(
     client: &Client,
-    root: &Path,
     node_name: &str,
     pod: &Pod,
     claim: &PodClaim<'_>,
-) -> Result<Bound, String> {
+) -> Result<(Bound, Option<String>), String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let failed = |cause: String| format!("error processing PVC {namespace}/{}: {cause}", claim.claim);
     let message = |error: kube::Error| match error {
@@ -96,10 +94,8 @@ pub(crate) async fn fetch(
     }
     // The scheduler also misses a pod that was deleted by force and still runs.
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
-    if modes.iter().any(|mode| mode == "ReadWriteOncePod") {
-        exclusive::reserve(root, pod, name).await.map_err(|error| error.to_string())?;
-    }
-    source(volume, found).map_err(failed)
+    let exclusive = modes.iter().any(|mode| mode == "ReadWriteOncePod").then(|| name.to_owned());
+    Ok((source(volume, found).map_err(failed)?, exclusive))
 }
 
 fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Bound, String> {

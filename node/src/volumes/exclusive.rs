@@ -8,7 +8,8 @@ use crate::locks::Locks;
 use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use k8s_openapi::api::core::v1::Pod;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fs, io};
 
@@ -16,32 +17,47 @@ const FOLDER: &str = "exclusive";
 /// The kubelet's message.
 const IN_USE: &str = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
 
+/// One lock per agent, by its folder.
 static LOCKS: LazyLock<Locks> = LazyLock::new(Locks::default);
 
-/// Fails if another pod has reserved the PersistentVolume with this name.
-pub(crate) async fn reserve(root: &Path, pod: &Pod, volume: &str) -> io::Result<()> {
-    let reservation = Path::new(VOLUMES).join(FOLDER).join(volume);
-    let (pods, own) = (pod_folder(root, ""), pod_folder(root, uid(pod)).join(&reservation));
-    let lock = LOCKS.lock(volume.to_owned()).await;
+/// True if this pod has reserved the PersistentVolume with this name.
+pub(crate) fn is_reserved_for(root: &Path, pod: &Pod, volume: &str) -> bool {
+    reservations(&pod_folder(root, uid(pod))).join(volume).exists()
+}
+
+/// Reserves the PersistentVolumes with these names, or none of them if another pod has one.
+pub(crate) async fn reserve(root: &Path, pod: &Pod, volumes: BTreeSet<String>) -> io::Result<()> {
+    let (pods, own) = (pod_folder(root, ""), reservations(&pod_folder(root, uid(pod))));
+    let lock = LOCKS.lock(root.display().to_string()).await;
     let reserved = in_volumes(pod, false, move |abandoned| {
         let _lock = lock;
-        if own.exists() {
-            return Ok(());
-        }
         fs::create_dir_all(&pods)?;
         for other in fs::read_dir(&pods)? {
-            if other?.path().join(&reservation).exists() {
-                return Err(io::Error::other(IN_USE));
+            let other = reservations(&other?.path());
+            if other == own || !other.exists() {
+                continue;
+            }
+            for entry in fs::read_dir(other)? {
+                if let Some(volume) = entry?.file_name().to_str().and_then(|name| volumes.get(name)) {
+                    return Err(io::Error::other(format!("PV {volume}: {IN_USE}")));
+                }
             }
         }
-        fail_if_abandoned(&abandoned)?;
-        fs::create_dir_all(own)
+        for volume in volumes {
+            fail_if_abandoned(&abandoned)?;
+            fs::create_dir_all(own.join(volume))?;
+        }
+        Ok(())
     });
     reserved.await
 }
 
 /// Ends the reservations of a pod whose containers have stopped.
 pub(crate) async fn release(root: &Path, uid: &str) -> io::Result<()> {
-    let folder = pod_folder(root, uid).join(VOLUMES).join(FOLDER);
+    let folder = reservations(&pod_folder(root, uid));
     blocking(move || tree::remove(&folder)).await
+}
+
+fn reservations(pod_folder: &Path) -> PathBuf {
+    pod_folder.join(VOLUMES).join(FOLDER)
 }
