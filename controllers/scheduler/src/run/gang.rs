@@ -23,7 +23,7 @@ use api_client::{Delta, Informer, Key};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
-use members::{Members, Plan};
+use members::{Members, Plan, TIME_LIMIT_MAX};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -95,19 +95,18 @@ impl Scheduler {
             Plan::Trial { others, needed } => {
                 let members = self.pop_members(&key, queued, &others);
                 let (tried, is_interrupted) = self.try_members(&key, members, needed, snapshot, algorithm).await;
-                let lack = if is_interrupted { "were placed within the time limit" } else { "can be placed" };
-                let failure = (self.count_placed(&tried) < needed).then(|| message(lack));
+                let lack = describe_lack(is_interrupted, start.elapsed());
+                let failure = (self.count_placed(&tried) < needed).then(|| message(&lack));
                 match &failure {
                     None => self.bind_members(tried).await,
                     Some(message) => {
                         self.reject_members(tried, message);
                         self.gangs.members.lock().pause(&key, Instant::now() + start.elapsed() * PAUSE_FACTOR);
-                        if is_interrupted {
-                            return true;
-                        }
                     }
                 }
-                self.gangs.members.lock().clear_skipped(&key);
+                if failure.is_none() || !is_interrupted {
+                    self.gangs.members.lock().clear_skipped(&key);
+                }
                 if failure.is_none() {
                     // Skipped members are now scheduled alone, and may preempt.
                     self.change(|state| state.handle_event(&ClusterEvent::PodGroup(key)));
@@ -272,6 +271,18 @@ impl Scheduler {
             nodes: snapshot.nodes().len(),
             since: Instant::now(),
         }
+    }
+}
+
+/// The end of the message of a failed trial, after "but fewer".
+fn describe_lack(is_interrupted: bool, duration: Duration) -> String {
+    if !is_interrupted {
+        "can be placed".to_owned()
+    } else if duration < TIME_LIMIT_MAX {
+        "were placed within the time limit".to_owned()
+    } else {
+        let seconds = TIME_LIMIT_MAX.as_secs();
+        format!("were placed within the maximum time of {seconds} s; lower minCount or simplify the pods' constraints")
     }
 }
 

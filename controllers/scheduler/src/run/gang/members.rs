@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// Total time after which a gang's first trial is interrupted, even if all members have fitted so far.
 const TIME_LIMIT_MIN: Duration = Duration::from_secs(20);
 /// The limit doubles after each such interruption, up to this value. No other pod is scheduled during a trial.
-const TIME_LIMIT_MAX: Duration = Duration::from_secs(160);
+pub(super) const TIME_LIMIT_MAX: Duration = Duration::from_secs(160);
 
 /// Groups that have pods. The PodGroup itself need not exist.
 #[derive(Default)]

@@ -261,6 +261,21 @@ async fn a_long_trial_of_members_that_fit_is_interrupted_and_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_group_reports_that_its_trial_exceeds_the_maximum_time() {
+    let cluster = Cluster::slow().await;
+    cluster.set_node("m", 1);
+    cluster.gang("s", 170);
+    (100..270).for_each(|number| cluster.join(&format!("s{number}"), ""));
+    // Enough for four trials and the pauses between them.
+    tokio::time::sleep(SETTLE * 70).await;
+    let (bound, requests) = cluster.settle().await;
+    assert_eq!(bound, "");
+    let statuses = requests.lines().filter(|line| line.contains("/podgroups/s/status"));
+    let names_maximum: Vec<_> = statuses.map(|line| line.contains("maximum time of 160 s")).collect();
+    assert_eq!(names_maximum, [false, false, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_gangs_with_long_trials_are_both_placed() {
     let cluster = Cluster::slow().await;
     for group in ["g", "h"] {
