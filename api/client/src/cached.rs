@@ -5,9 +5,11 @@
 
 mod in_place;
 mod packed;
+mod pod_addresses;
 mod pod_fields;
 
 pub use packed::{pack, unpack, unpack_claim};
+pub use pod_addresses::PodAddresses;
 
 use crate::informer::map_event;
 use crate::volumes::inline_disk;

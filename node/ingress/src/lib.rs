@@ -21,6 +21,7 @@ pub use routes::is_served;
 pub use server::start;
 
 use api_client::Informer;
+use api_client::cached::PodAddresses;
 use api_client::isolation::SandboxAddresses;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -44,6 +45,7 @@ pub struct Informers {
     pub classes: Arc<Informer<IngressClass>>,
     pub services: Arc<Informer<Service>>,
     pub slices: Arc<Informer<EndpointSlice>>,
+    pub pods: Arc<Informer<PodAddresses>>,
     /// Needs to contain only those of the type `kubernetes.io/tls`.
     pub secrets: Arc<Informer<Secret>>,
     /// The pods of this machine, which no NetworkPolicy protects from the proxy.

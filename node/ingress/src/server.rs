@@ -60,8 +60,15 @@ pub fn start(informers: Informers, options: Options, supervisor: &Supervisor) {
 }
 
 async fn follow(informers: Informers, options: Options, supervisor: Supervisor) {
-    let Informers { ingresses, classes, services, slices, secrets, .. } = &informers;
-    tokio::join!(ingresses.synced(), classes.synced(), services.synced(), slices.synced(), secrets.synced());
+    let Informers { ingresses, classes, services, slices, pods, secrets, .. } = &informers;
+    tokio::join!(
+        ingresses.synced(),
+        classes.synced(),
+        services.synced(),
+        slices.synced(),
+        pods.synced(),
+        secrets.synced()
+    );
     let changed = Arc::new(Notify::new());
     let [for_ingresses, for_classes, for_secrets] = [(); 3].map(|()| Arc::clone(&changed));
     ingresses.on_change(move |_| for_ingresses.notify_one());

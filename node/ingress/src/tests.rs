@@ -386,6 +386,7 @@ pub(crate) fn informers() -> Informers {
         classes: Informer::detached(),
         services: Informer::detached(),
         slices: Informer::detached(),
+        pods: Informer::detached(),
         secrets: Informer::detached(),
         sandboxes: tokio::sync::watch::Sender::default().subscribe(),
     }

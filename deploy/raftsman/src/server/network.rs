@@ -9,10 +9,13 @@ use crate::network::NodeNetwork;
 use api::server::Handle;
 use api_client::leader::Fence;
 use api_client::{Informer, InformerFactory, Recorder};
+use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
 use kube::api::WatchParams;
 use network_controllers::{Context, NAME, addresses, policies};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::sync::Notify;
 
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
@@ -44,22 +47,33 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
     });
 }
 
-/// Starts the proxy for Ingresses. It needs a real node on this machine to reach pods.
+/// Starts the proxy for Ingresses as soon as one exists. It needs a real node on this machine to reach pods.
 pub(super) fn start_ingress(config: &Config, api: &Handle, network: &NodeNetwork, stages: &Stages) {
     if config.disabled.contains(&Component::Ingress) {
         return;
     }
-    let (client, supervisor) = (clients::component(api, "raftsman-ingress", &Fence::open()), &stages.clients.child());
-    let factory = InformerFactory::new(client.clone());
-    let informers = node_ingress::Informers {
-        ingresses: factory.informer(supervisor),
-        classes: factory.informer(supervisor),
-        services: factory.informer(supervisor),
-        slices: factory.informer(supervisor),
-        secrets: Informer::start(Api::all(client), WatchParams::default().fields("type=kubernetes.io/tls"), supervisor),
-        sandboxes: network.sandboxes.subscribe(),
-    };
+    let (client, supervisor) = (clients::component(api, "raftsman-ingress", &Fence::open()), stages.clients.child());
     let [http, https] = INGRESS_PORTS.map(|port| SocketAddr::new(config.bind_address, port));
     let virtual_address = config.virtual_address.filter(|_| !config.bind_address.is_unspecified()).map(IpAddr::V4);
-    node_ingress::start(informers, node_ingress::Options { http, https, virtual_address }, &stages.ingress.child());
+    let (sandboxes, proxy) = (network.sandboxes.subscribe(), stages.ingress.child());
+    node_sockets::spawn(&stages.clients, "Ingress start", async move {
+        let factory = InformerFactory::new(client.clone());
+        let ingresses = factory.informer::<Ingress>(&supervisor);
+        // A cluster without Ingresses does not need another watch of all pods.
+        let exists = Arc::new(Notify::new());
+        let for_handler = Arc::clone(&exists);
+        ingresses.on_change(move |_| for_handler.notify_one());
+        exists.notified().await;
+        let only_tls = WatchParams::default().fields("type=kubernetes.io/tls");
+        let informers = node_ingress::Informers {
+            ingresses,
+            classes: factory.informer(&supervisor),
+            services: factory.informer(&supervisor),
+            slices: factory.informer(&supervisor),
+            pods: factory.informer(&supervisor),
+            secrets: Informer::start(Api::all(client), only_tls, &supervisor),
+            sandboxes,
+        };
+        node_ingress::start(informers, node_ingress::Options { http, https, virtual_address }, &proxy);
+    });
 }

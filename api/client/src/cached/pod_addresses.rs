@@ -1,0 +1,71 @@
+//! A small view of a pod, for components that only check its addresses.
+
+use super::Cached;
+use k8s_openapi::api::core::v1::{Pod, PodIP};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Resource;
+use serde::Deserialize;
+use std::borrow::Cow;
+use std::net::IpAddr;
+
+/// The identity, phase and addresses of a pod.
+#[derive(Clone, Debug, Deserialize)]
+pub struct PodAddresses {
+    metadata: ObjectMeta,
+    status: Option<Status>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Status {
+    phase: Option<String>,
+    #[serde(rename = "podIP")]
+    pod_ip: Option<String>,
+    #[serde(rename = "podIPs")]
+    pod_ips: Option<Vec<PodIP>>,
+}
+
+impl PodAddresses {
+    /// True if the pod has the address. The status of a finished pod still shows the addresses that it has released.
+    pub fn holds(&self, address: IpAddr) -> bool {
+        let Some(status) = &self.status else { return false };
+        let is_finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let mut all = status.pod_ips.iter().flatten().map(|one| &one.ip).chain(status.pod_ip.as_ref());
+        !is_finished && all.any(|text| text.parse::<IpAddr>() == Ok(address))
+    }
+}
+
+impl Cached for PodAddresses {
+    fn trim(&mut self) {
+        let ObjectMeta { namespace, name, uid, resource_version, .. } = std::mem::take(&mut self.metadata);
+        self.metadata = ObjectMeta { namespace, name, uid, resource_version, ..ObjectMeta::default() };
+    }
+}
+
+impl Resource for PodAddresses {
+    type DynamicType = ();
+    type Scope = <Pod as Resource>::Scope;
+
+    fn kind(kind: &()) -> Cow<'_, str> {
+        Pod::kind(kind)
+    }
+
+    fn group(kind: &()) -> Cow<'_, str> {
+        Pod::group(kind)
+    }
+
+    fn version(kind: &()) -> Cow<'_, str> {
+        Pod::version(kind)
+    }
+
+    fn plural(kind: &()) -> Cow<'_, str> {
+        Pod::plural(kind)
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
