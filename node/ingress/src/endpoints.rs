@@ -3,7 +3,7 @@
 
 use crate::Informers;
 use crate::routes::Target;
-use api_client::slices;
+use api_client::{Key, slices};
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use rand::seq::SliceRandom;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Time for which an endpoint is avoided after a failure.
@@ -28,10 +29,12 @@ pub(crate) struct Endpoints {
 }
 
 /// A ready endpoint.
-struct Ready {
+struct Ready<'a> {
     address: SocketAddr,
     /// True if the address should be that of a pod in the namespace of the Service.
     is_pod: bool,
+    /// The name in `targetRef`, which the controllers always set.
+    pod_name: Option<&'a str>,
 }
 
 impl Endpoints {
@@ -41,19 +44,15 @@ impl Endpoints {
 
     /// The endpoints in the order in which to try them.
     pub(crate) fn select(&self, target: &Target) -> Vec<SocketAddr> {
-        let mut ready = self.ready(target).unwrap_or_default();
+        let slices = slices::of_service(self.informers.slices.index(), &target.service);
+        let mut ready = self.ready(target, &slices).unwrap_or_default();
         ready.shuffle(&mut rand::rng());
         let (failed, now) = (self.failed.lock(), Instant::now());
         ready.sort_by_cached_key(|endpoint| failed.get(&endpoint.address).is_some_and(|time| now < *time + PENALTY));
         drop(failed);
-        // A tenant can delay the updates of its slices until a pod of another namespace has one of their addresses.
-        let sandboxes = self.informers.sandboxes.borrow();
-        let is_taken_over = |endpoint: &Ready| {
-            endpoint.is_pod && sandboxes.is_foreign(endpoint.address.ip(), &target.service.namespace)
-        };
         ready
             .iter()
-            .filter(|endpoint| !is_taken_over(endpoint))
+            .filter(|endpoint| !self.is_outdated(endpoint, &target.service.namespace))
             .map(|endpoint| endpoint.address)
             .take(ATTEMPTS_MAX)
             .collect()
@@ -85,8 +84,19 @@ impl Endpoints {
         }
     }
 
+    /// True if the pod of an endpoint has lost its address. A tenant can delay the updates of its slices until a pod of another
+    /// namespace has that address.
+    fn is_outdated(&self, endpoint: &Ready<'_>, namespace: &str) -> bool {
+        if !endpoint.is_pod {
+            return false;
+        }
+        let (ip, pods) = (endpoint.address.ip(), self.informers.pods.index());
+        let is_released = |name: &str| pods.get(&Key::new(namespace, name)).is_none_or(|pod| !pod.holds(ip));
+        endpoint.pod_name.is_some_and(is_released) || self.informers.sandboxes.borrow().is_foreign(ip, namespace)
+    }
+
     /// An external name has no endpoints. Following it would let users reach any address from the server (CVE-2021-25740).
-    fn ready(&self, target: &Target) -> Option<Vec<Ready>> {
+    fn ready<'a>(&self, target: &Target, slices: &'a [Arc<EndpointSlice>]) -> Option<Vec<Ready<'a>>> {
         let service = self.informers.services.index().get(&target.service)?;
         let is_wanted = |port: &&ServicePort| {
             port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")
@@ -94,7 +104,7 @@ impl Endpoints {
         };
         let name = service.spec.as_ref()?.ports.iter().flatten().find(is_wanted)?.name.as_deref().unwrap_or_default();
         let mut ready = Vec::new();
-        let mut slices = slices::of_service(self.informers.slices.index(), &target.service);
+        let mut slices: Vec<&EndpointSlice> = slices.iter().map(Arc::as_ref).collect();
         // The controllers update neither a slice that is being deleted nor those of a Service without a selector. Pods of other
         // namespaces can get the addresses in them.
         slices.retain(|slice| slice.metadata.deletion_timestamp.is_none());
@@ -104,8 +114,11 @@ impl Endpoints {
         for slice in slices {
             let port = slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == name);
             if let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) {
-                let is_pod = is_made_from_pods(&slice);
-                ready.extend(slices::ready(&slice).map(|(ip, _)| Ready { address: SocketAddr::new(ip, port), is_pod }));
+                let is_pod = is_made_from_pods(slice);
+                ready.extend(slices::ready(slice).map(|(ip, endpoint)| {
+                    let pod_name = endpoint.target_ref.as_ref().and_then(|pod| pod.name.as_deref());
+                    Ready { address: SocketAddr::new(ip, port), is_pod, pod_name }
+                }));
             }
         }
         // Otherwise a pod that cannot be reached would be tried twice.
@@ -127,7 +140,6 @@ fn is_made_from_pods(slice: &EndpointSlice) -> bool {
 mod tests {
     use super::*;
     use crate::tests::informers;
-    use api_client::Key;
     use serde_json::{from_value, json};
     use tokio::sync::Notify;
 
@@ -197,6 +209,34 @@ mod tests {
                 Vec::from_iter(Endpoints::new(informers.clone()).select(&target).iter().map(SocketAddr::port));
             ports.sort_unstable();
             assert_eq!(ports, wanted, "{namespace}");
+        }
+    }
+
+    #[test]
+    fn an_endpoint_is_used_only_while_its_pod_has_the_address() {
+        let service = json!({"metadata": {"namespace": "n", "name": "web"},
+            "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}});
+        let endpoint = json!({"addresses": ["10.42.1.2"], "targetRef": {"kind": "Pod", "namespace": "n", "name": "p"}});
+        let target = Target { service: Key::new("n", "web"), port: from_value(json!({"number": 80})).unwrap() };
+        let controller = "endpointslice-controller.k8s.io";
+        for (manager, namespace, status, count) in [
+            (controller, "n", json!({"phase": "Running", "podIP": "10.42.1.2"}), 1),
+            (controller, "n", json!({"phase": "Pending", "podIPs": [{"ip": "fd42::2"}, {"ip": "10.42.1.2"}]}), 1),
+            (controller, "n", json!({"phase": "Running", "podIP": "10.42.1.3"}), 0),
+            (controller, "n", json!({"phase": "Failed", "podIP": "10.42.1.2"}), 0),
+            (controller, "other", json!({"phase": "Running", "podIP": "10.42.1.2"}), 0),
+            ("administrator", "other", json!({"phase": "Running", "podIP": "10.42.1.2"}), 1),
+        ] {
+            let labels =
+                json!({"kubernetes.io/service-name": "web", "endpointslice.kubernetes.io/managed-by": manager});
+            let slice = json!({"metadata": {"namespace": "n", "name": "web", "labels": labels},
+                "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": [endpoint]});
+            let pod = json!({"metadata": {"namespace": namespace, "name": "p"}, "status": status});
+            let informers = informers();
+            informers.services.apply(from_value(service.clone()).unwrap());
+            informers.slices.apply(from_value(slice).unwrap());
+            informers.pods.apply(from_value(pod).unwrap());
+            assert_eq!(Endpoints::new(informers).select(&target).len(), count, "{manager} {namespace} {status}");
         }
     }
 
