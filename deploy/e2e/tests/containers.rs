@@ -98,6 +98,7 @@ const SCENARIOS: &[Scenario] = &[
     ("cgroups, resize and statistics", resources::a_pod_is_limited_measured_and_resized),
     ("runtime classes", resources::a_runtime_class_selects_the_handler),
     ("ephemeral container with an image volume", resources::an_ephemeral_container_sees_its_target_and_an_image_volume),
+    ("ephemeral container with a missing volume", resources::an_ephemeral_container_waits_for_its_volumes),
     ("storage limit", failures::a_pod_above_its_storage_limit_is_evicted),
     ("failed init containers", failures::a_failed_init_container_is_restarted_or_fails_the_pod),
     ("security context", confinement::a_container_has_the_privileges_and_namespaces_of_its_pod_spec),

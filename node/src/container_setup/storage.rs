@@ -19,7 +19,7 @@ use crate::volumes::tokens::Tokens;
 use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, volume_folder};
 use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{EphemeralContainer, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -45,8 +45,8 @@ pub struct State {
     tokens: Tokens,
     made_at: Option<Instant>,
     made_from: Metadata,
-    /// Number of ephemeral containers at that time. A new one can mount further volumes.
-    debuggers: usize,
+    /// Names of the ephemeral containers at that time. A new one can mount further volumes.
+    debuggers: BTreeSet<String>,
     /// Names of the volumes that a CSI driver has published.
     published: BTreeSet<String>,
     /// Size of the generated files, by volume.
@@ -72,6 +72,13 @@ impl State {
     pub fn is_made(&self) -> bool {
         self.made_at.is_some()
     }
+
+    /// True if the container uses no volume, or if the volumes were created after it was added to the pod.
+    pub(crate) fn is_made_for(&self, debugger: &EphemeralContainer) -> bool {
+        let uses_none = debugger.volume_mounts.as_ref().is_none_or(Vec::is_empty)
+            && debugger.volume_devices.as_ref().is_none_or(Vec::is_empty);
+        uses_none || self.debuggers.contains(&debugger.name)
+    }
 }
 
 impl ContainerSetup {
@@ -96,7 +103,7 @@ impl ContainerSetup {
             Some(left) => !left.is_zero() && state.made_from == metadata(pod),
             None => state.is_made(),
         };
-        let debuggers = ephemeral::all(pod).count();
+        let debuggers: BTreeSet<String> = ephemeral::all(pod).map(|one| one.name.clone()).collect();
         let is_complete = state.is_made() && state.debuggers == debuggers;
         if is_current && is_complete {
             return Ok(());

@@ -99,6 +99,23 @@ pub(crate) fn an_ephemeral_container_sees_its_target_and_an_image_volume(cluster
     Ok(())
 }
 
+pub(crate) fn an_ephemeral_container_waits_for_its_volumes(cluster: &Cluster) -> Result<()> {
+    let volumes = "volumes: [{name: late, configMap: {name: for-debugger}}]";
+    cluster.apply(&pod("late-volume", "Always", &format!("{SLEEP}\n  {volumes}")))?;
+    cluster.until("kubectl get pod late-volume -o jsonpath='{.status.phase}'", "Running")?;
+    let body = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "late-volume"}, "spec": {"ephemeralContainers": [
+        {"name": "reader", "image": IMAGE, "command": ["/bin/busybox", "cat", "/late/key"],
+            "volumeMounts": [{"name": "late", "mountPath": "/late"}]},
+        {"name": "without-mounts", "image": IMAGE, "command": ["/bin/busybox", "echo", "started"]},
+    ]}});
+    let path = "/api/v1/namespaces/default/pods/late-volume/ephemeralcontainers";
+    cluster.shell(&format!("echo '{body}' | kubectl replace --validate=false --raw {path} -f -"))?;
+    cluster.until("kubectl logs late-volume -c without-mounts", "started\n")?;
+    cluster.shell("kubectl create configmap for-debugger --from-literal key=value")?;
+    cluster.until_holds("kubectl logs late-volume -c reader", "value")?;
+    cluster.shell("kubectl delete pod late-volume --timeout=90s").map(drop)
+}
+
 fn class(name: &str, fields: &str) -> String {
     format!("apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {{name: {name}}}\n{fields}")
 }

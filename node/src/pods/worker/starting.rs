@@ -37,6 +37,13 @@ impl Worker {
         if let Some(Err(rejection)) = converted.as_ref().map(unsupported::container::check) {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
         }
+        // The runtime would mount an empty folder in place of a missing volume, and this container runs only once.
+        if let Some(error) = &self.volume_error
+            && debugger.is_some_and(|one| !self.volumes.is_made_for(one))
+        {
+            self.context.set_waiting(pod, name, "ContainerCreating", error);
+            return Ok(false);
+        }
         let rejection = self.strict_groups_rejection(pod).await?;
         if let Some(rejection) = rejection {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
