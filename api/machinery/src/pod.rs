@@ -3,4 +3,5 @@
 pub mod quality;
 mod resources;
 
+pub(crate) use resources::infeasible_generation;
 pub use resources::{Basis, container_resources, is_whole_pod_limited, resources};

@@ -100,9 +100,15 @@ fn needs_pod_status(pod: &Value, reported: usize) -> bool {
     is_outdated && (is_whole_pod_limited(pod) || reported < containers)
 }
 
+/// True if the node has rejected the resources of the current spec. It can still accept those of a newer one.
 fn is_resize_infeasible(pod: &Value) -> bool {
-    let pending = items_at(pod, &["status", "conditions"]).iter().find(|it| it["type"] == "PodResizePending");
-    pending.is_some_and(|condition| condition["reason"] == "Infeasible")
+    infeasible_generation(pod).is_some_and(|rejected| rejected >= pod["metadata"]["generation"].as_i64().unwrap_or(0))
+}
+
+/// The generation whose resize the node reports as infeasible; 0 if the condition has none.
+pub(crate) fn infeasible_generation(pod: &Value) -> Option<i64> {
+    let pending = items_at(pod, &["status", "conditions"]).iter().find(|it| it["type"] == "PodResizePending")?;
+    (pending["reason"] == "Infeasible").then(|| pending["observedGeneration"].as_i64().unwrap_or(0))
 }
 
 /// The resources of a running container: the highest of those that it should get, has, and is guaranteed.

@@ -4,9 +4,9 @@ use super::scope::{ScopeCache, is_in_scope_cached, is_terminating, volume_classe
 use super::usage::{Rules, add_pod, is_limited, usage};
 use crate::amounts::{Amounts, add, read, text};
 use crate::gvk::GroupResource;
-use crate::pod::is_whole_pod_limited;
+use crate::pod::{infeasible_generation, is_whole_pod_limited};
 use crate::quantity::Quantity;
-use crate::value::{items_at, map_at, semantic_eq, str_or_empty};
+use crate::value::{items_at, map_at, semantic_eq, set, str_or_empty};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ pub fn charge(quotas: &[Value], request: &Request<'_>) -> Result<Vec<Option<Amou
     if !negative.is_empty() {
         return Err(format!("quota usage is negative for resource(s): {}", negative.join(",")));
     }
-    let old = request.old.map(|old| usage(request.resource, old, request.now));
+    let old = request.old.map(|old| charged_before(request, old));
     let charge = |(quota, matches): (&Value, bool)| {
         if !matches {
             return Ok(None);
@@ -79,6 +79,17 @@ pub fn charge(quotas: &[Value], request: &Request<'_>) -> Result<Vec<Option<Amou
         charge_one(quota, request, &new, old.as_ref().filter(|_| was_counted))
     };
     quotas.iter().zip(matching).map(charge).collect()
+}
+
+/// The usage of the old object that quotas are certain to contain. This excludes an infeasible resize even if the pod has a newer
+/// generation, because that can come from an update that was not charged, such as a new image.
+fn charged_before(request: &Request<'_>, old: &Value) -> Amounts {
+    let Some(generation) = infeasible_generation(old).filter(|_| request.subresource == Some("resize")) else {
+        return usage(request.resource, old, request.now);
+    };
+    let mut rejected = old.clone();
+    set(&mut rejected, &["metadata", "generation"], generation);
+    usage(request.resource, &rejected, request.now)
 }
 
 /// The limits of a quota that apply to a kind.

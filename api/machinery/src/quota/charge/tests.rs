@@ -126,3 +126,26 @@ fn lookups_to_charge(count: usize, used: &str) -> usize {
     assert_eq!(outcome(&quotas, "pods", None, &new, None).matches(used).count(), quotas.len());
     LOOKUPS.get()
 }
+
+#[test]
+fn a_resize_after_an_infeasible_one_is_charged() {
+    let resized = |generation: i64, cpu: &str| {
+        let mut pod = pod(json!({ "cpu": cpu }));
+        pod["metadata"] = json!({ "generation": generation });
+        pod["status"] = json!({
+            "conditions": [{"type": "PodResizePending", "reason": "Infeasible", "observedGeneration": 2}],
+            "containerStatuses": [{"name": "a", "resources": {"requests": {"cpu": "1"}}}]});
+        pod
+    };
+    let quotas = [quota("q", json!({"cpu": "4"}), json!({"cpu": "1"}))];
+    // Generation 3 is a change that no quota is charged for, such as a new image.
+    for generation in [2, 3] {
+        let old = resized(generation, "99");
+        let resize = |cpu: &str| outcome(&quotas, "pods", Some("resize"), &resized(generation + 1, cpu), Some(&old));
+        assert_eq!(resize("8"), "exceeded quota: q, requested: cpu=7, used: cpu=1, limited: cpu=4");
+        assert_eq!(resize("3"), "cpu=3");
+        assert_eq!(resize("1"), "-");
+    }
+    let used = usage(GroupResource { group: "", resource: "pods" }, &resized(2, "99"), Timestamp::UNIX_EPOCH);
+    assert_eq!(used["cpu"].to_string(), "1");
+}
