@@ -154,13 +154,15 @@ impl std::fmt::Debug for Limit {
     }
 }
 
-/// The size of an object in the watch caches: its JSON and the copies of labels and selectable fields. Fixed overhead is left out.
+/// The size that the watch caches count: the JSON, a decoded copy, and the copies of labels and selectable fields.
+/// Fixed overhead is left out.
 fn counted_bytes(kind: &Kind, object: &Value) -> usize {
     let labels = meta::labels(object).into_iter().flatten();
     let label_bytes: usize =
         labels.map(|(key, value)| LABEL_OVERHEAD_BYTES + key.len() + value.as_str().map_or(0, str::len)).sum();
     let field_bytes: usize = kind.strategy.fields(object).iter().map(|(_, value)| value.len()).sum();
-    codec::encode(object).len() + label_bytes + field_bytes
+    let decoded_factor = kind.store().map_or(0, |store| store.resource().decoded_factor());
+    codec::encode(object).len() * (1 + decoded_factor) + label_bytes + field_bytes
 }
 
 /// True for nodes, also while they join.

@@ -279,7 +279,7 @@ impl Cache {
             for object in objects {
                 inner.objects.put(object);
             }
-            inner.update_share();
+            inner.update_share(&self.resource);
         }
         self.is_blocked.store(false, Relaxed);
         self.metrics.initializations.inc();
@@ -337,7 +337,7 @@ impl Cache {
             }
             inner.revision = inner.revision.max(inner.last_change);
             inner.window.trim(now);
-            inner.update_share();
+            inner.update_share(&self.resource);
             let cached_bytes = inner.objects.bytes();
             (inner.revision, inner.snapshots.release_slow(now, cached_bytes))
         };
@@ -410,8 +410,8 @@ impl Decoded {
 }
 
 impl Inner {
-    fn update_share(&mut self) {
-        self.share.set(self.objects.counted_bytes());
+    fn update_share(&mut self, resource: &Resource) {
+        self.share.set(self.objects.counted_bytes() + self.objects.bytes() * resource.decoded_factor());
     }
 
     /// Empties everything, at `revision`, and invalidates all cursors.

@@ -11,6 +11,8 @@ use store_types::KeyRange;
 pub(crate) const ROOT: &str = "/registry/";
 /// Initial capacity of a key; a longer one causes a reallocation.
 const KEY_BYTES_GUESS: usize = 96;
+/// Memory of the authorizer per byte of a Role or RoleBinding, for the worst content: many service accounts with short names.
+const RBAC_DECODED_FACTOR: usize = 12;
 
 /// Definition of a stored resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +74,12 @@ impl Resource {
     /// `pods` or `deployments.apps`, for messages and metrics.
     pub fn qualified_name(&self) -> String {
         if self.group.is_empty() { self.resource.to_string() } else { format!("{}.{}", self.resource, self.group) }
+    }
+
+    /// Memory that is counted for a decoded copy of each object, per byte of its JSON. It does not depend on the content, because
+    /// updates that keep the length are allowed above the limit.
+    pub fn decoded_factor(&self) -> usize {
+        if self.namespaced && self.group == "rbac.authorization.k8s.io" { RBAC_DECODED_FACTOR } else { 0 }
     }
 
     /// Common prefix of all keys of this resource, with a slash at the end.

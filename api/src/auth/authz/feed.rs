@@ -195,19 +195,37 @@ mod tests {
     use futures::FutureExt;
     use serde_json::json;
 
+    fn storage() -> Storage {
+        Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"))
+    }
+
+    /// Creates a binding of about this size, and waits for the cache.
+    async fn create(bindings: &Kind, namespace: &str, name: &str, bytes: usize) {
+        let value = json!({"metadata": {"name": name, "namespace": namespace, "uid": name},
+            "subjects": [{"kind": "User", "name": "u".repeat(bytes)}]});
+        let new = NewObject { value: &value, fields: Default::default() };
+        bindings.store.create(Some(namespace), name, new, None).await.unwrap();
+        bindings.store.catch_up().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_decoded_policy_counts_as_stored_bytes() {
+        let storage = storage();
+        let Feed { kinds: [.., mut bindings], authorizer } = Feed::new(&storage, Arc::default());
+        bindings.load(&authorizer).await.unwrap();
+        create(&bindings, "n", "a", 100_000).await;
+        assert!(storage.cached_bytes() > 1_000_000, "{}", storage.cached_bytes());
+    }
+
     #[tokio::test]
     async fn a_backlog_of_role_bindings_yields_to_the_other_kinds() {
-        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let storage = storage();
         let Feed { kinds: [.., mut bindings], authorizer } = Feed::new(&storage, Arc::default());
         bindings.load(&authorizer).await.unwrap();
         let watch = bindings.open().await.unwrap();
         for name in ["a", "b", "c"] {
-            let value = json!({"metadata": {"name": name, "namespace": "n", "uid": name},
-                "subjects": [{"kind": "User", "name": "u".repeat(600_000)}]});
-            let new = NewObject { value: &value, fields: Default::default() };
-            bindings.store.create(Some("n"), name, new, None).await.unwrap();
+            create(&bindings, "n", name, 600_000).await;
         }
-        bindings.store.catch_up().await.unwrap();
 
         assert_eq!(bindings.apply(watch, &authorizer).now_or_never(), None);
         assert_eq!(authorizer.read(|policy| policy.binding_names(false).len()), 2);

@@ -84,7 +84,9 @@ pub struct Role {
 }
 
 fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+    let mut list: Vec<T> = Option::deserialize(deserializer)?.unwrap_or_default();
+    list.shrink_to_fit();
+    Ok(list)
 }
 
 /// All roles and bindings, by namespace. The empty namespace is the cluster scope.
@@ -234,6 +236,11 @@ impl Policy {
                 }
             }
         }
+        for index in [&mut scope.users, &mut scope.groups] {
+            if index.len() < index.capacity() / 4 {
+                index.shrink_to_fit();
+            }
+        }
         if scope.bindings.is_empty() {
             self.scopes.remove(namespace);
         }
@@ -349,7 +356,7 @@ impl Scope {
             "Group" => Some((&mut self.groups, subject.name.clone())),
             "ServiceAccount" => {
                 let namespace = if subject.namespace.is_empty() { namespace } else { &subject.namespace };
-                let name = format!("system:serviceaccount:{namespace}:{}", subject.name);
+                let name = ["system:serviceaccount", namespace, subject.name.as_str()].join(":");
                 (!namespace.is_empty()).then_some((&mut self.users, name))
             }
             _ => None,
@@ -375,6 +382,7 @@ fn names<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     /// Regression test: each change scanned all bindings of the subject, here 10^11 in total.
     #[test]
@@ -398,5 +406,19 @@ mod tests {
             policy.set_binding("n", name, Binding::default());
         }
         assert!(policy.scopes["n"].users.is_empty());
+    }
+
+    #[test]
+    fn the_policy_releases_spare_capacity() {
+        let rule: Rule = serde_json::from_value(json!({"verbs": vec![""; 1_000]})).unwrap();
+        assert_eq!(rule.verbs.capacity(), 1);
+
+        let mut policy = Policy::default();
+        let user = |number: u32| Subject { kind: "User".into(), name: number.to_string(), ..Subject::default() };
+        for (name, count) in [("small", 1), ("large", 1_000)] {
+            policy.set_binding("n", name, Binding { subjects: (0..count).map(user).collect(), ..Binding::default() });
+        }
+        policy.remove_binding("n", "large");
+        assert!(policy.scopes["n"].users.capacity() < 10);
     }
 }

@@ -42,6 +42,7 @@ fn texts<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String
         list.sort_unstable();
         list.dedup();
     }
+    list.shrink_to_fit();
     Ok(list)
 }
 
