@@ -129,6 +129,11 @@ impl Watch {
         self.revision
     }
 
+    /// True if the next events come from the store's history, because the cache no longer has them. False without a cache.
+    pub fn is_behind_cache(&self) -> bool {
+        self.source.cache.is_some() && matches!(self.state, State::Opening(_) | State::History(_))
+    }
+
     /// Estimated memory for the copies of a long namespace, name or indexed value. It is 0 for ordinary ones.
     pub fn key_bytes(&self) -> usize {
         self.source.scope.key_bytes()

@@ -2,6 +2,10 @@
 //!
 //! Each of the four kinds is listed and then watched. When a watch ends or fails, the kind is listed again; roles and
 //! bindings that the list no longer contains are removed from the policy.
+//!
+//! A tenant can write faster than changes are decoded, so events are first read into a [`Backlog`].
+
+mod backlog;
 
 use crate::auth::authz::policy::{Binding, Role};
 use crate::auth::authz::{Authorizer, escalation};
@@ -9,9 +13,12 @@ use api_storage::{
     EventKind, ListOptions, ListRevision, Resource, ResourceStore, Storage, StorageError, Stored, Watch, WatchOptions,
     WatchStart,
 };
+use backlog::Backlog;
 use futures::StreamExt;
 use std::collections::HashSet;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +27,8 @@ const RETRY_MILLISECONDS: u64 = 500;
 /// Size of changed objects after which a kind yields. The kinds share a task, so a steady backlog of RoleBindings would otherwise
 /// keep a deleted ClusterRoleBinding in force. A yield after each event would let the policy fall behind on a busy server.
 const TURN_BYTES_MAX: usize = 1 << 20;
+/// The share of [`TURN_BYTES_MAX`] that a deletion takes. The size of the removed version is unknown.
+const DELETION_BYTES: usize = 64 * 1024;
 
 /// Failure to read the policy.
 #[derive(Debug, thiserror::Error)]
@@ -105,16 +114,8 @@ impl Kind {
         let options = ListOptions { revision: ListRevision::Consistent, ..ListOptions::default() };
         let page = self.store.list(options).await?;
         self.revision = page.resource_version;
-        let listed: HashSet<(&str, &str)> =
-            page.items.iter().map(|item| (item.namespace().unwrap_or_default(), item.name())).collect();
-        let known = authorizer.read(|policy| match self.content {
-            Content::Role => policy.role_names(self.cluster),
-            Content::Binding => policy.binding_names(self.cluster),
-        });
-        for (namespace, name) in &known {
-            if !listed.contains(&(namespace.as_str(), name.as_str())) {
-                self.remove(authorizer, namespace, name);
-            }
+        for (namespace, name) in unlisted(self.known(authorizer), &page.items) {
+            self.remove(authorizer, &namespace, &name);
         }
         for item in &page.items {
             self.set(authorizer, item);
@@ -143,26 +144,90 @@ impl Kind {
 
     /// Applies events until the watch ends, and returns the reason.
     async fn apply(&mut self, mut watch: Watch, authorizer: &Authorizer) -> String {
-        let mut turn_bytes = 0;
-        while let Some(item) = watch.next().await {
+        let (mut backlog, mut turn_bytes) = (Backlog::default(), 0);
+        let reason = loop {
+            if let Err(reason) = poll_fn(|context| self.poll_events(context, &mut watch, &mut backlog)).await {
+                break reason;
+            }
+            if watch.is_behind_cache() {
+                match self.skip_history(&mut backlog, authorizer).await {
+                    Ok(current) => watch = current,
+                    Err(error) => break error.to_string(),
+                }
+            }
+            self.apply_next(&mut backlog, &mut turn_bytes, authorizer).await;
+        };
+        // The next watch begins after these changes.
+        while !backlog.is_empty() {
+            self.apply_next(&mut backlog, &mut turn_bytes, authorizer).await;
+        }
+        reason
+    }
+
+    /// Moves the available events to the backlog. Pending if there is nothing to do; the error is the reason why the watch ended.
+    fn poll_events(
+        &mut self,
+        context: &mut Context<'_>,
+        watch: &mut Watch,
+        backlog: &mut Backlog,
+    ) -> Poll<Result<(), String>> {
+        while !watch.is_behind_cache()
+            && let Poll::Ready(item) = watch.poll_next_unpin(context)
+        {
+            let Some(item) = item else { return Poll::Ready(Err("the server closed the watch".to_owned())) };
             match (item.kind(), item.object()) {
-                (EventKind::Added | EventKind::Modified, Some(object)) => self.set(authorizer, object),
+                (EventKind::Added, Some(object)) => backlog.set(object, true),
+                (EventKind::Modified, Some(object)) => backlog.set(object, false),
                 (EventKind::Deleted, Some(object)) => {
-                    self.remove(authorizer, object.namespace().unwrap_or_default(), object.name());
+                    backlog.delete(object.namespace().unwrap_or_default(), object.name());
                 }
                 (EventKind::Error, _) => {
-                    return item.status().map_or_else(String::new, |status| status.message.clone());
+                    return Poll::Ready(Err(item.status().map_or_else(String::new, |status| status.message.clone())));
                 }
                 _ => {}
             }
             self.revision = item.revision();
-            turn_bytes += item.object().map_or(0, |object| object.json_bytes_max());
-            if turn_bytes >= TURN_BYTES_MAX {
-                turn_bytes = 0;
-                tokio::task::yield_now().await;
-            }
         }
-        "the server closed the watch".to_owned()
+        if backlog.is_empty() && !watch.is_behind_cache() { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+
+    /// Finds the missed changes with a list, and returns a watch of later ones. The store's history can be slower than the writes.
+    async fn skip_history(&mut self, backlog: &mut Backlog, authorizer: &Authorizer) -> Result<Watch, StorageError> {
+        tokio::task::yield_now().await;
+        let options = ListOptions { revision: ListRevision::Consistent, ..ListOptions::default() };
+        let page = self.store.list(options).await?;
+        let known: HashSet<(String, String)> = self.known(authorizer).into_iter().collect();
+        // The events of the last revision may be incomplete.
+        for item in page.items.iter().filter(|item| item.resource_version() >= self.revision) {
+            let key = (item.namespace().unwrap_or_default().to_owned(), item.name().to_owned());
+            backlog.set(item, !known.contains(&key));
+        }
+        for (namespace, name) in unlisted(known.into_iter().chain(backlog.names()).collect(), &page.items) {
+            backlog.delete(&namespace, &name);
+        }
+        self.revision = page.resource_version;
+        self.open().await
+    }
+
+    async fn apply_next(&self, backlog: &mut Backlog, turn_bytes: &mut usize, authorizer: &Authorizer) {
+        let Some((namespace, change)) = backlog.pop() else { return };
+        match &change.object {
+            Some(object) => self.set(authorizer, object),
+            None => self.remove(authorizer, &namespace, &change.name),
+        }
+        *turn_bytes += change.object.map_or(DELETION_BYTES, |object| object.json_bytes_max());
+        if *turn_bytes >= TURN_BYTES_MAX {
+            *turn_bytes = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Namespace and name of the objects of this kind in the policy.
+    fn known(&self, authorizer: &Authorizer) -> Vec<(String, String)> {
+        authorizer.read(|policy| match self.content {
+            Content::Role => policy.role_names(self.cluster),
+            Content::Binding => policy.binding_names(self.cluster),
+        })
     }
 
     fn set(&self, authorizer: &Authorizer, object: &Stored) {
@@ -186,6 +251,14 @@ impl Kind {
             Content::Binding => policy.remove_binding(namespace, name),
         });
     }
+}
+
+/// The pairs of namespace and name that none of the items has.
+fn unlisted(mut names: Vec<(String, String)>, items: &[Arc<Stored>]) -> Vec<(String, String)> {
+    let listed: HashSet<(&str, &str)> =
+        items.iter().map(|item| (item.namespace().unwrap_or_default(), item.name())).collect();
+    names.retain(|(namespace, name)| !listed.contains(&(namespace.as_str(), name.as_str())));
+    names
 }
 
 #[cfg(test)]
@@ -229,5 +302,35 @@ mod tests {
 
         assert_eq!(bindings.apply(watch, &authorizer).now_or_never(), None);
         assert_eq!(authorizer.read(|policy| policy.binding_names(false).len()), 2);
+    }
+
+    #[tokio::test]
+    async fn a_backlog_of_one_namespace_does_not_delay_a_revocation_in_another() {
+        // The longer backlog does not fit into the window of the cache.
+        for count in [8_usize, 40] {
+            let storage = storage();
+            let Feed { kinds: [.., mut bindings], authorizer } = Feed::new(&storage, Arc::default());
+            bindings.store.ensure_cache();
+            create(&bindings, "other", "revoked", 1).await;
+            bindings.load(&authorizer).await.unwrap();
+            let watch = bindings.open().await.unwrap();
+            for name in 0..count {
+                create(&bindings, "busy", &name.to_string(), 600_000).await;
+            }
+            for (namespace, name) in [("busy", "0"), ("other", "revoked")] {
+                bindings.store.delete(Some(namespace), name, &Default::default()).await.unwrap();
+            }
+            bindings.store.catch_up().await.unwrap();
+
+            let names = || authorizer.read(|policy| policy.binding_names(false));
+            let has = |wanted: &str| names().iter().any(|(_, name)| name == wanted);
+            let mut apply = std::pin::pin!(bindings.apply(watch, &authorizer));
+            while names().len() < count - 1 {
+                assert_eq!(apply.as_mut().now_or_never(), None);
+                assert!(!has("revoked") || names().len() <= 2, "{:?}", names());
+                assert!(!has("0"));
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }
