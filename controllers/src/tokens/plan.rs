@@ -102,8 +102,8 @@ pub fn filled(secret: &Secret, account: &ServiceAccount, ca_pem: &str, token: Op
 }
 
 /// The account's references without those to deleted Secrets; `None` if it has no reference to them.
-pub fn without(account: &ServiceAccount, gone: &[String]) -> Option<Vec<ObjectReference>> {
-    let gone: HashSet<&str> = gone.iter().map(String::as_str).collect();
+pub fn without(account: &ServiceAccount, gone: &[impl AsRef<str>]) -> Option<Vec<ObjectReference>> {
+    let gone: HashSet<&str> = gone.iter().map(AsRef::as_ref).collect();
     let is_gone = |reference: &ObjectReference| reference.name.as_deref().is_some_and(|name| gone.contains(name));
     let references = account.secrets.as_deref().unwrap_or_default();
     references.iter().any(is_gone).then(|| references.iter().filter(|reference| !is_gone(reference)).cloned().collect())

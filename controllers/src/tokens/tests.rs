@@ -7,6 +7,7 @@ use api_client::Key;
 use api_client::testing::Server;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret, ServiceAccount};
 use serde_json::{Value, json};
+use std::cell::Cell;
 
 fn account() -> ServiceAccount {
     serde_json::from_value(json!({"metadata": {"name": "bot", "namespace": "a", "uid": "u"},
@@ -74,13 +75,25 @@ fn an_account_loses_only_references_to_deleted_secrets() {
     assert_eq!(plan::without(&account(), &["another".to_owned()]), None);
 }
 
+/// A name that counts how often it is read.
+struct Counted<'a>(String, &'a Cell<usize>);
+
+impl AsRef<str> for Counted<'_> {
+    fn as_ref(&self) -> &str {
+        self.1.set(self.1.get() + 1);
+        &self.0
+    }
+}
+
 #[test]
 fn references_to_many_deleted_secrets_are_found_in_linear_time() {
     let name = |number: u32| format!("{number:06}");
     let reference = |number| ObjectReference { name: Some(name(number)), ..ObjectReference::default() };
-    let account = ServiceAccount { secrets: Some((0..=40_000).map(reference).collect()), ..account() };
-    let gone: Vec<String> = (40_000..340_000).map(name).collect();
-    assert_eq!(plan::without(&account, &gone).unwrap().len(), 40_000);
+    let account = ServiceAccount { secrets: Some((0..=100).map(reference).collect()), ..account() };
+    let reads = Cell::new(0);
+    let gone: Vec<Counted<'_>> = (100..200).map(|number| Counted(name(number), &reads)).collect();
+    assert_eq!(plan::without(&account, &gone).unwrap().len(), 100);
+    assert_eq!(reads.get(), gone.len());
 }
 
 #[tokio::test]

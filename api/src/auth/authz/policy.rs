@@ -384,10 +384,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Regression test: each change scanned all bindings of the subject, here 10^11 in total.
+    /// Regression test: each removal rewrote the whole list of the subject.
     #[test]
     fn many_bindings_of_one_subject_are_removed_in_linear_time() {
-        const BINDINGS: usize = 450_000;
+        const BINDINGS: usize = 1_000;
         let user = UserInfo::service_account("n", "a", "1");
         let subject = Subject { kind: "User".into(), name: user.name.clone(), ..Subject::default() };
         let binding = Binding { subjects: vec![subject], ..Binding::default() };
@@ -395,9 +395,16 @@ mod tests {
         for index in 0..BINDINGS {
             policy.set_binding("n", &index.to_string(), binding.clone());
         }
+        let slots = |policy: &Policy| policy.scopes["n"].users[&user.name].slots.len();
+        let mut rewritten = 0;
         for index in 3..BINDINGS {
+            let before = slots(&policy);
             policy.remove_binding("n", &index.to_string());
+            if slots(&policy) != before {
+                rewritten += before;
+            }
         }
+        assert!((BINDINGS..=2 * BINDINGS).contains(&rewritten), "{rewritten}");
         policy.set_binding("n", "1", binding);
         let names: Vec<&str> = policy.held(&user, "n").map(|(_, held)| held.bound.name.as_str()).collect();
         assert_eq!(names, ["0", "2", "1"]);
